@@ -200,11 +200,14 @@ def _translate_os_error(error: OSError) -> CmkmsError | None:
     return None
 
 
-def _plain_switch(found: re.Match[str]) -> str:
-    return found[1] + ("" if found[3] else "no-") + found[2]
+def _plain_switch(match: re.Match[str]) -> str:
+    """Rewrite `--flag=true` as `--flag`, and `--flag=false` as `--no-flag`."""
+    dashes, name, true_value = match.groups()
+    return f"{dashes}{name}" if true_value else f"{dashes}no-{name}"
 
 
 def _report(message: str) -> None:
+    """Print an error, redacting any argument that looks like a key."""
     for word in filter(is_key, sys.argv[1:]):
         message = message.replace(word, REDACTED)
     first, *rest = printable(message).splitlines() or ["unknown error"]
@@ -216,20 +219,28 @@ def _report(message: str) -> None:
 def _commands_named(word: str) -> list[str]:
     """Return the current full name of every subcommand called `word`, for use in a suggestion."""
     groups = {name: getattr(_load(name), "commands", {}) for name in _COMMANDS if name not in _OPTIONAL}
-    found = [f"{name} {word}" for name, subcommands in groups.items() if word in subcommands]
-    return [f"cmkms {RENAMED_COMMANDS.get(name, name)}" for name in found]
+    full_names = [f"{name} {word}" for name, subcommands in groups.items() if word in subcommands]
+    return [f"cmkms {RENAMED_COMMANDS.get(name, name)}" for name in full_names]
 
 
 def _resolve_alias(words: list[str]) -> list[str]:
     """Expand a leading alias, and rewrite `help status` as `status --help`."""
-    first = [_ALIASES.get(word, word) for word in words[:1]]
-    return words[1:] + first if first == ["--help"] else first + words[1:]
+    if not words:
+        return []
+    first, *rest = words
+    first = _ALIASES.get(first, first)
+    if first == "--help":
+        return [*rest, first]
+    return [first, *rest]
 
 
 def _refuse_foreign(words: list[str]) -> None:
-    for typed, (program, ours) in _FOREIGN_COMMANDS.items():
-        if words[0] == typed[0] and set(typed) <= set(words):
-            raise OperatorError(f"'{' '.join(typed)}' is a command from {program}; use this instead: {ours}")
+    """Raise OperatorError, with the cmkms equivalent, if the words are another tool's command."""
+    for foreign_words, (program, equivalent) in _FOREIGN_COMMANDS.items():
+        if words[0] == foreign_words[0] and set(foreign_words) <= set(words):
+            raise OperatorError(
+                f"'{' '.join(foreign_words)}' is a command from {program}; use this instead: {equivalent}"
+            )
 
 
 def _normalize(command: Any, words: list[str]) -> list[str]:
@@ -249,33 +260,35 @@ def _normalize(command: Any, words: list[str]) -> list[str]:
 
 @cache
 def _load(name: str) -> Any:
-    location, about = _COMMANDS[name]
+    """Import a top-level command's module, and return the command as Click runs it."""
+    location, summary = _COMMANDS[name]
     module, _, attribute = location.rpartition(".")
     try:
-        found = getattr(import_module(f"cmkms.cli.{module}"), attribute)
+        implementation = getattr(import_module(f"cmkms.cli.{module}"), attribute)
     except ModuleNotFoundError as error:
         if name not in _OPTIONAL:
             raise
         return _missing_packages_command(name, f"{error.name} is not installed; run pip install 'cmkms[secrets]'")
     parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
-    if isinstance(found, typer.Typer):
-        parent.add_typer(found, name=name, help=about, no_args_is_help=True)
+    if isinstance(implementation, typer.Typer):
+        parent.add_typer(implementation, name=name, help=summary, no_args_is_help=True)
     else:
-        parent.command(name)(found)
+        parent.command(name)(implementation)
+    # The parent exists only to have Typer convert the implementation.
     command = get_group(parent).commands[name]
     _complete_command(command, name)
     return command
 
 
-def _missing_packages_command(name: str, why: str) -> Any:
+def _missing_packages_command(name: str, reason: str) -> Any:
     """Create a stand-in command that only reports which dependency is missing."""
     parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
 
     def refuse() -> None:
-        raise OperatorError(why)
+        raise OperatorError(reason)
 
-    anything = {"ignore_unknown_options": True, "allow_extra_args": True}
-    parent.command(name, help=f"{_COMMANDS[name][1]}\n\n{why}", context_settings=anything)(refuse)
+    accept_any_arguments = {"ignore_unknown_options": True, "allow_extra_args": True}
+    parent.command(name, help=f"{_COMMANDS[name][1]}\n\n{reason}", context_settings=accept_any_arguments)(refuse)
     return get_group(parent).commands[name]
 
 
@@ -306,6 +319,7 @@ def _as_json(ctx: Any, _option: Any, wanted: bool) -> None:
 
 
 def _run_checked(run: Any, name: str, **values: Any) -> Any:
+    """Check the home, and then run a command. A daemon that logs JSON reports its fatal error as JSON too."""
     from cmkms.cli.home_check import check_home_kind, last_log_line  # noqa: PLC0415 - imported lazily to keep `--help` fast
     from cmkms.config.value_sources import forget_settings  # noqa: PLC0415 - as above
 
@@ -313,8 +327,10 @@ def _run_checked(run: Any, name: str, **values: Any) -> Any:
         check_home_kind(name, values)
         return run(**values)
     except CmkmsError as error:
-        is_logged = name in _DAEMONS and not isinstance(error, BrokenInvariantError)
-        if not is_logged or not (line := last_log_line(name, values, error)):
+        if name not in _DAEMONS or isinstance(error, BrokenInvariantError):
+            raise
+        line = last_log_line(name, values, error)
+        if not line:
             raise
         typer.echo(line, err=True)
         raise typer.Exit(_exit_code(error)) from None
@@ -355,6 +371,7 @@ def version() -> None:
     typer.echo(f"cmkms {__version__} (Python {platform.python_version()})")
 
 
+# Register the placeholders. Their callback is never used, because `resolve_command` loads the real command.
 for _name, (_, _about) in _COMMANDS.items():
     app.command(_name, help=_about)(version)
 

@@ -49,7 +49,9 @@ def load_keys(home: str | None, name: str | None, *, all_keys: bool = False) -> 
     """
     config = _load_config(home)
     keys = select_keys(config, name)
-    return _load(config, select_keys(config, keys[0].chain_id) if all_keys else keys)
+    if all_keys:
+        keys = select_keys(config, keys[0].chain_id)
+    return _load(config, keys)
 
 
 def load_chains(home: str | None, name: str | None) -> list[LoadedKey]:

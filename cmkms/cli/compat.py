@@ -57,6 +57,7 @@ def add_aliases(command: Any, name: str) -> None:
 
 
 def _run_with_chain(run: Callable[..., object], argument: str, /, chain_flag: str | None, **values: object) -> object:
+    """Run a command, passing any `--chain-id` value as its parameter named `argument`."""
     if chain_flag is not None:
         if values[argument] not in {None, chain_flag}:
             raise BadParameter("the command already names a different chain", param_hint="--chain-id")
@@ -69,18 +70,27 @@ def upgrade_arguments(command: str, words: list[str]) -> list[str]:
     if command not in _FORMERLY_YES_CHAIN:
         return words
     words = [re.sub("^--yes=", "--confirm=", word) for word in words]
-    at = words.index("--yes") + 1 if "--yes" in words else len(words)
-    return words[:at] + words[at + 1 :] if words[at : at + 1] and words.count(words[at]) > 1 else words
+    if "--yes" not in words[:-1]:
+        return words
+    after_yes = words.index("--yes") + 1
+    if words.count(words[after_yes]) > 1:
+        del words[after_yes]
+    return words
+
+
+def _former_value(setting: str, value: EffectiveValue) -> EffectiveValue:
+    is_single_rpc = setting == RPC.key and ", " not in value.value
+    return replace(value, value=value.value.strip("[]")) if is_single_rpc else value
 
 
 def with_former_keys(values: tuple[EffectiveValue, ...]) -> Iterator[EffectiveValue]:
     """Yield every value, plus its legacy form: numbered chain tables, and a single `rpc` URL as a plain string."""
-    chains: dict[str, int] = {}
+    chain_numbers: dict[str, int] = {}
     for value in values:
-        found = _CHAIN_KEY.fullmatch(value.key)
-        is_one_rpc = (found[2] if found else value.key) == RPC.key and ", " not in value.value
-        former = replace(value, value=value.value.strip("[]")) if is_one_rpc else value
-        if found:
-            number = chains.setdefault(found[1], len(chains) + 1)
-            yield replace(former, key=f"{CHAIN_TABLE} {number} {found[2]}")
-        yield value if found else former
+        if match := _CHAIN_KEY.fullmatch(value.key):
+            chain_id, setting = match.groups()
+            number = chain_numbers.setdefault(chain_id, len(chain_numbers) + 1)
+            yield replace(_former_value(setting, value), key=f"{CHAIN_TABLE} {number} {setting}")
+            yield value
+        else:
+            yield _former_value(value.key, value)

@@ -63,7 +63,7 @@ class Deadline:
         quiet_until = CommandClock.now() + REPORT_AFTER_SECONDS
         try:
             while True:
-                begun = CommandClock.now()
+                started_at = CommandClock.now()
                 try:
                     return attempt()
                 except WaitAbortedError:
@@ -73,12 +73,13 @@ class Deadline:
                 except UnavailableError as error:
                     reason = str(error)
                 if not self.remaining:
-                    advice = on_timeout and f". {on_timeout}"
+                    advice = f". {on_timeout}" if on_timeout else ""
                     raise UnavailableError(f"timed out after {self._seconds:g} s: {reason}{advice}")
                 if CommandClock.now() >= quiet_until:
                     self._report(reason)
                 # Polling hundreds of chains keeps the replica busy, so leave it as much time again for signing.
-                time.sleep(max(STEP_SECONDS, min(CommandClock.now() - begun, _MAX_STEP_SECONDS, self.remaining)))
+                pause = min(CommandClock.now() - started_at, _MAX_STEP_SECONDS, self.remaining)
+                time.sleep(max(STEP_SECONDS, pause))
         except KeyboardInterrupt:
             typer.echo(f"\n{on_timeout}", err=True)
             raise
@@ -90,9 +91,10 @@ class Deadline:
             UnavailableError: If the deadline passes before the last chain. A timeout of 0 allows one complete pass.
         """
         quiet_until = CommandClock.now() + REPORT_AFTER_SECONDS
-        for done, chain in enumerate(chains):
-            progress = f"{doing} chain {done + 1} of {len(chains)}"
-            if done and self._seconds and not self.remaining:
+        for index, chain in enumerate(chains):
+            progress = f"{doing} chain {index + 1} of {len(chains)}"
+            has_expired = self._seconds != 0 and not self.remaining
+            if index > 0 and has_expired:
                 raise _CutShortError(progress)
             if CommandClock.now() >= quiet_until:
                 self._report(progress)

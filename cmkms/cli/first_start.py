@@ -37,7 +37,7 @@ def initialize_if_new(config: NodeConfig, flags: Flags, *, never_signed: bool) -
     check_new_ids(*(peer.id for peer in config.peers), *config.chain_ids)
     check_private_dir(home.path)
     harden_process()
-    load_key_file(home.default_key_file)
+    load_key_file(home.default_key_file)  # Reject an unusable key before anything is written.
     # The identity comes first: with it, the same command line works even if config.toml is never written.
     make_home(home)
     create_durably(home.config_file, render_sample(replace(flags, id=config.id, allow_unsafe_disk=None)).encode())

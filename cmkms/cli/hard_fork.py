@@ -59,10 +59,10 @@ class HardFork:
     def key(self) -> KeyReference:
         """The new chain's key. A file is copied, because it may be bound to its chain or be deleted with it."""
         old = self.old.key
-        own = str(self._home.chain_key_file(self._new))
+        new_file = str(self._home.chain_key_file(self._new))
         if self._marker is not None:
-            return KeyReference(FILE, own)
-        return old if old.path is None else KeyReference(old.store, own, old.pub_key)
+            return KeyReference(FILE, new_file)
+        return old if old.path is None else KeyReference(old.store, new_file, old.pub_key)
 
     def require_same_key(self, pub_key: bytes) -> None:
         """Raise `OperatorError` for another key, which suggests a mistyped address rather than a fork."""
@@ -105,22 +105,24 @@ class HardFork:
         if is_missing(path) or (record := readable_record(path)) is None:
             return
         if record.key_hash != load_key(self._config, self.old, ask=False).files.key_hash:
-            following = key_id_of(chain_of(self._new), number_of(self._new) + 1)
+            next_key_id = key_id_of(chain_of(self._new), number_of(self._new) + 1)
             raise OperatorError(
                 f"{self._new} already has a guard for another key than the one that {self.old.chain_id} uses now. To "
-                f"give it the current key, add it as {quote(following)} on every host"
+                f"give it the current key, add it as {quote(next_key_id)} on every host"
             )
 
     def _copy_share(self, marker: KeyMarker) -> None:
-        known = read_key_marker(self._home, self._new)
-        if not marker.key or (known is not None and known.key != marker.key):
+        existing = read_key_marker(self._home, self._new)
+        has_other_key = existing is not None and existing.key != marker.key
+        if not marker.key or has_other_key:
             raise OperatorError(
                 f"{self._new} cannot use the key of {self.old.chain_id}: either it has shares of another key, or that "
                 "key has not been generated yet. Check --validator-addr"
             )
         if not is_missing(self._home.activation_marker(self._new)):
             return  # The chain has been renewing its own shares since.
-        source, target = (share_store(self._config, key, marker, is_owner=False) for key in (self.old.id, self._new))
+        source = share_store(self._config, self.old.id, marker, is_owner=False)
+        target = share_store(self._config, self._new, marker, is_owner=False)
         # An older share may have a lower threshold, which the new chain would adopt. A new host has none yet.
         if complete := [epoch for epoch in source.epochs if epoch.id not in source.staged]:
             for epoch in target.epochs:
@@ -136,12 +138,12 @@ class HardFork:
 def duplicate_shares(config: NodeConfig, chain: ChainId) -> list[Path]:
     """Return a chain's share files for the keys of which another active chain has shares too."""
     home = config.home
-    in_shares = dict[KeyId, bytes]()
+    pub_keys = dict[KeyId, bytes]()
     for key in config.chains:
         with suppress(OperatorError):
             if (marker := read_key_marker(home, key.id)) is not None and share_files(home, key.id):
-                in_shares[key.id] = marker.key
-    others = (key_id for key_id in in_shares if chain_of(key_id) != chain)
-    elsewhere = {in_shares[key_id] for key_id in others if not is_missing(home.activation_marker(key_id))}
-    duplicated = (key.id for key in config.keys_of(chain) if in_shares.get(key.id) in elsewhere)
+                pub_keys[key.id] = marker.key
+    others = (key_id for key_id in pub_keys if chain_of(key_id) != chain)
+    active_elsewhere = {pub_keys[key_id] for key_id in others if not is_missing(home.activation_marker(key_id))}
+    duplicated = (key.id for key in config.keys_of(chain) if pub_keys.get(key.id) in active_elsewhere)
     return [path for key_id in duplicated for path in share_files(home, key_id)]

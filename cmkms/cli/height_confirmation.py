@@ -46,7 +46,7 @@ def confirm_height(home: str | None, key_id: KeyId, height: int, confirm: str | 
     """Allow a running cluster to sign from a height on, once the operator confirms."""
     chain_id = chain_of(key_id)
     before = _status(home, chain_id)
-    evidence = (before and before.proof) or ProofEvidence((), {})
+    evidence = before.proof if before and before.proof else ProofEvidence(guards=(), endpoints={})
     for line in (*_evidence(evidence), *condition(evidence, height)):
         typer.echo(printable(line), err=True)
     confirm_by_chain_id(key_id, confirm, f"lift the hold on height {height}", yes=yes)
@@ -109,13 +109,14 @@ def _next_step(home: str | None, chain_id: ChainId, before: ChainStatus | None) 
     if before is None or before.proof is None:
         return _IF_GIVEN_UP  # The replica runs an earlier release.
 
-    def outcome() -> str:
+    def current_advice() -> str:
         chain = _status(home, chain_id)
         if chain is None:
             return _IF_GIVEN_UP
         if (last := chain.last_signed) is not None and chain.signed_at != before.signed_at:
             return f"The {last.kind} at height {last.height} is signed."
-        if chain.served == 0 and (before.can_sign or chain.can_sign):
+        has_no_node = chain.served == 0
+        if has_no_node and (before.can_sign or chain.can_sign):
             return "Start the node now. If it restarts again before it has voted, repeat this command."
         if problem := chain.warnings.get(Code.NODE_GAVE_UP):
             return f"A restart of the node is needed: {problem}."
@@ -124,5 +125,5 @@ def _next_step(home: str | None, chain_id: ChainId, before: ChainStatus | None) 
         raise NotYetError("the node has not repeated its request")
 
     with suppress(CmkmsError):
-        return Deadline(_RETRY_SECONDS).wait_for(outcome)
+        return Deadline(_RETRY_SECONDS).wait_for(current_advice)
     return _IF_GIVEN_UP

@@ -34,24 +34,30 @@ _OWN_HOMES: Final = "kms-server"
 
 
 def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
-    """Raise OperatorError if the command cannot use the home directory selected by `options`."""
+    """Raise OperatorError if the command cannot use the home directory selected by `options`.
+
+    Otherwise, adopt the running replica's settings, and record the user and home for suggested commands.
+    """
     if command.startswith(_OWN_HOMES):
         return
     setting = RELAY_HOME if command == "relay" else HOME
     home, _ = find_home(Flags(home=options["home"]), os.environ, setting)
-    found = classify_folder(home.path)
-    asks_elsewhere = options.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
-    if found.kind not in _ACCEPTED_KINDS.get(command, _REPLICA) and not (command in _BY_ADDRESS and asks_elsewhere):
+    directory = classify_folder(home.path)
+    http_addr = options.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
+    uses_http = command in _BY_ADDRESS and bool(http_addr)
+    if directory.kind not in _ACCEPTED_KINDS.get(command, _REPLICA) and not uses_http:
         if hidden := explain_limit(OSError(errno.ENOENT, "", home.path)):
             raise OperatorError(f"cannot find the home {home.path}{hidden}")
-        raise OperatorError(f"{found.description}{_remedy(found)}")
-    if command not in {*_ACCEPTED_KINDS, "start"} and found.kind in _REPLICA:
+        raise OperatorError(f"{directory.description}{_remedy(directory)}")
+    if command not in {*_ACCEPTED_KINDS, "start"} and directory.kind in _REPLICA:
         with suppress(CmkmsError):  # The replica is not running, or runs an older release.
             adopt_settings(call(home.control_socket, GetSettings()).settings)
     if options["home"] is not None:
         CommandPrefix.after = f" --home {shlex.quote(options['home'])}"
-    if found.kind in _REPLICA and (owner := home.path.stat().st_uid) != os.geteuid() and shutil.which("sudo"):
-        CommandPrefix.before = f"sudo -u {shlex.quote(user_name(owner))} "
+    if directory.kind in _REPLICA:
+        owner = home.path.stat().st_uid
+        if owner != os.geteuid() and shutil.which("sudo"):
+            CommandPrefix.before = f"sudo -u {shlex.quote(user_name(owner))} "
 
 
 def last_log_line(command: str, options: Mapping[str, Any], error: CmkmsError) -> str:
@@ -63,25 +69,26 @@ def last_log_line(command: str, options: Mapping[str, Any], error: CmkmsError) -
     return last_line(str(error))
 
 
-def _remedy(found: Folder) -> str:
+def _remedy(directory: Folder) -> str:
     """Return the advice to append to the directory's description."""
-    where = shlex.quote(str(found.path))
-    match found.kind:
+    quoted_path = shlex.quote(str(directory.path))
+    match directory.kind:
         case DirectoryKind.MISSING | DirectoryKind.EMPTY | DirectoryKind.OTHER:
-            return f". {IF_EXISTING.format('replica')}. Only for a new replica, run `cmkms init --home {where}`"
+            return f". {IF_EXISTING.format('replica')}. Only for a new replica, run `cmkms init --home {quoted_path}`"
         case DirectoryKind.DANGLING:
             return ""
         case DirectoryKind.CLOSED:
-            if found.closed is not None and found.closed != found.path and found.path.stat().st_uid == os.geteuid():
+            is_closed_inside = directory.closed not in {None, directory.path}
+            if is_closed_inside and directory.path.stat().st_uid == os.geteuid():
                 # This usually means that the home was copied as root.
-                return f". Run `sudo chown -R {shlex.quote(user_name(os.geteuid()))} {where}`"
-            return f". Run {as_user(found.owner)}"
+                return f". Run `sudo chown -R {shlex.quote(user_name(os.geteuid()))} {quoted_path}`"
+            return f". Run {as_user(directory.owner)}"
         case DirectoryKind.HOMES:
-            return f". Choose one: --home {shlex.quote(str(found.path / found.homes[0]))}"
+            return f". Choose one: --home {shlex.quote(str(directory.path / directory.homes[0]))}"
         case DirectoryKind.PART:
-            return f"; use --home {shlex.quote(found.homes[0])}, or a different directory"
+            return f"; use --home {shlex.quote(directory.homes[0])}, or a different directory"
         case DirectoryKind.SIGNER:
-            return f". To import its key and settings, run `cmkms import {where}`"
+            return f". To import its key and settings, run `cmkms import {quoted_path}`"
         case DirectoryKind.REPLICA | DirectoryKind.IN_PLACE:
             return ". Use a different --home for the relay"
         case _:

@@ -52,9 +52,9 @@ FROM_STATE: Final = "--from STATE_FILE    (or --above now, or --never-signed for
 
 def make_home(home: Home) -> Identity:
     """Create a home's directories and identity key if they are missing, and return the identity."""
-    if (found := classify_folder(home.path)).kind is DirectoryKind.PART:
+    if (existing := classify_folder(home.path)).kind is DirectoryKind.PART:
         # A new home nested inside the old one would let the replica start without its guard.
-        raise OperatorError(f"{found.description}; use that home, or choose a different --home")
+        raise OperatorError(f"{existing.description}; use that home, or choose a different --home")
     for directory in (home.path, home.data_dir, home.priv_dir):
         make_private_dir(directory, parents=directory == home.path)
     return create_identity(home.identity_file) if is_missing(home.identity_file) else load_identity(home.identity_file)
@@ -80,7 +80,7 @@ class HomeSet(Struct, frozen=True):
     """
 
     out: Path
-    nodes: tuple[Peer, ...]
+    replicas: tuple[Peer, ...]
     flags: Flags
     chains: tuple[HomeChain, ...]
     state: bytes | None = None
@@ -97,8 +97,8 @@ class HomeSet(Struct, frozen=True):
     old_signer_ports: frozenset[int] = frozenset()
     """The ports on which the nodes are known to listen for another signer."""
 
-    def path(self, node: Peer) -> Path:
-        return self.out / node.id
+    def path(self, replica: Peer) -> Path:
+        return self.out / replica.id
 
     @property
     def key(self) -> WholeKey | None:
@@ -107,40 +107,42 @@ class HomeSet(Struct, frozen=True):
 
     @property
     def is_local(self) -> bool:
-        return all(node.addr.is_loopback for node in self.nodes)
+        return all(replica.addr.is_loopback for replica in self.replicas)
 
-    def http_addr(self, node: Peer) -> HostPort:
+    def http_addr(self, replica: Peer) -> HostPort:
         """Return the address of a replica's status page, using a different port for each replica on the same host."""
-        if node.id in self.http_addrs:
-            return self.http_addrs[node.id]
-        first = parse_listen_addr(self.flags.http_addr or HTTP_ADDR.default or "")
-        here = node.addr
-        before = [
+        if replica.id in self.http_addrs:
+            return self.http_addrs[replica.id]
+        base = parse_listen_addr(self.flags.http_addr or HTTP_ADDR.default or "")
+        if not base.port:  # Port 0 cannot conflict.
+            return base
+        here = replica.addr
+        earlier_on_host = [
             other
-            for other in self.nodes[: self.nodes.index(node)]
+            for other in self.replicas[: self.replicas.index(replica)]
             if other.addr.host == here.host or (other.addr.is_loopback and here.is_loopback)
         ]
-        return HostPort(first.host, first.port + len(before) if first.port else 0)
+        return HostPort(base.host, base.port + len(earlier_on_host))
 
 
 def parse_replicas(texts: list[str]) -> tuple[Peer, ...]:
     """Parse each replica's `ID=HOST:PORT`, raising ConfigError if the list is invalid."""
-    nodes = tuple(map(_parse_node, split_list(texts)))
-    for fault in list_faults(nodes, None):
+    replicas = tuple(map(_parse_replica, split_list(texts)))
+    for fault in list_faults(replicas, None):
         raise ConfigError(f"--replica: {fault}")
-    return nodes
+    return replicas
 
 
-def _parse_node(text: str) -> Peer:
-    node = parse_given("--replica", text, parse_peer)
+def _parse_replica(text: str) -> Peer:
+    replica = parse_given("--replica", text, parse_peer)
     where = f"--replica: {toml_string(text)}"
-    if node.pin:
+    if replica.pin:
         raise ConfigError(f"{where}: omit the fingerprint, because this command generates the identity keys")
-    if node.addr.is_every_interface:
+    if replica.addr.is_every_interface:
         raise ConfigError(f"{where}: expected an address at which the other replicas can reach it")
-    if node.id in {".", ".."}:
+    if replica.id in {".", ".."}:
         raise ConfigError(f"{where}: this ID is not valid as a directory name")
-    return node
+    return replica
 
 
 def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
@@ -150,7 +152,7 @@ def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
         OperatorError: If any of the homes already exists. Nothing is created in that case.
         DiskError: If a write fails.
     """
-    homes = {node: Home(plan.path(node)) for node in plan.nodes}
+    homes = {replica: Home(plan.path(replica)) for replica in plan.replicas}
     if existing := [str(home.path) for home in homes.values() if os.path.lexists(home.path)]:
         raise OperatorError(
             f"already exists: {', '.join(existing)}. Nothing was changed. To create another cluster, choose a "
@@ -158,30 +160,37 @@ def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
         )
     shares = plan.shares
     if plan.threshold and plan.key is not None and not shares:
-        if why := KEY_TYPES[plan.key.type_name].why_not_in_shares:
-            raise OperatorError(f"{why}. Nothing was written; omit --shares")
+        if reason := KEY_TYPES[plan.key.type_name].why_not_in_shares:
+            raise OperatorError(f"{reason}. Nothing was written; omit --shares")
         secret = ED25519.decode_scalar(plan.key.scalar())
-        shares = split_key(ED25519, secret, plan.threshold, [node.id for node in plan.nodes])
+        shares = split_key(ED25519, secret, plan.threshold, [replica.id for replica in plan.replicas])
     make_private_dir(plan.out, parents=True)
     with _explain_unfinished([home.path for home in homes.values()]):
-        members = [replace(node, pin=make_home(home).public_key.hex()) for node, home in homes.items()]
+        members = [replace(replica, pin=make_home(home).public_key.hex()) for replica, home in homes.items()]
         if plan.threshold:
             _write_shares(plan, homes, shares)
         for home in homes.values():
-            for chain in plan.chains if not plan.threshold else ():
-                if chain.key is not None:
-                    make_private_dir((path := home.path / _key_reference(plan, home, chain)).parent)
-                    write_key_file(path, chain.key)
+            if not plan.threshold:
+                _write_whole_keys(plan, home)
             if plan.state is not None:
                 create_durably(home.default_state_file, plan.state)
-        for node, home in homes.items():
-            create_durably(home.config_file, _config_of(plan, node, home, members).encode())
+        for replica, home in homes.items():
+            create_durably(home.config_file, _config_of(plan, replica, home, members).encode())
     return tuple(members)
 
 
-def _config_of(plan: HomeSet, node: Peer, home: Home, members: Sequence[Peer]) -> str:
+def _write_whole_keys(plan: HomeSet, home: Home) -> None:
+    for chain in plan.chains:
+        if chain.key is not None:
+            path = home.path / _key_reference(plan, home, chain)
+            make_private_dir(path.parent)
+            write_key_file(path, chain.key)
+
+
+def _config_of(plan: HomeSet, replica: Peer, home: Home, members: Sequence[Peer]) -> str:
+    """Render one replica's config.toml. A single chain's settings go at the top level, without a table."""
     peer = tuple(str(member) for member in members)
-    flags = replace(plan.flags, id=node.id, peer=peer, http_addr=str(plan.http_addr(node)))
+    flags = replace(plan.flags, id=replica.id, peer=peer, http_addr=str(plan.http_addr(replica)))
     tables = [
         ChainTable(chain.id, chain.validator_addr, _key_reference(plan, home, chain), chain.rpc)
         for chain in plan.chains
@@ -198,17 +207,19 @@ def _config_of(plan: HomeSet, node: Peer, home: Home, members: Sequence[Peer]) -
 
 
 def _write_shares(plan: HomeSet, homes: Mapping[Peer, Home], shares: Mapping[str, Epoch]) -> None:
-    usual = plan.threshold == usual_threshold(len(plan.nodes))
-    marker = KeyMarker(threshold=0 if usual else plan.threshold, why="" if usual else "cluster init --threshold")
+    if plan.threshold == usual_threshold(len(plan.replicas)):
+        marker = KeyMarker()
+    else:
+        marker = KeyMarker(threshold=plan.threshold, why="cluster init --threshold")
     key_id = key_named(plan.flags.chain_id or "")
-    at_noise = any(addr.startswith("noise://") for addr in plan.flags.validator_addr)
+    uses_noise = any(addr.startswith("noise://") for addr in plan.flags.validator_addr)
     # A Noise node sees all replicas as one signer, and without the whole key they cannot derive that identity.
-    signer = Identity.generate() if at_noise else None
-    for node, home in homes.items():
+    noise_identity = Identity.generate() if uses_noise else None
+    for replica, home in homes.items():
         write_key_marker(home, key_id, marker)
-        if signer is not None:
-            write_identity(home.noise_key_file(key_id), signer)
-        if (epoch := shares.get(node.id)) is not None:
+        if noise_identity is not None:
+            write_identity(home.noise_key_file(key_id), noise_identity)
+        if (epoch := shares.get(replica.id)) is not None:
             store = ShareStore(home, key_id, marker)
             store.stage(epoch)
             store.use(epoch.id)
@@ -249,7 +260,7 @@ def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]
         before: Steps to complete before the homes are copied to their hosts.
         begin: Returns the activation step, given the path of one replica's home on its host.
     """
-    homes = [shlex.quote(str(plan.path(node))) for node in plan.nodes]
+    homes = [shlex.quote(str(plan.path(replica))) for replica in plan.replicas]
     dialed = [addr for chain in plan.chains for addr in chain.validator_addr]
     caution = displacement_warning(dialed, plan.old_signer_ports)
     if plan.is_local:
@@ -257,8 +268,8 @@ def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]
         print_steps([*before, *_relay_step(plan), *caution, start, begin(homes[0])])
         return
     copy = ["Copy each home to its own host, and nowhere else. For example:"]
-    for home, node in zip(homes, plan.nodes, strict=True):
-        host = f"[{node.addr.host}]" if ":" in node.addr.host else node.addr.host
+    for home, replica in zip(homes, plan.replicas, strict=True):
+        host = f"[{replica.addr.host}]" if ":" in replica.addr.host else replica.addr.host
         copy.append(f"rsync -a --chmod=D700,F600 {home}/ root@{host}:{SERVICE_HOME}/")
     # The user name matches the systemd unit.
     run = f"sudo chown -R cmkms:cmkms {SERVICE_HOME} && sudo systemctl enable --now cmkms"
@@ -294,20 +305,25 @@ def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ())
 
 def _relay_step(plan: HomeSet) -> list[str]:
     """Return the step that starts the relays, if the nodes are on other hosts."""
-    pins = {node.id: load_identity(Home(plan.path(node)).identity_file).public_key.hex() for node in plan.nodes}
+    pins = {
+        replica.id: load_identity(Home(plan.path(replica)).identity_file).public_key.hex() for replica in plan.replicas
+    }
     keys = [chain.key.pub_key if chain.key else b"" for chain in plan.chains]
     nodes = [[parse_validator_addr(text) for text in chain.validator_addr] for chain in plan.chains]
     node_ports = {USUAL_NODE_PORT, *plan.old_signer_ports}
     taken = {(addr.host, addr.port) for addrs in nodes for addr in addrs}
 
     def relay_for(addr: ValidatorAddress) -> ValidatorAddress:
+        """Return the address for a node's relay, which needs a free port if the node itself listens on this one."""
         if addr.port not in node_ports:
             return addr
         port = next(port for port in count(RELAY_PORT) if (addr.host, port) not in taken)
         taken.add((addr.host, port))
         return replace(addr, port=port)
 
-    if not (commands := relay_commands(zip((map(relay_for, addrs) for addrs in nodes), keys, strict=True), pins)):
+    relays = [[relay_for(addr) for addr in addrs] for addrs in nodes]
+    commands = relay_commands(zip(relays, keys, strict=True), pins)
+    if not commands:
         return []
     lines = [
         (
@@ -358,18 +374,23 @@ def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
         remembered = None
         with suppress(CmkmsError):
             remembered = first_seen.known(name)
-        pins[name] = own_pin if name == config.id else (peer and peer.pin) or (remembered.hex() if remembered else "")
+        if name == config.id:
+            pins[name] = own_pin
+        elif peer and peer.pin:
+            pins[name] = peer.pin
+        else:
+            pins[name] = remembered.hex() if remembered else ""
     keys = (stored_key_in_use(config, chain) for chain in config.chain_ids)
     return relay_commands(((key.validator_addrs, _pub_key_of(config, key)) for key in keys), pins)
 
 
-def _pub_key_of(config: NodeConfig, chain: ChainConfig) -> bytes:
+def _pub_key_of(config: NodeConfig, key_config: ChainConfig) -> bytes:
     """Return the chain's public key, or empty bytes if it would have to be fetched from a store or device."""
-    if chain.key.pub_key:
-        return bytes.fromhex(chain.key.pub_key)
+    if key_config.key.pub_key:
+        return bytes.fromhex(key_config.key.pub_key)
     with suppress(CmkmsError):
-        if (marker := read_key_marker(config.home, chain.id)) is not None:
+        if (marker := read_key_marker(config.home, key_config.id)) is not None:
             return marker.key
-        if chain.key.store == "file" and chain.key.path is not None:
-            return load_key_file(chain.key.path).pub_key
+        if key_config.key.store == "file" and key_config.key.path is not None:
+            return load_key_file(key_config.key.path).pub_key
     return b""

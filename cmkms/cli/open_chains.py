@@ -32,7 +32,7 @@ _LOAD_SECONDS: Final = 3.0
 """How long to wait for a key that has not failed yet. The replica checks `config.toml` every 2 s."""
 
 
-def open_key(home: str | None, chain: str | None) -> ReplicaClient:
+def client_for_open_chain(home: str | None, chain: str | None) -> ReplicaClient:
     """Return a client for a command that changes all keys of one chain, after `require_open`.
 
     If `chain` is None, every chain must be open, or the replica would take the only open one for the only one.
@@ -43,7 +43,10 @@ def open_key(home: str | None, chain: str | None) -> ReplicaClient:
 
 def require_unambiguous(home: str | None, chain: str | None) -> None:
     """Raise OperatorError if no chain is named, and only some of the configured chains are open."""
-    if chain is None and (config := saved_config(home)) and len({*config.chain_ids, *config.faulty}) > 1:
+    if chain is not None:
+        return
+    config = saved_config(home)
+    if config and len({*config.chain_ids, *config.faulty}) > 1:
         require_open(home)
 
 
@@ -64,14 +67,16 @@ def require_active(home: str | None, active: Collection[ChainId], distrusted: Co
         distrusted: The replicas that are being removed or replaced, which must not be able to prevent that.
     """
     status = ask_status(home)
-    elsewhere = dict[str, tuple[str, ...]]()
+    active_peers = dict[str, tuple[str, ...]]()
     for peer in status.peers:
-        for guard in peer.guards if peer.id not in distrusted else ():
+        if peer.id in distrusted:
+            continue
+        for guard in peer.guards:
             if guard.state == "armed" and guard.chain_id not in active:
-                elsewhere[guard.chain_id] = (*elsewhere.get(guard.chain_id, ()), peer.id)
-    if inactive := [chain for chain in elsewhere if chain in status.chain_ids]:
-        raise _refusal(ChainInactiveHere(chain, elsewhere[chain]) for chain in inactive)
-    for chain, replicas in elsewhere.items():
+                active_peers[guard.chain_id] = (*active_peers.get(guard.chain_id, ()), peer.id)
+    if inactive := [chain for chain in active_peers if chain in status.chain_ids]:
+        raise _refusal(ChainInactiveHere(chain, active_peers[chain]) for chain in inactive)
+    for chain, replicas in active_peers.items():
         typer.echo(printable(f"warning: {ChainOnlyElsewhere(chain, replicas)}"), err=True)
 
 
@@ -88,13 +93,13 @@ def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Pro
         errors = cluster.load_errors
         config = saved_config(home)
         configured = () if config is None else (*(key.id for key in config.chains), *config.faulty)
-        unopened = [
-            key_id
-            for key_id in dict.fromkeys((*errors, *configured))
-            if key_id not in cluster.guard_problems and not _awaits_generation(config, key_id)
-            if chain is None or chain_of(key_id) == chain_named(chain)
-        ]
-        if errors.keys() >= {*unopened} or time.monotonic() >= deadline:
+        open_keys = cluster.guard_problems.keys()  # Every open key has an entry, even without a problem.
+        key_ids = [*dict.fromkeys((*errors, *configured))]
+        if chain is not None:
+            key_ids = [key_id for key_id in key_ids if chain_of(key_id) == chain_named(chain)]
+        unopened = [key_id for key_id in key_ids if key_id not in open_keys and not _awaits_generation(config, key_id)]
+        is_loading = any(key_id not in errors for key_id in unopened)
+        if not is_loading or time.monotonic() >= deadline:
             return {key_id: Verbatim(errors[key_id]) if key_id in errors else StillLoading() for key_id in unopened}
         time.sleep(STEP_SECONDS)
     return {}

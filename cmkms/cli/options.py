@@ -65,7 +65,9 @@ def parse_given(name: str, text: str, parse: Callable[[str], _Value]) -> _Value:
 
 def _option(setting: Setting) -> Any:
     kind: Any = {Kind.LIST: list[str], Kind.SWITCH: bool}.get(setting.kind, str)
-    name = setting.flag + (f"/--no-{setting.flag.removeprefix('--')}" if setting.kind is Kind.SWITCH else "")
+    name = setting.flag
+    if setting.kind is Kind.SWITCH:
+        name += f"/--no-{setting.flag.removeprefix('--')}"
     return Annotated[kind | None, typer.Option(name, metavar=setting.metavar or None, help=setting.hint)]
 
 
@@ -94,6 +96,7 @@ def takes(
 def _takes(
     options: Mapping[str, Any], kind: type[_Given]
 ) -> Callable[[Callable[Concatenate[_Given, _Own], None]], Callable[..., None]]:
+    """Return a decorator that replaces a command's first parameter with `options` in the signature that Typer reads."""
     keyword = inspect.Parameter.KEYWORD_ONLY
     empty = inspect.Parameter.empty
     defaults = {field.name: empty if field.required else field.default or None for field in fields(kind)}
@@ -101,14 +104,15 @@ def _takes(
     def decorate(command: Callable[Concatenate[_Given, _Own], None]) -> Callable[..., None]:
         def run(*arguments: _Own.args, **values: _Own.kwargs) -> None:
             given = {name: values.pop(name) for name in options}
-            command(convert({name: one for name, one in given.items() if one is not None}, kind), *arguments, **values)
+            specified = {name: value for name, value in given.items() if value is not None}
+            command(convert(specified, kind), *arguments, **values)
 
-        _, *own = inspect.signature(command, eval_str=True).parameters.values()
+        _, *own_parameters = inspect.signature(command, eval_str=True).parameters.values()
         parameters = [
             inspect.Parameter(name, keyword, default=defaults[name], annotation=option)
             for name, option in options.items()
         ]
-        parameters += [parameter.replace(kind=keyword) for parameter in own]
+        parameters += [parameter.replace(kind=keyword) for parameter in own_parameters]
         # List required options first in `--help`.
         parameters.sort(key=lambda parameter: parameter.default is not empty)
         run.__name__ = command.__name__

@@ -125,7 +125,7 @@ def read_status(text: str, where: str) -> NodeStatus:
         ) from None
 
 
-def _get(address: HostPort, where: str) -> str:
+def _get(address: HostPort, url: str) -> str:
     # These import asyncio, which would slow the start of every command.
     from cmkms.common.dns import ResolveError, host_named  # noqa: PLC0415
     from cmkms.common.tcp import dial_blocking  # noqa: PLC0415
@@ -138,14 +138,15 @@ def _get(address: HostPort, where: str) -> str:
         with connection.getresponse() as response:
             content = response.read(MAX_ANSWER_BYTES + 1)
     except ResolveError as error:
-        raise UnavailableError(f"cannot get the status from {where}: {error}") from None
+        raise UnavailableError(f"cannot get the status from {url}: {error}") from None
     except (OSError, HTTPException) as error:
-        why = getattr(error, "strerror", None) or str(error) or type(error).__name__
+        description = str(error) or type(error).__name__
+        reason = getattr(error, "strerror", None) or description
         raise UnavailableError(
-            f"cannot get the status from {where}: {why}; check that a replica is listening there"
+            f"cannot get the status from {url}: {reason}; check that a replica is listening there"
         ) from None
     finally:
         connection.close()
     if response.status != HTTPStatus.OK or len(content) > MAX_ANSWER_BYTES:
-        raise UnavailableError(f"cannot get the status from {where}: HTTP {response.status} {response.reason}")
+        raise UnavailableError(f"cannot get the status from {url}: HTTP {response.status} {response.reason}")
     return content.decode("utf-8", "replace")

@@ -28,20 +28,23 @@ def aligned(names: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> Iterator
         yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
 
 
-def most_common(troubles: Mapping[KeyId, str]) -> str:
+def most_common(problems: Mapping[KeyId, str]) -> str:
     """Return the most common problem, without listing the affected chains, since that list changes constantly."""
-    text, chains = max(group_by_message(troubles.items()).items(), key=lambda one: len(one[1]), default=("", [""]))
+    groups = group_by_message(problems.items())
+    text = max(groups, key=lambda message: len(groups[message]), default="")
+    chains = groups.get(text, [])
     return text.replace("CHAIN", chains[0]) if len(chains) == 1 else text
 
 
 def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[Finding]:
     """Sort doctor findings by severity, merging those that several chains have in common."""
-    found = [*findings]
+    all_findings = [*findings]
     shown = dict[tuple[str, str], None]()
     for kind in ("bad", "doubt", "good"):
-        new = dict.fromkeys(_subject(finding, chains) for finding in found if finding.kind == kind)
+        new = dict.fromkeys(_subject(finding, chains) for finding in all_findings if finding.kind == kind)
         for line in summarize_problems(pair for pair in new if pair not in shown):
-            yield Finding(kind, *line.split(": ", 1))
+            subject, text = line.split(": ", 1)
+            yield Finding(kind, subject, text)
         shown |= new
 
 
@@ -50,5 +53,9 @@ def _subject(finding: Finding, chains: Sequence[str]) -> tuple[str, str]:
     first, _, rest = finding.text.partition(": ")
     if first in chains:
         return first, rest
-    words = re.split(r"[ ,]", finding.text) if finding.about in _OF_A_CHAIN else []
-    return next((chain for chain in chains if chain in words), finding.about), finding.text
+    if finding.about in _OF_A_CHAIN:
+        words = re.split(r"[ ,]", finding.text)
+        for chain in chains:
+            if chain in words:
+                return chain, finding.text
+    return finding.about, finding.text

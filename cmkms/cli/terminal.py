@@ -77,11 +77,13 @@ def _adapted(text: str) -> str:
     return adapt_advice(text)
 
 
-def _with_prefix(found: re.Match[str]) -> str:
+def _with_prefix(match: re.Match[str]) -> str:
     """Add the current user and home to a command that appears in a message."""
-    if _WITHOUT_HOME.match(found[1]) or "--home" in found[1] or "--help" in found[1]:
-        return found[0]
-    return f"`{CommandPrefix.before}cmkms {found[1]}{CommandPrefix.after}`"
+    arguments = match[1]
+    is_complete = "--home" in arguments or "--help" in arguments
+    if is_complete or _WITHOUT_HOME.match(arguments):
+        return match.group()
+    return f"`{CommandPrefix.before}cmkms {arguments}{CommandPrefix.after}`"
 
 
 def print_json(value: object) -> None:
@@ -90,15 +92,15 @@ def print_json(value: object) -> None:
 
 def print_findings(findings: Iterable[Finding], output: OutputFormat) -> None:
     """Print doctor findings as they arrive, and exit with 1 if any is an error."""
-    found: list[Finding] = []
+    collected: list[Finding] = []
     for finding in findings:
-        found.append(finding)
+        collected.append(finding)
         if output == "text":
             word, color = _FINDING_LABELS[finding.kind]
             typer.echo(f"{typer.style(f'{word:8}', fg=color)}{printable(finding.about)}: {printable(finding.text)}")
     if output == "json":
-        print_json([asdict(finding) | {"text": _adapted(shorten(finding.text))} for finding in found])
-    if any(finding.kind == "bad" for finding in found):
+        print_json([asdict(finding) | {"text": _adapted(shorten(finding.text))} for finding in collected])
+    if any(finding.kind == "bad" for finding in collected):
         raise typer.Exit(EXIT_FAILED)
 
 
@@ -124,8 +126,11 @@ def confirm_by_chain_id(key_id: KeyId, confirmed: str | None, what: str, *, yes:
     """
     from cmkms.core.votes.names import chain_of, signs_for  # noqa: PLC0415 - keeps `--help` fast
 
-    typed = key_id if yes and confirmed is None else confirmed
-    if typed is None:
+    if confirmed is not None:
+        typed = confirmed
+    elif yes:
+        typed = key_id
+    else:
         with _prompting(f"--confirm {quote(chain_of(key_id))}"):
             typed = typer.prompt(f"Type the chain ID to {what}", err=True)
     if not signs_for(key_id, typed):

@@ -75,47 +75,56 @@ def add(
     To prepare a hard fork, pass the address that the old chain uses, and no key. The new chain gets the old one's key
     and settings, and the replica signs for whichever of the two the node is running.
     """
-    at = home_at(home)
+    replica_home = home_at(home)
     key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
     check_new_ids(key_id)
     addresses = [parse_given("--validator-addr", addr, parse_validator_addr) for addr in validator_addr]
-    before = _read_config(at)
+    old_content = _read_config(replica_home)
     config = saved_config(home)
-    fork = config and HardFork.find(config, key_id, addresses)
-    inherits_key = key is None and not new_key and not _has_later_key(at, key_id)
+    fork = HardFork.find(config, key_id, addresses) if config else None
+    inherits_key = key is None and not new_key and not _has_later_key(replica_home, key_id)
     if fork and inherits_key:
-        reference = fork.key.written(at.path)
-        whole = None
+        reference = fork.key.written(replica_home.path)
+        whole_key = None
     else:
-        reference, whole = _choose_key(at, key_id, key, new_key=new_key)
+        reference, whole_key = _choose_key(replica_home, key_id, key, new_key=new_key)
     values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": reference}
-    values |= fork.settings if fork else {}
+    if fork:
+        values |= fork.settings
     if rpc:
         urls = [parse_given("--rpc", url, parse_rpc) for url in rpc]
         values["rpc"] = urls[0] if len(urls) == 1 else urls
-    content, lines = with_chain(before, values)
+    content, lines = with_chain(old_content, values)
     # Ignore errors in other chains' settings, which this change did not cause.
-    if why := load_running_config(Flags(home=str(at.path)), os.environ, content).faulty.get(key_id):
-        raise OperatorError(why)
+    if error := load_running_config(Flags(home=str(replica_home.path)), os.environ, content).faulty.get(key_id):
+        raise OperatorError(error)
     if fork:
-        _prepare_fork(fork, chain, whole, inherits_key=inherits_key)
-    if whole is not None:
-        make_private_dir((own := at.chain_key_file(key_id)).parent)
-        write_key_file(own, whole)
+        _prepare_fork(fork, chain, whole_key, inherits_key=inherits_key)
+    if whole_key is not None:
+        key_file = replica_home.chain_key_file(key_id)
+        make_private_dir(key_file.parent)
+        write_key_file(key_file, whole_key)
         if new_key:
             typer.echo(
-                f"Generated {own}. Back it up offline, and pass it to this command on the other hosts with --key."
+                f"Generated {key_file}. Back it up offline, and pass it to this command on the other hosts with --key."
             )
-    new_nodes = [str(addr) for addr in addresses if not (config and config.chains_at(addr))]
-    for warning in displacement_warning(new_nodes) if new_nodes else ():
-        undo = f"cmkms chain remove {shlex.quote(chain)}"
-        typer.echo(f"{warning}\nA running replica dials the node from now on. To undo that, run: {undo}", err=True)
+    new_nodes = [str(addr) for addr in addresses if config is None or not config.chains_at(addr)]
+    if new_nodes:
+        _warn_of_displacement(chain, new_nodes)
     _write_config(
-        at, content, f"Add the following to config.toml. The replica will load it without a restart:\n\n{lines}"
+        replica_home,
+        content,
+        f"Add the following to config.toml. The replica will load it without a restart:\n\n{lines}",
     )
     if rpc and len(rpc) > 1:
         typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload(home, chain, is_served=True)
+
+
+def _warn_of_displacement(chain: str, new_nodes: list[str]) -> None:
+    undo = f"cmkms chain remove {shlex.quote(chain)}"
+    for warning in displacement_warning(new_nodes):
+        typer.echo(f"{warning}\nA running replica dials the node from now on. To undo that, run: {undo}", err=True)
 
 
 def _prepare_fork(fork: HardFork, chain: str, given: WholeKey | None, *, inherits_key: bool) -> None:
@@ -135,16 +144,17 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
 
     The chain's key and guard are kept, so `cmkms chain add` can resume with them later.
     """
-    at = home_at(home)
-    before = _read_config(at)
-    config = load_running_config(Flags(home=str(at.path)), os.environ)
+    replica_home = home_at(home)
+    old_content = _read_config(replica_home)
+    config = load_running_config(Flags(home=str(replica_home.path)), os.environ)
     ids = config.chain_ids
     # A host that was set up after a key rotation may list the chain under the rotated key's ID.
-    names = (chain, *keys_of(chain_named(chain), (*read_rotated_keys(at), *(key.id for key in config.chains))))
-    content = next((text for name in names if (text := without_chain(before, name)) is not None), None)
+    key_ids = [*read_rotated_keys(replica_home), *(key.id for key in config.chains)]
+    content = _without_first_listed(old_content, [chain, *keys_of(chain_named(chain), key_ids)])
+    # A chain that was already deleted from the file by hand can still be removed from the running replica.
     if content is None and (chain in ids or chain not in _served(home)):
         raise OperatorError(
-            f"cannot remove chain {chain} from {at.config_file}; the configured chains are {', '.join(ids)}"
+            f"cannot remove chain {chain} from {replica_home.config_file}; the configured chains are {', '.join(ids)}"
         )
     if content is not None and ids == (chain,) and not config.faulty:
         raise OperatorError(
@@ -152,14 +162,24 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
             "chain ID, first run `cmkms chain add CHAIN --validator-addr ADDR` with the new ID and the same address"
         )
     if content is not None:
-        load_running_config(Flags(home=str(at.path)), os.environ, content)
+        load_running_config(Flags(home=str(replica_home.path)), os.environ, content)  # Raises if the edit is invalid.
     confirm(f"Stop signing for {chain} on this host?", yes=yes)
     if content is not None:
-        _write_config(at, content, f"Remove the settings for {chain} from config.toml, then run this command again")
+        _write_config(
+            replica_home, content, f"Remove the settings for {chain} from config.toml, then run this command again"
+        )
     _reload(home, chain, is_served=False)
     if shares := duplicate_shares(config, chain_named(chain)):
         typer.echo("Another chain has the same key, and this chain's shares of it are no longer renewed.")
         typer.echo(f"If you will never resume {chain}, delete them: shred -u {shlex.join(map(str, shares))}")
+
+
+def _without_first_listed(content: str, names: list[str]) -> str | None:
+    """Return the text of config.toml without the first of these chains that can be removed, or None if none can."""
+    for name in names:
+        if (edited := without_chain(content, name)) is not None:
+            return edited
+    return None
 
 
 def _served(home: str | None) -> tuple[str, ...]:
@@ -175,31 +195,36 @@ def list_chains(home: HomeDir = None, output: Output = OutputFormat.TEXT) -> Non
     """List the chains on this host and their status."""
     status = ask_status(home)
     if output is OutputFormat.JSON:
-        print_json([{"chain": one.chain_id, "validator": one.address, "state": _state(one)} for one in status.chains])
+        print_json(
+            [{"chain": chain.chain_id, "validator": chain.address, "state": _state(chain)} for chain in status.chains]
+        )
         return
-    width = max((len(one.chain_id) for one in status.chains), default=0)
-    for one in status.chains:
-        typer.echo(printable(f"{one.chain_id:{width}}  {_state(one)}"))
+    width = max((len(chain.chain_id) for chain in status.chains), default=0)
+    for chain in status.chains:
+        typer.echo(printable(f"{chain.chain_id:{width}}  {_state(chain)}"))
 
 
 def _state(chain: ChainStatus) -> str:
     if chain.jail:
         return chain.notice
-    if chain.can_sign and chain.inclusion and chain.is_on_standby:
+    if not chain.can_sign:
+        return chain.waiting_for
+    if chain.inclusion and chain.is_on_standby:
         return f"can sign; {chain.inclusion.text}"
-    return "can sign" if chain.can_sign else chain.waiting_for
+    return "can sign"
 
 
 def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) -> tuple[str, WholeKey | None]:
     """Return the `key` setting for config.toml, and the key to write to the home directory, if any."""
-    own = home.chain_key_file(key_id)
-    reference = str(own.relative_to(home.path))
+    key_file = home.chain_key_file(key_id)
+    reference = str(key_file.relative_to(home.path))
     if new_key:
-        if key is not None or not is_missing(own):
-            raise OperatorError(f"--generate-key: {key or own} already exists; omit this option to use that key")
+        if key is not None or not is_missing(key_file):
+            raise OperatorError(f"--generate-key: {key or key_file} already exists; omit this option to use that key")
         return reference, generate_key(ED25519)
     if key is None:
-        if is_missing(own) and is_missing(home.shares_marker(key_id)) and not _has_later_key(home, key_id):
+        lacks_key_and_shares = is_missing(key_file) and is_missing(home.shares_marker(key_id))
+        if lacks_key_and_shares and not _has_later_key(home, key_id):
             raise OperatorError(
                 f"no key for {key_id}; pass the same key on every host with --key FILE. For a new validator, use "
                 "--generate-key on the first host"
@@ -207,30 +232,33 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
         return reference, None
     file = Path(key).expanduser()
     if ":" in key and not os.path.lexists(file):  # The working directory may be unreadable.
-        return key, None
+        return key, None  # It is a reference to a key store.
     if is_missing(file):
         raise OperatorError(f"--key {key}: no such file")
-    whole = load_key_file(file)
-    if is_missing(own):
-        return reference, whole
-    if load_key_file(own).pub_key != whole.pub_key:
+    whole_key = load_key_file(file)
+    if is_missing(key_file):
+        return reference, whole_key
+    if load_key_file(key_file).pub_key != whole_key.pub_key:
         raise OperatorError(
-            f"{own} holds a different key for {key_id}, which may have been used to sign; move it out of the way first"
+            f"{key_file} holds a different key for {key_id}, which may have been used to sign; move it out of the way "
+            "first"
         )
     return reference, None
 
 
 def _has_later_key(home: Home, key_id: KeyId) -> bool:
+    """Return True if a rotation has left this home with a live key for the chain."""
     stored = read_rotated_keys(home)
     return any(stored[later].key and not stored[later].has_ended for later in keys_of(chain_of(key_id), stored))
 
 
 def _read_config(home: Home) -> str:
     """Read config.toml for editing, or raise OperatorError if the chain is set by a flag or environment variable."""
-    given = given_outside_file(Flags(), os.environ)
-    if found := given.get(CHAIN_ID.variables[0]):
+    overrides = given_outside_file(Flags(), os.environ)
+    if override := overrides.get(CHAIN_ID.variables[0]):
+        _, source = override
         raise OperatorError(
-            f"this replica's chain is set by {found[1]}. Move chain_id, validator_addr and related settings to "
+            f"this replica's chain is set by {source}. Move chain_id, validator_addr and related settings to "
             f"{home.config_file}, restart the replica without those flags or variables, and try again"
         )
     return read_config_text(home.config_file)
@@ -247,6 +275,7 @@ def _write_config(home: Home, content: str, instead: str) -> None:
 
 
 def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
+    """Have the replica reload its settings, and wait until it has added (`is_served`) or removed the chain."""
     replica = ReplicaClient(home)
     try:
         replica.call(Reload(removed=None if is_served else chain))
@@ -255,10 +284,13 @@ def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
         return
 
     def loaded() -> ChainStatus | None:
-        chains = {one.chain_id: one for one in ask_status(home).chains}
+        chains = {listed.chain_id: listed for listed in ask_status(home).chains}
+        shown = chains.get(ChainId(chain))
         # The status lists a served `net#2` as `net`. After a removal, however, `net` may be a different chain.
-        shown = chains.get(ChainId(chain)) or (chains.get(chain_named(chain)) if is_served else None)
-        if (shown is not None) != is_served:
+        if shown is None and is_served:
+            shown = chains.get(chain_named(chain))
+        is_listed = shown is not None
+        if is_listed != is_served:
             raise NotYetError("the replica has not reloaded its configuration yet")
         return shown
 

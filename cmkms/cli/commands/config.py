@@ -41,11 +41,12 @@ def check(flags: Flags) -> None:
     Checks flags, environment variables and config.toml. Exits with 0 if `cmkms start` can use them, or with 2 if not.
     """
     config = load_config(flags, os.environ)
-    chains: list[LoadedKey] = []
-    findings = [*diagnose_home(config), *diagnose_chains(config, chains)]
-    faults = dict.fromkeys(finding.text for finding in findings if finding.kind == "bad")
-    if faults := faults | dict.fromkeys(str(why) for chain in chains if (why := why_not_started(chain.files))):
-        raise OperatorError("\n".join(faults))
+    loaded_keys: list[LoadedKey] = []
+    findings = [*diagnose_home(config), *diagnose_chains(config, loaded_keys)]  # The latter fills `loaded_keys`.
+    faults = [finding.text for finding in findings if finding.kind == "bad"]
+    faults += [str(problem) for key in loaded_keys if (problem := why_not_started(key.files))]
+    if faults:
+        raise OperatorError("\n".join(dict.fromkeys(faults)))
     members = stored_members(config)
     count = len(members)
     names = ", ".join(members)
@@ -88,35 +89,38 @@ def doctor(
     """
     harden_process()
     config = load_running_config(flags, os.environ)
-    found = _diagnose(config, rpc)
+    findings = _diagnose(config, rpc)
     if len(config.chain_ids) > 1 and output is OutputFormat.TEXT:
-        found = worst_first(found, [*config.faulty, *config.chain_ids])
-    print_findings(found, output)
+        findings = worst_first(findings, [*config.faulty, *config.chain_ids])
+    print_findings(findings, output)
 
 
 def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
-    chains: list[LoadedKey] = []
+    loaded_keys: list[LoadedKey] = []
     on_standby: set[str] = set()
-    yield from (Finding("bad", chain, why) for chain, why in config.faulty.items())
+    yield from (Finding("bad", chain, error) for chain, error in config.faulty.items())
     yield from diagnose_home(config)
-    yield from diagnose_chains(config, chains)
+    yield from diagnose_chains(config, loaded_keys)  # This fills `loaded_keys`.
     yield from diagnose_machine(config)
     try:
-        running = ask_status(str(config.home.path))
+        status = ask_status(str(config.home.path))
     except CmkmsError as error:
         hangs = isinstance(error.__context__, TimeoutError)
         yield Finding("bad" if hangs else "doubt", "replica", str(error))
-        yield from map(diagnose_guard, chains)
+        yield from map(diagnose_guard, loaded_keys)
         if not hangs:  # A hung replica still holds its ports and connections.
             yield from asyncio.run(diagnose_network(config))
     else:
-        yield from diagnose_cluster(running)
-        disabled = {chain.chain_id for chain in running.chains if chain.guard.fuse and not running.peers}
-        yield from (diagnose_guard(chain) for chain in chains if chain.config.chain_id in disabled)
-        on_standby = {chain.chain_id for chain in running.chains if chain.is_on_standby}
-    for chain in chains:
-        if (name := chain.config.chain_id) not in on_standby and chain.config == stored_key_in_use(config, name):
-            yield from diagnose_witnesses(chain)
-    given = dict.fromkeys(url for chain in config.chains for url in chain.rpc)
-    for url in given if rpc is None else filter(None, [parse_given("--rpc", rpc, parse_rpc)]):
-        yield from diagnose_validators(url, chains)
+        yield from diagnose_cluster(status)
+        disabled = {chain.chain_id for chain in status.chains if chain.guard.fuse and not status.peers}
+        yield from (diagnose_guard(key) for key in loaded_keys if key.config.chain_id in disabled)
+        on_standby = {chain.chain_id for chain in status.chains if chain.is_on_standby}
+    for key in loaded_keys:
+        chain_id = key.config.chain_id
+        if chain_id not in on_standby and key.config == stored_key_in_use(config, chain_id):
+            yield from diagnose_witnesses(key)
+    if rpc is None:
+        for url in dict.fromkeys(url for chain in config.chains for url in chain.rpc):
+            yield from diagnose_validators(url, loaded_keys)
+    elif url := parse_given("--rpc", rpc, parse_rpc):  # An empty --rpc skips this check.
+        yield from diagnose_validators(url, loaded_keys)

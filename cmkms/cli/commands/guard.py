@@ -20,7 +20,7 @@ from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.height_confirmation import confirm_height
 from cmkms.cli.migration.export import WHERE_TO, ExportFormat, render_for
-from cmkms.cli.open_chains import open_key
+from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import (
     Chain,
     ChainAgain,
@@ -84,6 +84,7 @@ state = typer.Typer()
 
 
 def _fields(report: GuardReport) -> dict[str, Any]:
+    """Return a guard's JSON fields. Those that come from its record are None if the record is unreadable."""
     record = report.record
     disabled = report.disabled
     return {
@@ -117,6 +118,7 @@ def _watermark(record: GuardRecord) -> str:
 
 
 def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
+    """Yield the label and value of each line. The caller omits those with an empty value."""
     record = report.record
     disabled = report.disabled
     yield "chain", report.key_id
@@ -145,11 +147,12 @@ def show_guard(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     if output is OutputFormat.JSON:
         print_json([_fields(report) for report in reports])
     else:
-        sections = (
-            (f"{name:9}  {printable(text)}" for name, text in _text_fields(report) if text) for report in reports
-        )
-        typer.echo("\n\n".join(map("\n".join, sections)))
+        typer.echo("\n\n".join(map(_format_report, reports)))
     _fail_if_lost(all_files, reports)
+
+
+def _format_report(report: GuardReport) -> str:
+    return "\n".join(f"{name:9}  {printable(text)}" for name, text in _text_fields(report) if text)
 
 
 def _fail_if_lost(all_files: list[GuardFiles], reports: list[GuardReport]) -> None:
@@ -169,8 +172,11 @@ def verify(chain: MaybeChain = None, home: HomeDir = None) -> None:
     """
     reports = [inspect_guard(loaded.files) for loaded in load_chains(home, chain)]
     for report in reports:
-        good = [f"ok, at {report.record.hrs}"] if report.record and not report.problems else []
-        for line in (*good, *report.problems, *(f"damage: {damage}" for damage in report.damage)):
+        lines = [*map(str, report.problems)]
+        if report.record and not report.problems:
+            lines.append(f"ok, at {report.record.hrs}")
+        lines += [f"damage: {damage}" for damage in report.damage]
+        for line in lines:
             typer.echo(f"{report.key_id}: {printable(line)}")
     if any(report.problems for report in reports):
         raise typer.Exit(EXIT_FAILED)
@@ -189,8 +195,10 @@ def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
         print_json([{name: _fields(report)[name] for name in shown} for report in reports])
     else:
         for report in reports:
-            record = None if report.successors else report.record
-            text = "; ".join(map(str, report.problems)) if record is None else _watermark(record)
+            if report.record is None or report.successors:
+                text = "; ".join(map(str, report.problems))
+            else:
+                text = _watermark(report.record)
             typer.echo(f"{report.key_id}: {printable(text)}")
     _fail_if_lost(all_files, reports)
 
@@ -232,18 +240,16 @@ def replace(
         )
     broken = [key for key in keys if _is_broken(key.files)]
     has_height = from_state is not None or above is not None or lower
-    if not has_height and not (in_use.alone and guard_recovery.may_have_been_active(in_use)):
-        chosen = broken or [key for key in keys if key is keys[0] or guard_recovery.may_have_been_active(key.files)]
-        _give_up([key.files for key in chosen], confirm, yes=yes)
+    if not has_height and not _needs_height(in_use):
+        to_discard = broken or _in_use_or_active(keys)
+        _discard_guards([key.files for key in to_discard], confirm, yes=yes)
         return
     if (from_state is None) == (above is None):
         raise OperatorError("specify the last signed height with either --from-state FILE or --above HEIGHT")
-    if above is not None and not lower and (newest := _newest_block(keys[0])) > above:
-        raise OperatorError(
-            f"--above {above}: the chain is at height {newest}, and the key may have signed up to that point; specify "
-            "a greater height"
-        )
-    plans = _plan_replacements(keys, broken, from_state or above or 0, lowers=lower)
+    if above is not None and not lower:
+        _require_not_behind_chain(keys[0], above)
+    source = from_state if from_state is not None else above or 0
+    plans = _plan_replacements(keys, broken, source, lowers=lower)
     for _, plan in plans:
         typer.echo(
             f"chain       {chain}\nold guard   {plan.readable.hrs if plan.readable else 'unreadable'}\nnew "
@@ -257,8 +263,8 @@ def replace(
             err=True,
         )
     typer.echo("This replica is standalone. Continue only if no other replica or node signs with this key.", err=True)
-    what = "make its guard forget what it has signed" if lower else "replace its guard"
-    confirm_by_chain_id(in_use.key_id, confirm, what, yes=yes)
+    purpose = "make its guard forget what it has signed" if lower else "replace its guard"
+    confirm_by_chain_id(in_use.key_id, confirm, purpose, yes=yes)
     sign = signs(load_identity(in_use.home.identity_file).seed)
     for files, plan in plans:
         record = guard_recovery.replace_guard(files, Disk(), plan, sign)
@@ -267,9 +273,31 @@ def replace(
         typer.echo("Start the replica within a minute. After that, it cannot tell the reset from a restore.", err=True)
 
 
+def _needs_height(files: GuardFiles) -> bool:
+    """Return True if the guard may have signed, and has no peers that could supply its watermark."""
+    return files.alone and guard_recovery.may_have_been_active(files)
+
+
+def _in_use_or_active(keys: Sequence[LoadedKey]) -> list[LoadedKey]:
+    """Return the key in use, which comes first, and any other whose guard may have been active."""
+    in_use, *others = keys
+    return [in_use, *(key for key in others if guard_recovery.may_have_been_active(key.files))]
+
+
+def _require_not_behind_chain(key: LoadedKey, above: int) -> None:
+    newest = _newest_block(key)
+    if newest > above:
+        raise OperatorError(
+            f"--above {above}: the chain is at height {newest}, and the key may have signed up to that point; specify "
+            "a greater height"
+        )
+
+
 def _is_broken(files: GuardFiles) -> bool:
     report = inspect_guard(files)
-    return bool(report.problems) and (report.disabled is not None or guard_recovery.may_have_been_active(files))
+    if not report.problems:
+        return False
+    return report.disabled is not None or guard_recovery.may_have_been_active(files)
 
 
 def _plan_replacements(
@@ -279,10 +307,13 @@ def _plan_replacements(
 
     If there are none, plan one for the key that signed `source`.
     """
-    signer = signer_of(source, keys) if isinstance(source, Path) else keys[0]
-    height = source if isinstance(source, int) else guard_recovery.read_state(signer.files, source).hrs.height
-    records = ((key, inspect_guard(key.files).record) for key in keys if lowers)
-    too_high = [key for key, record in records if record is not None and record.hrs.height > height]
+    if isinstance(source, Path):
+        signer = signer_of(source, keys)
+        height = guard_recovery.read_state(signer.files, source).hrs.height
+    else:
+        signer = keys[0]
+        height = source
+    too_high = [key for key in keys if _is_above(key.files, height)] if lowers else []
     chosen = [key for key in keys if key in broken or key in too_high] or [signer]
     return [
         (key.files, guard_recovery.plan_replacement(key.files, source if key is signer else height, lowers=lowers))
@@ -290,13 +321,18 @@ def _plan_replacements(
     ]
 
 
+def _is_above(files: GuardFiles, height: int) -> bool:
+    record = inspect_guard(files).record
+    return record is not None and record.hrs.height > height
+
+
 def _newest_block(loaded: LoadedKey) -> int:
     readers = (ValidatorReader(NodeRpc(url), loaded.config.id, loaded.key.address) for url in loaded.config.rpc)
     return max((reader.read().report.height for reader in readers), default=0)
 
 
-def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) -> None:
-    answered = any(map(guard_recovery.may_have_been_active, guards))
+def _discard_guards(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) -> None:
+    may_have_signed = any(map(guard_recovery.may_have_been_active, guards))
     for files in guards:
         report = inspect_guard(files)
         _print_guard(files, report)
@@ -318,12 +354,11 @@ def _give_up(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) ->
         for path in guard_recovery.give_up_guard(files, Disk()):
             typer.echo(f"kept: {path}")
     chain = guards[0].chain_id
-    then = (
-        (f", then run this on an active member: cmkms cluster change {quote(chain)}")
-        if answered
-        else (" to create a new guard for activation")
-    )
-    typer.echo(f"{chain}: guard discarded. Start this replica{then}")
+    if may_have_signed:
+        next_step = f", then run this on an active member: cmkms cluster change {quote(chain)}"
+    else:
+        next_step = " to create a new guard for activation"
+    typer.echo(f"{chain}: guard discarded. Start this replica{next_step}")
 
 
 def _print_guard(files: GuardFiles, report: GuardReport) -> None:
@@ -365,8 +400,8 @@ def retry_activation(
         "Continue only if no replica has an active guard; check with `cmkms guard show` on each replica.", err=True
     )
     confirm_by_chain_id(files.key_id, confirm, "discard this replica's guard", yes=yes)
-    aside = guard_recovery.restart_activation(files, Disk())
-    typer.echo(f"{files.key_id}: moved the guard to {aside.name}; the next start will create a new one")
+    moved_to = guard_recovery.restart_activation(files, Disk())
+    typer.echo(f"{files.key_id}: moved the guard to {moved_to.name}; the next start will create a new one")
     if not files.alone:
         typer.echo(
             "Do the same on every other replica that is waiting for this activation, then start them all.", err=True
@@ -435,13 +470,13 @@ def import_state(
     Stop the replica first. This never lowers the guard.
     """
     files = signer_of(file, load_keys(home, chain)).files
-    done = guard_recovery.import_state(files, Disk(), file)
+    result = guard_recovery.import_state(files, Disk(), file)
     _warn_of_limits(files)
-    if done.moved:
-        blocked = _BLOCKED if done.sealed else ""
-        typer.echo(f"{chain}: raised the guard from {done.before} to {done.after}{blocked}")
+    if result.moved:
+        blocked = _BLOCKED if result.sealed else ""
+        typer.echo(f"{chain}: raised the guard from {result.before} to {result.after}{blocked}")
     else:
-        typer.echo(f"{chain}: the guard is already at {done.before}; nothing to raise")
+        typer.echo(f"{chain}: the guard is already at {result.before}; nothing to raise")
 
 
 def _warn_of_limits(files: GuardFiles) -> None:
@@ -471,13 +506,13 @@ def export(
     """
     signer = ExportFormat(to) if to in tuple(ExportFormat) else ExportFormat.COMETBFT
     if to is not None and to != signer:
-        if "." not in to and (meant := get_close_matches(to.lower(), tuple(ExportFormat), 1, _TYPO_SIMILARITY)):
+        if "." not in to and (suggestions := get_close_matches(to.lower(), tuple(ExportFormat), 1, _TYPO_SIMILARITY)):
             raise OperatorError(
-                f"--to {to}: did you mean {meant[0]}? To write to a file with this name, use --out {to}"
+                f"--to {to}: did you mean {suggestions[0]}? To write to a file with this name, use --out {to}"
             )
         out = Path(to)  # compatibility with the first release
-    in_use, *others = load_keys(home, chain, all_keys=True)
-    keys = [in_use, *(key for key in others if guard_recovery.may_have_been_active(key.files))]
+    keys = _in_use_or_active(load_keys(home, chain, all_keys=True))
+    in_use = keys[0]
     for key in keys:
         guard_recovery.refuse_export(key.files)
     if out is not None:
@@ -563,7 +598,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
 
     Raises UnavailableError if a node is still connected or if no majority responds.
     """
-    replica = open_key(home, chain_id)
+    replica = client_for_open_chain(home, chain_id)
     request = ExportKey()
 
     def export() -> ExportReply:
@@ -587,11 +622,11 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
     exported = Deadline(_LEAVING_SECONDS).wait_for(export)
     status = ask_status(home)
     (chain,) = status.only(chain_id).chains
+    guards = [guard for member in status.replicas if member.connected for guard in member.guards]
+    active = [guard for guard in guards if guard.chain_id == chain_id and guard.state == "armed"]
     watermarks = [
         HRS(guard.height, guard.round, Step(guard.step))
-        for replica in status.replicas
-        for guard in replica.guards
-        if replica.connected and (guard.chain_id, guard.state) == (chain_id, "armed")
+        for guard in active
         if guard.generation == chain.guard.generation
     ]
     members = chain.guard.members

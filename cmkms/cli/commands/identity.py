@@ -35,8 +35,8 @@ def show(
     The fingerprint is the replica's public identity key. The ID and address come from config.toml, which does not have
     to be complete.
     """
-    place, own_id, addr = find_own_entry(Flags(home=home, id=replica_id, raft_addr=raft_addr), os.environ)
-    identity = load_identity(place.identity_file)
+    replica_home, own_id, addr = find_own_entry(Flags(home=home, id=replica_id, raft_addr=raft_addr), os.environ)
+    identity = load_identity(replica_home.identity_file)
     pin = identity.public_key.hex()
     line = f"{own_id or 'ID'}={addr or 'HOST:PORT'}#{pin}"
     if output is OutputFormat.JSON:

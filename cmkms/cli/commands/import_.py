@@ -10,7 +10,7 @@ import re
 import shlex
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import partial, reduce
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -61,7 +61,7 @@ class _Imported(Struct, frozen=True):
     key: WholeKey | None
     why_no_key: str
     nodes: tuple[str, ...]
-    found: tuple[ForeignChain, ...]
+    sources: tuple[ForeignChain, ...]
     last: HRS
     where: str
     """The file that contains the last signed height, or the reason that there is none."""
@@ -79,27 +79,32 @@ class _Imported(Struct, frozen=True):
         """Where the key was found, or None if it was not."""
         if self.device:
             return self.device.description
-        return ", ".join(dict.fromkeys(map(str, key_files(list(self.found))))) if self.key else None
+        if not self.key:
+            return None
+        paths = dict.fromkeys(str(path) for path in key_files(list(self.sources)))
+        return ", ".join(paths)
 
     @property
     def old_ports(self) -> set[int]:
         """The TCP ports that the other signer dials, even if --validator-addr overrides its addresses."""
         ports: set[int] = set()
-        for chain in self.found:
+        for chain in self.sources:
             for addr in chain.nodes:
                 with suppress(ValueError):
                     ports.add(parse_validator_addr(addr).port)
-        return ports - {0}
+        return ports - {0}  # A Unix socket has no port.
 
     @property
     def gaps(self) -> list[str]:
         """Descriptions of the information that the operator still has to provide."""
-        missing = {
-            self.why_no_key: not self.key and not self.place,
-            "its node's address is unknown": not self.nodes,
-            f"its last signed height is unknown: {self.where}": self.last == NEVER,
-        }
-        return [what for what, is_missing in missing.items() if is_missing]
+        gaps: list[str] = []
+        if not self.key and not self.place:
+            gaps.append(self.why_no_key)
+        if not self.nodes:
+            gaps.append("its node's address is unknown")
+        if self.last == NEVER:
+            gaps.append(f"its last signed height is unknown: {self.where}")
+        return gaps
 
 
 @takes_settings(without=("home", "id", "peer"))
@@ -131,14 +136,17 @@ def import_(
     --validator-addr values as CHAIN=ADDRESS.
     """
     harden_process()
-    found = find_chains(paths)
-    ids: list[str | None] = list(dict.fromkeys(chain.id for chain in found if chain.id is not None))
+    sources = find_chains(paths)
+    ids: list[str | None] = list(dict.fromkeys(chain.id for chain in sources if chain.id is not None))
     ids = ids or [flags.chain_id]
     if flags.chain_id not in {None, *ids}:
         raise OperatorError(f"--chain-id {flags.chain_id}: no such chain; found {', '.join(map(str, ids))}")
     wanted = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
-    _check_named_keys([chain for chain in found if chain.id in {None, *wanted}])
-    chains = [_read_chain(chain_id, [chain for chain in found if chain.id in {None, chain_id}]) for chain_id in wanted]
+    # A source without a chain ID, such as a plain key file, applies to every chain.
+    _check_named_keys([chain for chain in sources if chain.id in {None, *wanted}])
+    chains = [
+        _read_chain(chain_id, [chain for chain in sources if chain.id in {None, chain_id}]) for chain_id in wanted
+    ]
     given_nodes = _per_chain("--validator-addr", flags.validator_addr, wanted)
     chains = [replace(chain, nodes=given_nodes[chain.id] or chain.nodes) for chain in chains]
     if len(chains) > 1:
@@ -152,48 +160,64 @@ def import_(
         return
     homes = _home_set(flags, node or [_SINGLE_NODE], out, chains, in_shares=shares)
     make_homes(homes)
-    made = ", ".join(str(homes.path(node)) for node in homes.nodes)
-    what = "a share of " if homes.threshold else ""
+    _print_result(homes, chains, paths)
+
+
+def _print_result(homes: HomeSet, chains: list[_Imported], paths: list[Path]) -> None:
+    """Say which homes were created from the files at `paths`, and what to do next."""
+    created = ", ".join(str(homes.path(replica)) for replica in homes.replicas)
     in_device = ", ".join(chain.place for chain in chains if chain.place)
-    keys = "the keys" if len(chains) > 1 else "the key"
-    key = f"{keys} at {in_device}" if in_device else what + keys
-    typer.echo(f"\nCreated {made}, {'each ' if len(homes.nodes) > 1 else ''}with {key}.")
-    named = " ".join(f"--from {shlex.quote(str(path.absolute()))}" for path in paths)
-    if not homes.is_local:
-        named += "    (on another host, use a copy taken after the signer stopped)"
-    has_state = any(one.files.states for chain in chains for one in chain.found)
-    is_certain = not any(ambiguous_states(chain.found) for chain in chains)
-    is_overridden = any(not (one.is_key_file or one.files.states) for chain in chains for one in chain.found)
-    source = named if has_state and is_certain and not is_overridden else FROM_STATE
+    contents = "the keys" if len(chains) > 1 else "the key"
+    if in_device:
+        contents = f"{contents} at {in_device}"
+    elif homes.threshold:
+        contents = f"a share of {contents}"
+    typer.echo(f"\nCreated {created}, {'each ' if len(homes.replicas) > 1 else ''}with {contents}.")
+    state_options = _state_options(homes, chains, paths)
     # Without a chain ID, the command activates every chain.
-    only = f" {shlex.quote(chains[0].id or '')}" if len(chains) == 1 else ""
+    chain_argument = f" {shlex.quote(chains[0].id or '')}" if len(chains) == 1 else ""
 
-    def begin(home: str) -> str:
-        command = command_for_home(home, f"cluster activate{only}")
-        return begin_step(f"{command} {source}", is_key_in_store=bool(in_device))
+    def activation_step(home: str) -> str:
+        command = command_for_home(home, f"cluster activate{chain_argument}")
+        return begin_step(f"{command} {state_options}", is_key_in_store=bool(in_device))
 
-    print_next(homes, [*_node_step(homes), *_access_steps(chains)], begin)
+    print_next(homes, [*_node_step(homes), *_access_steps(chains)], activation_step)
 
 
-def _check_named_keys(found: list[ForeignChain]) -> None:
+def _state_options(homes: HomeSet, chains: list[_Imported], paths: list[Path]) -> str:
+    """Return the `--from` options for the activation, or a placeholder unless `paths` clearly lead to the state."""
+    sources = [source for chain in chains for source in chain.sources]
+    if not any(source.files.states for source in sources):
+        return FROM_STATE
+    if any(ambiguous_states(chain.sources) for chain in chains):
+        return FROM_STATE
+    if not all(source.is_key_file or source.files.states for source in sources):
+        return FROM_STATE  # A key file has overridden a configuration's key, and with it the state.
+    options = " ".join(f"--from {shlex.quote(str(path.absolute()))}" for path in paths)
+    if not homes.is_local:
+        options += "    (on another host, use a copy taken after the signer stopped)"
+    return options
+
+
+def _check_named_keys(sources: list[ForeignChain]) -> None:
     """Reject a key file that would override different keys on several chains."""
-    named = next((chain.home for chain in found if chain.is_key_file), None)
-    keys = {chain.id: (chain.files.keys, chain.devices, chain.why_no_key) for chain in found if chain.id is not None}
-    if named is not None and len(set(keys.values())) > 1:
+    key_file = next((chain.home for chain in sources if chain.is_key_file), None)
+    keys = {chain.id: (chain.files.keys, chain.devices, chain.why_no_key) for chain in sources if chain.id is not None}
+    if key_file is not None and len(set(keys.values())) > 1:
         raise OperatorError(
-            f"{named}: cannot tell which of {', '.join(map(str, keys))} this key belongs to; select the chain with "
+            f"{key_file}: cannot tell which of {', '.join(map(str, keys))} this key belongs to; select the chain with "
             f"--chain-id. {_ADD_THE_OTHERS}"
         )
 
 
-def _find_key(found: list[ForeignChain]) -> WholeKey | ForeignDevice:
+def _find_key(sources: list[ForeignChain]) -> WholeKey | ForeignDevice:
     """Return the key in these homes, raising OperatorError unless there is exactly one."""
-    devices = dict.fromkeys(device for chain in found for device in chain.devices)
-    files = key_files(found)
+    devices = dict.fromkeys(device for chain in sources for device in chain.devices)
+    files = key_files(sources)
     if not devices:
-        return read_key(found)
-    if any(chain.is_key_file for chain in found):
-        read_key(found)  # Raises, because an intact key file would have overridden the devices.
+        return read_key(sources)
+    if any(chain.is_key_file for chain in sources):
+        read_key(sources)  # Raises, because an intact key file would have overridden the devices.
     if len(devices) > 1 or files:
         places = " and ".join([*map(str, files), *(device.description for device in devices)])
         raise OperatorError(
@@ -203,36 +227,49 @@ def _find_key(found: list[ForeignChain]) -> WholeKey | ForeignDevice:
     return next(iter(devices))
 
 
-def _read_chain(chain_id: str | None, found: list[ForeignChain]) -> _Imported:
+def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _Imported:
     """Read one chain's key, nodes and last signed height, raising OperatorError if its state is corrupt."""
-    found = prefer_named_key(found)
+    sources = prefer_named_key(sources)
     key = None
     device = None
-    why = ""
+    why_no_key = ""
     try:
-        located = _find_key(found)
-        key, device = (None, located) if isinstance(located, ForeignDevice) else (located, None)
+        located = _find_key(sources)
+        if isinstance(located, ForeignDevice):
+            device = located
+        else:
+            key = located
     except OperatorError as error:
-        why = str(error)
+        why_no_key = str(error)
     nodes: list[str] = []
-    left_out = dict.fromkeys(what for chain in found for what in chain.left_out)
-    for addr in dict.fromkeys(addr for chain in found for addr in chain.nodes):
+    left_out = dict.fromkeys(setting for chain in sources for setting in chain.left_out)
+    for addr in dict.fromkeys(addr for chain in sources for addr in chain.nodes):
         try:
-            found_at = parse_validator_addr(addr)
+            parsed = parse_validator_addr(addr)
             # A node that listens on tcp:// generates a new ID on every start.
-            nodes.append(str(found_at if found_at.scheme is Scheme.NOISE else replace(found_at, node_id=None)))
+            nodes.append(str(parsed if parsed.scheme is Scheme.NOISE else replace(parsed, node_id=None)))
         except ValueError as error:
             left_out[f"the node at {addr}: {error}"] = None
     last = NEVER
     where = ""
-    if candidates := ambiguous_states(found):
+    if candidates := ambiguous_states(sources):
         where = describe_ambiguity(candidates)
     elif chain_id is not None:
         # For a key in a device, the state's signature is verified at the cutover instead.
         verify = partial(signed_by, key.pub_key) if key else lambda *_: True
-        state, where = last_signature_of(found, key_named(chain_id), verify)
+        state, where = last_signature_of(sources, key_named(chain_id), verify)
         last = state.hrs
-    return _Imported(chain_id, key, why, tuple(nodes), tuple(found), last, where, tuple(left_out), device)
+    return _Imported(
+        id=chain_id,
+        key=key,
+        why_no_key=why_no_key,
+        nodes=tuple(nodes),
+        sources=tuple(sources),
+        last=last,
+        where=where,
+        left_out=tuple(left_out),
+        device=device,
+    )
 
 
 def _show(chain: _Imported) -> None:
@@ -241,55 +278,81 @@ def _show(chain: _Imported) -> None:
     if chain.last == NEVER:
         last = f"unknown: {chain.where}" if chain.where else "unknown"
     lines = [("chain", chain.id or "unknown; add --chain-id")]
-    lines += [("from", f"{one.signer}: {one.home}") for one in chain.found]
-    lines += [("validator", chain.key.address if chain.key else chain.place or chain.why_no_key)]
-    lines += [("key from", chain.origin)] if chain.origin else []
-    lines += [("public key", genesis_pub_key(chain.key.pub_key)["value"])] if chain.key else []
-    lines += [("last signed", last)]
-    lines += [("node", ", ".join(chain.nodes) or "unknown; add --validator-addr")]
+    lines += [("from", f"{source.signer}: {source.home}") for source in chain.sources]
+    if chain.key:
+        lines.append(("validator", chain.key.address))
+    else:
+        lines.append(("validator", chain.place or chain.why_no_key))
+    if chain.origin:
+        lines.append(("key from", chain.origin))
+    if chain.key:
+        lines.append(("public key", genesis_pub_key(chain.key.pub_key)["value"]))
+    lines.append(("last signed", last))
+    lines.append(("node", ", ".join(chain.nodes) or "unknown; add --validator-addr"))
     typer.echo()
     _print([*lines, *_differences([chain])])
 
 
 def _show_all(chains: list[_Imported]) -> None:
     """Print a table of several chains, starting with those that are missing information."""
-    rows = [
-        (
-            chain.id or "",
-            short_address(chain.key.address if chain.key else ""),
-            chain.key.type_name if chain.key else f"in {chain.device.store}" if chain.device else "MISSING",
-            ", ".join(addr.rpartition("@")[2].removeprefix("tcp://") for addr in chain.nodes) or "unknown",
-            "unknown" if chain.last == NEVER else f"{chain.last.height}/{chain.last.round}",
-        )
-        for chain in sorted(chains, key=lambda chain: not chain.gaps)
-    ]
+    incomplete = [chain for chain in chains if chain.gaps]
+    complete = [chain for chain in chains if not chain.gaps]
+    rows = [_table_row(chain) for chain in incomplete + complete]
     typer.echo()
     typer.echo("\n".join(aligned(("chain", "validator", "key", "node", "last signed"), rows)))
-    for line in summarize_problems((chain.id or "", ". ".join(chain.gaps)) for chain in chains if chain.gaps):
+    for line in summarize_problems((chain.id or "", ". ".join(chain.gaps)) for chain in incomplete):
         typer.echo(printable(line))
     typer.echo()
-    sources = dict.fromkeys(f"{one.signer}: {one.home}" for chain in chains for one in chain.found)
-    origins = [
-        ("key from", f"{chain.id}: {chain.origin}" + (f", validator {chain.key.address}" if chain.key else ""))
-        for chain in chains
-        if chain.origin
-    ]
-    _print([*(("from", source) for source in sources), *origins, *_differences(chains)])
+    _print(_origins(chains))
+    _print(_differences(chains))
+
+
+def _table_row(chain: _Imported) -> tuple[str, ...]:
+    validator = short_address(chain.key.address) if chain.key else ""
+    if chain.key:
+        key = chain.key.type_name
+    elif chain.device:
+        key = f"in {chain.device.store}"
+    else:
+        key = "MISSING"
+    nodes = ", ".join(map(_short_node_address, chain.nodes)) or "unknown"
+    last_signed = "unknown" if chain.last == NEVER else f"{chain.last.height}/{chain.last.round}"
+    return chain.id or "", validator, key, nodes, last_signed
+
+
+def _short_node_address(addr: str) -> str:
+    """Shorten `tcp://ID@HOST:PORT` to `HOST:PORT`."""
+    return addr.rpartition("@")[2].removeprefix("tcp://")
+
+
+def _origins(chains: list[_Imported]) -> list[tuple[str, str]]:
+    """Return a label and a text for each home that was read, and for each key that was found."""
+    homes = dict.fromkeys(f"{source.signer}: {source.home}" for chain in chains for source in chain.sources)
+    lines = [("from", home) for home in homes]
+    for chain in chains:
+        if chain.origin:
+            validator = f", validator {chain.key.address}" if chain.key else ""
+            lines.append(("key from", f"{chain.id}: {chain.origin}{validator}"))
+    return lines
 
 
 def _differences(chains: list[_Imported]) -> list[tuple[str, str]]:
     """Return the ways in which the new homes differ from the old signer, merging identical lines across nodes."""
     celestia = [chain.id for chain in chains if chain.id and CELESTIA.fullmatch(chain.id)]
-    of = f" for {name_some(celestia)}" if len(chains) > 1 else ""
-    lines = [("raw bytes", f'also signed{of}; the new homes set raw_bytes = "celestia"')] if celestia else []
-    if any(one.has_extension_setting for chain in chains for one in chain.found):
+    scope = f" for {name_some(celestia)}" if len(chains) > 1 else ""
+    lines = [("raw bytes", f'also signed{scope}; the new homes set raw_bytes = "celestia"')] if celestia else []
+    if any(source.has_extension_setting for chain in chains for source in chain.sources):
         lines.append(("extensions", "always signed on request, so sign_extensions is not needed"))
-    alike = group_by_text(
-        (reduce(lambda text, addr: text.replace(addr, "each node"), chain.nodes, what), what)
-        for chain in chains
-        for what in chain.left_out
-    )
-    return lines + [("not imported", text if len(whole) > 1 else whole[0]) for text, whole in alike.items()]
+    alike = group_by_text((_for_each_node(text, chain.nodes), text) for chain in chains for text in chain.left_out)
+    for merged, originals in alike.items():
+        lines.append(("not imported", merged if len(originals) > 1 else originals[0]))
+    return lines
+
+
+def _for_each_node(text: str, nodes: Iterable[str]) -> str:
+    for addr in nodes:
+        text = text.replace(addr, "each node")
+    return text
 
 
 def _print(lines: Iterable[tuple[str, str]]) -> None:
@@ -297,21 +360,22 @@ def _print(lines: Iterable[tuple[str, str]]) -> None:
         typer.echo(printable(f"{label:12} {text}"))
 
 
-def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported], *, in_shares: bool) -> HomeSet:
+def _home_set(
+    flags: Flags, replica_texts: list[str], out: Path, chains: list[_Imported], *, in_shares: bool
+) -> HomeSet:
     """Describe the homes to create, raising OperatorError if required information is missing."""
-    nodes = parse_replicas(node)
+    replicas = parse_replicas(replica_texts)
     rpcs = _per_chain("--rpc", flags.rpc, [chain.id for chain in chains])
+    for imported in chains:
+        if not imported.key and not imported.place:
+            prefix = f"{imported.id}: " if len(chains) > 1 else ""
+            raise OperatorError(f"{prefix}{imported.why_no_key}. Nothing was written")
     usable = [
-        HomeChain(chain.id, chain.nodes, chain.key, chain.place or "", rpcs[chain.id])
-        for chain in chains
-        if chain.id and (chain.key or chain.place)
+        HomeChain(chain.id, chain.nodes, chain.key, chain.place or "", rpcs[chain.id]) for chain in chains if chain.id
     ]
     if len(usable) < len(chains):
-        keyless = [chain for chain in chains if not chain.key and not chain.place]
-        prefix = f"{keyless[0].id}: " if keyless and len(chains) > 1 else ""
-        why = prefix + keyless[0].why_no_key if keyless else "the chain ID is unknown; add --chain-id ID"
-        raise OperatorError(f"{why}. Nothing was written")
-    if in_shares and len(nodes) == 1:
+        raise OperatorError("the chain ID is unknown; add --chain-id ID. Nothing was written")
+    if in_shares and len(replicas) == 1:
         raise OperatorError("--shares requires several replicas; specify each with --replica")
     if in_shares and len(usable) > 1:
         raise OperatorError(
@@ -321,23 +385,26 @@ def _home_set(flags: Flags, node: list[str], out: Path, chains: list[_Imported],
     if in_shares and usable[0].place:
         raise OperatorError(f"--shares: the key is in {usable[0].place} and cannot be exported")
     stores = _store_tables(chains)
-    flags, http_addrs = _keep_settings(flags, nodes, chains[0].found)
+    flags, http_addrs = _keep_settings(flags, replicas, chains[0].sources)
     for chain in usable:
-        single = replace(flags, chain_id=chain.id, validator_addr=chain.validator_addr, rpc=chain.rpc)
-        check_flags(replace(single, id=nodes[0].id, peer=tuple(map(str, nodes))))
-        flags = single if len(usable) == 1 else replace(flags, validator_addr=(), rpc=())
-    wanted = HomeSet(out.absolute(), nodes, flags, tuple(usable), key_stores=stores, http_addrs=http_addrs)
-    wanted = replace(wanted, old_signer_ports=frozenset(port for chain in chains for port in chain.old_ports))
-    return _in_shares(wanted, chains[0].found) if in_shares else wanted
+        chain_flags = replace(flags, chain_id=chain.id, validator_addr=chain.validator_addr, rpc=chain.rpc)
+        check_flags(replace(chain_flags, id=replicas[0].id, peer=tuple(map(str, replicas))))
+        # A single chain's settings are written at the top level, whereas several chains each get a table.
+        flags = chain_flags if len(usable) == 1 else replace(flags, validator_addr=(), rpc=())
+    homes = HomeSet(out.absolute(), replicas, flags, tuple(usable), key_stores=stores, http_addrs=http_addrs)
+    homes = replace(homes, old_signer_ports=frozenset(port for chain in chains for port in chain.old_ports))
+    return _in_shares(homes, chains[0].sources) if in_shares else homes
 
 
 def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) -> dict[str | None, tuple[str, ...]]:
     """Assign an option's values to chains. With several chains, each value must start with `CHAIN=`."""
     assigned: dict[str | None, tuple[str, ...]] = dict.fromkeys(ids, ())
-    next_chain = re.compile(rf",\s*(?=(?:{'|'.join(re.escape(name or '') for name in ids)})=)")
+    any_id = "|".join(re.escape(name or "") for name in ids)
+    next_chain = re.compile(rf",\s*(?=(?:{any_id})=)")  # A comma that is followed by `CHAIN=`.
     parts = [part for text in values for part in next_chain.split(text) if part]
     for value in parts:
-        chain = max((name for name in ids if name and value.startswith(f"{name}=")), key=len, default=None)
+        matching = [name for name in ids if name and value.startswith(f"{name}=")]
+        chain = max(matching, key=len, default=None)
         if chain is None and len(ids) > 1:
             example = shlex.quote(f"{ids[0]}=ADDRESS")
             raise OperatorError(
@@ -349,37 +416,44 @@ def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) ->
 
 
 def _keep_settings(
-    flags: Flags, nodes: Sequence[Peer], found: Sequence[ForeignChain]
+    flags: Flags, replicas: Sequence[Peer], sources: Sequence[ForeignChain]
 ) -> tuple[Flags, dict[str, HostPort]]:
     """Carry over the old replicas' settings unless a flag overrides them, and choose each HTTP address.
 
     A new replica inherits the address of the old replica with the same name or, failing that, in the same position.
     """
-    before = [home for home in found if home.settings]
-    if not before:
+    old_homes = [home for home in sources if home.settings]
+    if not old_homes:
         return flags, {}
     given = {name: value for name, value in asdict(flags).items() if value}
-    kept = replace(flags, **{**before[0].settings, **given})
-    by_name = {home.replica: home for home in before}
+    kept = replace(flags, **{**old_homes[0].settings, **given})
+    by_name = {home.replica: home for home in old_homes}
     http_addrs = dict[str, HostPort]()
-    for node, same_position in zip(nodes, before, strict=False):
-        if addr := by_name.get(node.id, same_position).settings.get("http_addr"):
+    for replica, same_position in zip(replicas, old_homes, strict=False):
+        if addr := by_name.get(replica.id, same_position).settings.get("http_addr"):
             listening = parse_listen_addr(addr)
             # The new host cannot bind to the old host's address.
             is_anywhere = listening.is_every_interface or listening.is_loopback
-            http_addrs[node.id] = HostPort(listening.host if is_anywhere else node.addr.host, listening.port)
-    distinct = {(node.addr.host, http_addrs[node.id].port) for node in nodes if node.id in http_addrs}
-    return kept, http_addrs if len(distinct) == len(nodes) and not flags.http_addr else {}
+            http_addrs[replica.id] = HostPort(listening.host if is_anywhere else replica.addr.host, listening.port)
+    distinct = {(replica.addr.host, http_addrs[replica.id].port) for replica in replicas if replica.id in http_addrs}
+    if flags.http_addr or len(distinct) != len(replicas):
+        return kept, {}  # The old addresses are overridden, or do not give every replica its own.
+    return kept, http_addrs
 
 
 def _store_tables(chains: list[_Imported]) -> dict[str, dict[str, str]]:
     """Return the table for each signing store that holds a key. All chains on a replica share these tables."""
     tables: dict[str, dict[str, str]] = {}
-    for device in filter(None, (chain.device for chain in chains)):
-        # `reached_by` must agree too, but it is not a setting, so it has no name.
+    devices = [chain.device for chain in chains if chain.device]
+    reached_by: dict[str, str] = {}
+    for device in devices:
+        # The first key that needs a setting determines its value, and the others must agree.
         table = tables.setdefault(device.store, {})
-        needed = (*device.table, ("", device.reached_by))
-        if any(table.setdefault(name, value) != value for name, value in needed):
+        for name, value in device.table:
+            table.setdefault(name, value)
+        reached_by.setdefault(device.store, device.reached_by)
+        has_other_settings = any(table[name] != value for name, value in device.table)
+        if has_other_settings or reached_by[device.store] != device.reached_by:
             same_store = (chain for chain in chains if chain.device and chain.device.store == device.store)
             which = "; ".join(f"{chain.id} in {chain.origin}" for chain in same_store)
             raise OperatorError(
@@ -387,7 +461,7 @@ def _store_tables(chains: list[_Imported]) -> dict[str, dict[str, str]]:
                 "Import each chain into a separate cluster, using --chain-id, a different --out, and different ports "
                 "in --replica and --http-addr"
             )
-    return {store: {name: value for name, value in table.items() if name and value} for store, table in tables.items()}
+    return {store: {name: value for name, value in table.items() if value} for store, table in tables.items()}
 
 
 def _access_steps(chains: list[_Imported]) -> list[str]:
@@ -395,13 +469,13 @@ def _access_steps(chains: list[_Imported]) -> list[str]:
     return [f"{step}, then verify access to the key with `cmkms key check`." for step in steps]
 
 
-def _in_shares(homes: HomeSet, found: tuple[ForeignChain, ...]) -> HomeSet:
+def _in_shares(homes: HomeSet, sources: tuple[ForeignChain, ...]) -> HomeSet:
     """Give each replica one Horcrux cosigner's share, or arrange for the key to be split."""
-    threshold, shares = read_shares(list(found))
-    count = len(homes.nodes)
+    threshold, shares = read_shares(list(sources))
+    count = len(homes.replicas)
     if not shares or len(shares) != count or homes.key is None:
         return replace(homes, threshold=usual_threshold(count))
-    given = {node.id: share for node, share in zip(homes.nodes, shares.items(), strict=True)}
+    given = {replica.id: share for replica, share in zip(homes.replicas, shares.items(), strict=True)}
     public = ED25519.decode_element(homes.key.pub_key)
     return replace(homes, threshold=threshold, shares=take_shares(ED25519, public, threshold, given))
 
@@ -410,11 +484,11 @@ def _node_step(homes: HomeSet) -> list[str]:
     """Return the steps needed for node addresses that are missing or only valid on the old signer's host."""
     addrs = {chain.id: [parse_validator_addr(text) for text in chain.validator_addr] for chain in homes.chains}
     steps: list[str] = []
-    if missing := [chain for chain, found in addrs.items() if not found]:
+    if missing := [chain for chain, chain_addrs in addrs.items() if not chain_addrs]:
         steps.append(f"In every config.toml, set validator_addr for {', '.join(missing)} to the node's address.")
-    all_addrs = [addr for found in addrs.values() for addr in found]
+    all_addrs = [addr for chain_addrs in addrs.values() for addr in chain_addrs]
     local = [str(addr) for addr in all_addrs if addr.path or HostPort(addr.host, addr.port).is_loopback]
     if local and not homes.is_local:
-        was = f"{name_some(local)} was reachable only from the old signer's host"
-        steps.append(f"In every config.toml, set validator_addr to the node's network address: {was}.")
+        reason = f"{name_some(local)} was reachable only from the old signer's host"
+        steps.append(f"In every config.toml, set validator_addr to the node's network address: {reason}.")
     return steps

@@ -55,7 +55,8 @@ def init(
     if key and not shares:
         raise OperatorError("--public-key requires --shares")
     if home.path.is_dir() and not is_missing(home.config_file):
-        if key and flags.chain_id and flags == Flags(home=flags.home, chain_id=flags.chain_id):
+        has_only_chain_id = flags == Flags(home=flags.home, chain_id=flags.chain_id)
+        if key and flags.chain_id and has_only_chain_id:
             _set_public_key(home, flags.chain_id, key)
             return
         _complete(home, nothing_given=not alone and flags == Flags(home=flags.home))
@@ -66,20 +67,20 @@ def init(
     if alone:
         flags = listed_alone(flags)
     identity = make_home(home)
-    own = next((peer for peer in peers if peer.id == (flags.id or DEFAULT_ID)), None)
-    if own is not None and (fault := foreign_pin(peers, own, identity.public_key.hex())):
+    own_entry = next((peer for peer in peers if peer.id == (flags.id or DEFAULT_ID)), None)
+    if own_entry is not None and (fault := foreign_pin(peers, own_entry, identity.public_key.hex())):
         raise OperatorError(f"{home.identity_file}: {fault}; config.toml was not created")
     if shares:
         write_key_marker(home, key_named(flags.chain_id or ""), KeyMarker(key))
     create_durably(home.config_file, render_sample(flags).encode())
-    what = "a standalone replica" if alone or len(peers) == 1 else "a replica"
-    typer.echo(f"Created the home directory for {what}: {home.path}")
+    role = "a standalone replica" if alone or len(peers) == 1 else "a replica"
+    typer.echo(f"Created the home directory for {role}: {home.path}")
     typer.echo("  config.toml  all settings, with comments")
     typer.echo("  data/        the guard's record of what was signed; never copy or restore it")
     typer.echo("  priv/        private keys, including the replica's identity key")
     if shares and not key:
         typer.echo(EXPORT_WARNING, err=True)
-    line = Peer(own.id, own.addr, identity.public_key.hex()) if own is not None else "LINE"
+    line = Peer(own_entry.id, own_entry.addr, identity.public_key.hex()) if own_entry is not None else "LINE"
     print_steps(_steps(home, flags, f"cmkms cluster add {line}", in_shares=shares))
 
 
@@ -96,11 +97,13 @@ def _set_public_key(home: Home, name: str, key: bytes) -> None:
     # The home may have been set up with a rotated key's ID, or may have adopted one since.
     named = key_named(name)
     markers = {key_id: read_key_marker(home, key_id) for key_id in (named, *(live.id for live in configured))}
-    known = (one for one, marker in markers.items() if marker is not None and marker.key == key)
-    key_id = next(known, None) or next((one for one, marker in markers.items() if marker is not None), named)
-    if (marker := markers[key_id]) is None:
+    in_shares = {key_id: marker for key_id, marker in markers.items() if marker is not None}
+    if not in_shares:
         raise OperatorError(f"{home.path} is not expecting a key share for chain {named}. Nothing was changed")
-    if marker.key not in {b"", key}:
+    matching = [key_id for key_id, marker in in_shares.items() if marker.key == key]
+    key_id = matching[0] if matching else next(iter(in_shares))
+    marker = in_shares[key_id]
+    if marker.key and marker.key != key:
         raise OperatorError(f"{home.path} has a share of a different key, {marker.key.hex()}. Nothing was changed")
     write_key_marker(home, key_id, replace(marker, key=key))
     typer.echo(f"This replica will accept a share only of the key {key.hex()}")
@@ -116,8 +119,9 @@ def _complete(home: Home, *, nothing_given: bool) -> None:
     if not missing:
         typer.echo(f"{home.path}: nothing is missing. Nothing was changed")
         return
-    # A home without an identity key was not created by cmkms.
-    rewritten = home.identity_file in missing and _keep_guard_protected(home)
+    rewritten = False
+    if home.identity_file in missing:  # The home was not created by cmkms.
+        rewritten = _keep_guard_protected(home)
     make_home(home)
     added = [str(path.relative_to(home.path)) for path in missing]
     if rewritten:
@@ -137,7 +141,7 @@ def _keep_guard_protected(home: Home) -> bool:
     return True
 
 
-def _steps(home: Home, flags: Flags, joins: str, *, in_shares: bool) -> list[str]:
+def _steps(home: Home, flags: Flags, join_command: str, *, in_shares: bool) -> list[str]:
     where = shlex.quote(str(home.path))
     chain = shlex.quote(flags.chain_id) if flags.chain_id else "CHAIN"
     missing = [key for key in ("chain_id", "validator_addr") if not getattr(flags, key)]
@@ -150,19 +154,21 @@ For a standalone replica: peer = ["{sole}"]""")
     start = "sudo systemctl enable --now cmkms" if where == SERVICE_HOME else command_for_home(where, "start")
     caution = displacement_warning(split_list(flags.validator_addr))
     if in_shares:
-        return [*steps, *caution, start, f"Run this on as many members as the signing threshold requires:\n{joins}"]
-    begins = begin_step(f"{command_for_home(where, f'cluster activate {chain}')} {FROM_STATE}")
-    return [
-        *steps,
-        f"""\
-Copy the node's priv_validator_key.json to {home.default_key_file} (mode 0600), using the same key in every home.
-For a new validator, generate a key in one home only: {command_for_home(where, "key generate")}""",
-        *caution,
-        f"{command_for_home(where, 'config check')}\n{start}",
-        (
-            f"To join a cluster that already signs for this chain, run this on one of its members:\n{joins}\n"
-            f"Otherwise: {begins}"
+        return [
+            *steps,
+            *caution,
+            start,
+            f"Run this on as many members as the signing threshold requires:\n{join_command}",
+        ]
+    activation = begin_step(f"{command_for_home(where, f'cluster activate {chain}')} {FROM_STATE}")
+    if len(flags.peer) > 1:
+        activation = (
+            f"To join a cluster that already signs for this chain, run this on one of its members:\n{join_command}\n"
+            f"Otherwise: {activation}"
         )
-        if len(flags.peer) > 1
-        else begins,
-    ]
+    copy_key = (
+        f"Copy the node's priv_validator_key.json to {home.default_key_file} (mode 0600), using the same key in every "
+        f"home.\nFor a new validator, generate a key in one home only: {command_for_home(where, 'key generate')}"
+    )
+    check_and_start = f"{command_for_home(where, 'config check')}\n{start}"
+    return [*steps, copy_key, *caution, check_and_start, activation]

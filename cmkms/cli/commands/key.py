@@ -87,16 +87,16 @@ def generate(chain_id: OnlyChain = None, home: HomeDir = None, key_type: KeyType
     """
     key = make_key(key_type)
     config = load_unfinished(Flags(home=home), os.environ)
-    chain = _keys_named(config, chain_id)[0]
-    stores, owner = _stores_for(config, chain, chain_id)
-    _refuse_shares(config.home, chain.id)
-    if chain.key.path is not None:
+    key_config = _keys_named(config, chain_id)[0]
+    stores, owner = _stores_for(config, key_config, chain_id)
+    _refuse_shares(config.home, key_config.id)
+    if key_config.key.path is not None:
         # With several chains, each key has its own directory, which may not exist yet.
-        make_private_dir(chain.key.path.parent)
-    stores.create(chain.key, owner, key)
-    typer.echo(_format_forms(_forms(config.home, owner.key_id, chain.key.place, key)))
+        make_private_dir(key_config.key.path.parent)
+    stores.create(key_config.key, owner, key)
+    typer.echo(_format_forms(_forms(config.home, owner.key_id, key_config.key.place, key)))
     typer.echo(_REGISTER)
-    can_be_copied = isinstance(stores.load(chain.key, owner), WholeKey)
+    can_be_copied = isinstance(stores.load(key_config.key, owner), WholeKey)
     typer.echo(
         ("Keep an offline backup of this key; it cannot be recovered if it is lost.") if can_be_copied else _NO_COPY
     )
@@ -124,15 +124,18 @@ def show(
     keys = _keys_named(config, chain_id, every_chain=True)
     states = _states(config, keys)
     # A threshold key that is being rotated in has no public key until the DKG completes.
-    keys = [key for key in keys if not (key.is_rotated and _is_being_generated(config.home, key.id))] or keys
-    found = [_look_up(config, key, chain_id, prefix) | {"state": states[key.id].value} for key in keys]
+    generated = [key for key in keys if not (key.is_rotated and _is_being_generated(config.home, key.id))]
+    keys = generated or keys
+    descriptions = [_describe_key(config, key, chain_id, prefix) | {"state": states[key.id].value} for key in keys]
     if output is OutputFormat.JSON:
-        print_json(found[0] if len(found) == 1 else found)
+        print_json(descriptions[0] if len(descriptions) == 1 else descriptions)
         return
-    for key, forms in zip(keys, found, strict=True):
+    for key, forms in zip(keys, descriptions, strict=True):
         heading = printable(f"\nchain {key.chain_id}\n") if len(keys) > 1 else ""
         in_shares = not is_missing(config.home.shares_marker(key.id or key_named(chain_id or "")))
-        typer.echo(heading + _format_forms(forms | ({"export": EXPORT_NOTE} if in_shares else {})))
+        if in_shares:
+            forms["export"] = EXPORT_NOTE
+        typer.echo(heading + _format_forms(forms))
     if KeyState.DISCARDED in {states[key.id] for key in keys}:
         typer.echo(_DISCARDED)
 
@@ -152,15 +155,17 @@ def _is_being_generated(home: Home, key_id: KeyId) -> bool:
     return marker is not None and not marker.key
 
 
-def _look_up(config: NodeConfig, chain: ChainConfig, chain_id: str | None, prefix: str) -> _Forms:
-    stores, owner = _stores_for(config, chain, chain_id)
+def _describe_key(config: NodeConfig, key_config: ChainConfig, chain_id: str | None, prefix: str) -> _Forms:
+    stores, owner = _stores_for(config, key_config, chain_id)
     if _is_being_generated(config.home, owner.key_id):
         raise OperatorError(
             "there is no key yet; start all the replicas, and they will generate it once they are connected"
         )
     marker = read_key_marker(config.home, owner.key_id) if owner.key_id else None
-    key = stores.load(chain.key, owner) if marker is None else KeyInShares(marker.key)
-    return _forms(config.home, owner.key_id, chain.key.place if marker is None else "none: in shares", key, prefix)
+    if marker is not None:
+        return _forms(config.home, owner.key_id, "none: in shares", KeyInShares(marker.key), prefix)
+    key = stores.load(key_config.key, owner)
+    return _forms(config.home, owner.key_id, key_config.key.place, key, prefix)
 
 
 @app.command()
@@ -170,23 +175,24 @@ def check(home: HomeDir = None) -> None:
     config = load_config(Flags(home=home), os.environ)
     faults: list[str] = []
     unused: list[tuple[str, str]] = []
-    temporary = 0
-    for chain, loading in load_all_keys(config):
-        name = chain.chain_id
+    temporary_faults = 0
+    for key_config, loading in load_all_keys(config):
+        name = key_config.chain_id
         try:
-            if not is_missing(config.home.shares_marker(chain.id)):
+            if not is_missing(config.home.shares_marker(key_config.id)):
                 stores = KeyStores(config.home.path, config.key_stores)
-                stores.retry_share_passphrase(Owner(config.id, chain.id), config.shares_sealed_by)
+                stores.retry_share_passphrase(Owner(config.id, key_config.id), config.shares_sealed_by)
             loaded = loading.result()
         except (OperatorError, UnavailableError) as error:
             faults.append(f"{name}: {error}")
-            temporary += not needs_operator(error)
+            if not needs_operator(error):
+                temporary_faults += 1
             continue
         record = inspect_guard(loaded.files).record
         if record is not None and record.key_hash != loaded.files.key_hash:
-            faults.append(f"{name}: the key in {chain.key.place} is not the one that this replica's guard expects")
+            faults.append(f"{name}: the key in {key_config.key.place} is not the one that this replica's guard expects")
             continue
-        place = "shares" if isinstance(loaded.key, KeyInShares) else chain.key.place
+        place = "shares" if isinstance(loaded.key, KeyInShares) else key_config.key.place
         typer.echo(f"{name}: key for validator {loaded.key.address}, in {place}")
         unused += [(str(path), name) for path in spare_copies(config, loaded.key.pub_key)]
     # Chains can share a key, but each copy can be deleted only once.
@@ -195,7 +201,7 @@ def check(home: HomeDir = None) -> None:
         for path, names in group_by_text(unused).items()
     ]
     if faults:
-        kind = UnavailableError if temporary == len(faults) else OperatorError
+        kind = UnavailableError if temporary_faults == len(faults) else OperatorError
         raise kind("\n".join(faults))
 
 
@@ -222,6 +228,7 @@ def move(
         )
     with _one_at_a_time(config.home.path):
         target = parse_given("--to", to, partial(parse_key_reference, home=config.home.path))
+        # If every key is in shares, keep them all, so that `_move` explains why they cannot be moved.
         whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
         in_use = stored_key_in_use(config, keys[0].chain_id)
         first = in_use if in_use in whole else whole[0]
@@ -231,34 +238,35 @@ def move(
 
 
 def _move(
-    config: NodeConfig, chain: ChainConfig, chain_id: str | None, target: KeyReference, *, is_beside: bool
+    config: NodeConfig, key_config: ChainConfig, chain_id: str | None, target: KeyReference, *, is_beside: bool
 ) -> list[str]:
     """Move one key to `target`, or next to it as a rotation would, and return the lines to print."""
-    _refuse_shares(config.home, chain.id)
+    _refuse_shares(config.home, key_config.id)
     file = config.home.config_file
-    folder = config.home.path
-    source = chain.key
-    stores, owner = _stores_for(config, chain, chain_id)
+    home_dir = config.home.path
+    source = key_config.key
+    stores, owner = _stores_for(config, key_config, chain_id)
     key = stores.load(source, owner)
     if is_beside:
         target = place_beside(target, config.home, key.address)
     target = replace(target, pub_key=key.pub_key.hex())
-    edited = "" if chain.is_rotated else _config_with_key(config, chain, target)
+    # Prepare the edit first, so that a failure changes nothing. A rotated key is not recorded in config.toml.
+    edited = "" if key_config.is_rotated else _config_with_key(config, key_config, target)
     if target.place != source.place:
-        check_size_limit(stores, chain, target)
+        check_size_limit(stores, key_config, target)
     if target.path is not None:
         make_private_dir(target.path.parent)
     if isinstance(key, WholeKey):
         stores.create(target, owner, key)
     elif target.place != source.place:
         _require_copy(stores, owner, source, target)
-    again = "\nThen run the same command again to delete the old copy"
-    if chain.is_rotated:
+    next_step = "\nThen run the same command again to delete the old copy"
+    if key_config.is_rotated:
         file = config.home.rotated_keys_file
-        update_rotated_key(config.home, chain.id, key=target.written(folder))
+        update_rotated_key(config.home, key_config.id, key=target.written(home_dir))
     else:
-        write_setting(file, edited, read_config_text(file), again)
-    config = load_unfinished(Flags(home=str(folder)), os.environ)
+        write_setting(file, edited, read_config_text(file), next_step)
+    config = load_unfinished(Flags(home=str(home_dir)), os.environ)
     unused = delete_key(config, key.pub_key, only_spare_copies=True, confirm=lambda _files: None)
     lines = [
         f"{target.place} now holds the key for validator {key.address}, verified by reading it back.",
@@ -268,8 +276,11 @@ def _move(
     if target.is_in_signing_store and isinstance(key, WholeKey):
         lines.append("The key cannot be exported from this store, so keep an offline backup of it.")
         lines.append("Anyone whom the store allows to sign bypasses the guards, so allow only the replicas.")
-    is_elsewhere = source.place != target.place if source.path is None else not is_key_file_in_use(config, source.path)
-    if is_elsewhere and not (source.path and is_missing(source.path)):
+    if source.path is None:
+        is_left_behind = source.place != target.place
+    else:
+        is_left_behind = not is_key_file_in_use(config, source.path) and not is_missing(source.path)
+    if is_left_behind:
         lines.append(f"{source.place} still holds the key. Delete it once nothing else uses it.")
     return lines
 
@@ -286,9 +297,9 @@ def _require_copy(stores: KeyStores, owner: Owner, source: KeyReference, target:
 
 
 @contextmanager
-def _one_at_a_time(folder: Path) -> Generator[None]:
+def _one_at_a_time(home_dir: Path) -> Generator[None]:
     """Lock the home so that a concurrent `key move` cannot delete the key this one is about to refer to."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    descriptor = os.open(home_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         yield
@@ -298,17 +309,17 @@ def _one_at_a_time(folder: Path) -> Generator[None]:
         os.close(descriptor)
 
 
-def _config_with_key(config: NodeConfig, chain: ChainConfig, target: KeyReference) -> str:
+def _config_with_key(config: NodeConfig, key_config: ChainConfig, target: KeyReference) -> str:
     """Return the text of config.toml with the chain's key reference changed to `target`."""
     file = config.home.config_file
-    folder = config.home.path
-    state = chain.state_file
-    values = {"key": target.written(folder)}
-    new_default = default_state_file(config.home, target, chain.id if len(config.chain_ids) > 1 else None)
+    home_dir = config.home.path
+    state = key_config.state_file
+    values = {"key": target.written(home_dir)}
+    new_default = default_state_file(config.home, target, key_config.id if len(config.chain_ids) > 1 else None)
     if state.exists() and state != new_default:
         # The state file defaults to the key's directory, so pin its current path before the key moves.
-        values["state"] = str(state.relative_to(folder) if state.is_relative_to(folder) else state)
-    edited = with_values(read_config_text(file), chain.id, values)
+        values["state"] = str(state.relative_to(home_dir) if state.is_relative_to(home_dir) else state)
+    edited = with_values(read_config_text(file), key_config.id, values)
     if edited is None:
         line = " and ".join(f"{key} = {json.dumps(value)}" for key, value in values.items())
         raise OperatorError(f"cannot edit {file} automatically; move the key yourself, then set {line} in that file")
@@ -317,8 +328,9 @@ def _config_with_key(config: NodeConfig, chain: ChainConfig, target: KeyReferenc
 
 def _refuse_shares(home: Home, key_id: KeyId) -> None:
     """Raise OperatorError if the chain uses key shares, since any whole key in this home would be a different key."""
-    own = home.shares_marker(key_id)
-    markers = [own] if key_id else [*own.parent.glob("*.shares")]
+    own_marker = home.shares_marker(key_id)
+    # An unfinished configuration has no key ID, so any chain's marker counts.
+    markers = [own_marker] if key_id else [*own_marker.parent.glob("*.shares")]
     if any(not is_missing(marker) for marker in markers):
         raise OperatorError(
             f"{home.path}: this chain uses key shares, so no replica has the whole key. Nothing was changed. Run "
@@ -329,7 +341,9 @@ def _refuse_shares(home: Home, key_id: KeyId) -> None:
 def _keys_named(config: NodeConfig, chain_id: str | None, *, every_chain: bool = False) -> list[ChainConfig]:
     """Return a chain's live keys, or the single key named by an ID such as `testnet-1#2`."""
     chains = config.chain_ids
-    if chains == ("",) or (chain_id is None and (every_chain or len(chains) == 1)):  # The chain ID may be unset.
+    if chains == ("",):  # The chain ID has not been set yet.
+        return list(config.chains)
+    if chain_id is None and (every_chain or len(chains) == 1):
         return list(config.chains)
     keys = [] if chain_id is None else config.keys_of(chain_named(chain_id))
     if not (named := [key for key in keys if chain_id in {key.chain_id, key.id}]):
@@ -338,6 +352,7 @@ def _keys_named(config: NodeConfig, chain_id: str | None, *, every_chain: bool =
 
 
 def _stores_for(config: NodeConfig, key: ChainConfig, chain_id: str | None) -> tuple[KeyStores, Owner]:
+    """Return the key stores and the key's owner. `chain_id` stands in if the configuration has none yet."""
     return KeyStores(config.home.path, config.key_stores), Owner(config.id, key.id or key_named(chain_id or ""))
 
 
@@ -348,6 +363,7 @@ def _format_forms(forms: _Forms) -> str:
 
 
 def _forms(home: Home, key_id: KeyId, place: str, key: ConsensusKey, prefix: str = "cosmos") -> _Forms:
+    """Return the representations of a public key that `key show` prints, by label."""
     forms: _Forms = {
         "file": place,
         "type": key.type_name,

@@ -62,8 +62,8 @@ def delete_retired(
     copy of the key cannot sign here.
     """
     harden_process()
-    given = _Options(home, yes, confirmed_chain)
-    config = given.load_config()
+    options = _Options(home, yes, confirmed_chain)
+    config = options.load_config()
     keys = _discarded_keys(config, home) if discarded else {}
     for key_id, entry in read_rotated_keys(config.home).items():
         if entry.pub_key and not entry.is_deleted:
@@ -71,18 +71,18 @@ def delete_retired(
     if not keys:
         states = "retired or discarded" if discarded else "retired"
         raise OperatorError(f"no key on this host is {states}; check the rotation's progress with `cmkms status`")
-    kept: list[str] = []
+    refusals: list[str] = []
     # An unreadable key prevents the deletion of any other, so those go first.
     for key_id, pub_key in sorted(keys.items(), key=lambda item: item[1] is not None):
         try:
             if pub_key is None:
-                _forget(given, key_id)
+                _forget(options, key_id)
             else:
-                _delete(given, key_id, pub_key)
+                _delete(options, key_id, pub_key)
         except KeyInUseError as error:
-            kept.append(str(error))
-    if kept:
-        raise OperatorError("\n".join(dict.fromkeys(kept)))
+            refusals.append(str(error))
+    if refusals:
+        raise OperatorError("\n".join(dict.fromkeys(refusals)))
 
 
 def _discarded_keys(config: NodeConfig, home: str | None) -> dict[KeyId, bytes | None]:
@@ -96,11 +96,12 @@ def _discarded_keys(config: NodeConfig, home: str | None) -> dict[KeyId, bytes |
     require_open(home, ignoring=lost)
     pub_keys = {key.id: None if key.id in lost else public_key_of(config, key) for key in candidates}
     reported = {(chain.chain_id, key.address): key.state for chain in ask_status(home).chains for key in chain.keys}
-    return {
-        key_id: pub_key
-        for key_id, pub_key in pub_keys.items()
-        if reported.get((chain_of(key_id), address_of(pub_key) if pub_key else "")) is KeyState.DISCARDED
-    }
+    discarded: dict[KeyId, bytes | None] = {}
+    for key_id, pub_key in pub_keys.items():
+        address = address_of(pub_key) if pub_key else ""
+        if reported.get((chain_of(key_id), address)) is KeyState.DISCARDED:
+            discarded[key_id] = pub_key
+    return discarded
 
 
 def _is_lost(config: NodeConfig, key: ChainConfig) -> bool:
@@ -108,28 +109,30 @@ def _is_lost(config: NodeConfig, key: ChainConfig) -> bool:
     return key.key.path is not None and is_missing(key.key.path) and is_missing(config.home.shares_marker(key.id))
 
 
-def _forget(given: _Options, key_id: KeyId) -> None:
+def _forget(options: _Options, key_id: KeyId) -> None:
     """Remove a discarded key that was never generated, or whose file is lost, from the list."""
-    home = given.load_config().home
+    home = options.load_config().home
     if is_missing(home.shares_marker(key_id)):
-        _confirm_despite(given, key_id, f"cannot confirm that key {key_id} is unused, because its file is missing")
+        _confirm_despite(options, key_id, f"cannot confirm that key {key_id} is unused, because its file is missing")
     typer.echo(printable(f"{chain_of(key_id)}: discarded key {key_id}, which this host does not have"))
-    confirm("Delete it from the list?", yes=given.yes)
+    confirm("Delete it from the list?", yes=options.yes)
     update_rotated_key(home, key_id, is_deleted=True)
-    ReplicaClient(given.home).call(Reload())
+    ReplicaClient(options.home).call(Reload())
 
 
-def _delete(given: _Options, key_id: KeyId, pub_key: bytes) -> None:
-    config = given.load_config()
+def _delete(options: _Options, key_id: KeyId, pub_key: bytes) -> None:
+    """Delete a key's local files once the operator confirms, or raise KeyInUseError."""
+    config = options.load_config()
     entry = read_rotated_keys(config.home)[key_id]
 
     def prepare(files: Sequence[Path]) -> None:
-        _confirm_deletion(given, config, key_id, pub_key, files)
+        _confirm_deletion(options, config, key_id, pub_key, files)
+        # A discarded key is still being served. Recording its public key ends that, before the files go.
         if not entry.has_ended:
             update_rotated_key(config.home, key_id, pub_key=pub_key.hex())
-            ReplicaClient(given.home).call(Reload())
+            ReplicaClient(options.home).call(Reload())
 
-    served = _chains_served_with(given.home, address_of(pub_key))
+    served = _chains_served_with(options.home, address_of(pub_key))
     files = delete_key(config, pub_key, discarded=key_id, served=served, confirm=prepare)
     update_rotated_key(config.home, key_id, is_deleted=True)
     for file in files:
@@ -147,15 +150,15 @@ def _chains_served_with(home: str | None, address: str) -> list[str]:
 
 
 def _confirm_deletion(
-    given: _Options, config: NodeConfig, key_id: KeyId, pub_key: bytes, files: Sequence[Path]
+    options: _Options, config: NodeConfig, key_id: KeyId, pub_key: bytes, files: Sequence[Path]
 ) -> None:
     """Ask the chains and then the operator, raising KeyInUseError or exiting unless both agree."""
     chain = chain_of(key_id)
     address = address_of(pub_key)
     entry = read_rotated_keys(config.home)[key_id]
     ask_chains = partial(check_with_chains, config, key_id, pub_key)
-    if (doubt := ask_chains()) is not None:
-        _confirm_despite(given, key_id, f"cannot confirm that key {address} is unused, because {doubt}")
+    if (obstacle := ask_chains()) is not None:
+        _confirm_despite(options, key_id, f"cannot confirm that key {address} is unused, because {obstacle}")
     if entry.is_discarded:
         typer.echo(printable(f"{chain}: discarded key {address}"))
         typer.echo("If its rotation transaction still reaches the chain, the validator will stop signing.")
@@ -165,18 +168,18 @@ def _confirm_deletion(
             "No chain on this host uses this key. Unless it is used elsewhere, also delete its backups and any "
             f"previous signer's copy: {danger_of(entry)}."
         )
-    confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=given.yes)
-    if not given.yes:
+    confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=options.yes)
+    if not options.yes:
         ask_chains()  # The transaction may have been included while the prompt was waiting.
 
 
-def _confirm_despite(given: _Options, key_id: KeyId, warning: str) -> None:
+def _confirm_despite(options: _Options, key_id: KeyId, warning: str) -> None:
     """Require the chain ID, which `--yes` does not stand in for, to delete a key that the chain might need."""
-    can_prompt = not given.yes and given.confirmed_chain is None
-    if not can_prompt and not signs_for(key_id, given.confirmed_chain or ""):
+    can_prompt = not options.yes and options.confirmed_chain is None
+    if not can_prompt and not signs_for(key_id, options.confirmed_chain or ""):
         raise KeyInUseError(
             f"{warning}. The key was not deleted. Fix that and try again or, if you have checked on the chain that the "
             f"validator has a different key, add --confirm {quote(chain_of(key_id))}"
         )
     typer.echo(printable(f"warning: {warning}"), err=True)
-    confirm_by_chain_id(key_id, given.confirmed_chain, "confirm that the validator has a different key")
+    confirm_by_chain_id(key_id, options.confirmed_chain, "confirm that the validator has a different key")

@@ -82,11 +82,13 @@ def rotate(
         _abort(replica, output, deadline, yes=yes)
         return
     plan = replica.call(PlanRotation(in_shares=shares)).plan
-    if plan.in_shares and plan.key_id not in plan.states:
+    is_resumed = plan.key_id in plan.states
+    generates_shares = plan.in_shares and not is_resumed
+    if generates_shares:
         replica.call(CheckApprovals())
     _check_chain(plan)
     _check_relays(ask_status(home).only(chain_of(plan.key_id)).chains[0])
-    if plan.in_shares and plan.key_id not in plan.states:
+    if generates_shares:
         typer.echo(EXPORT_WARNING, err=True)
     confirm_further_key(plan, yes=yes)
     pub_key = _wait_until_ready(replica, plan, deadline, shares=shares)
@@ -107,10 +109,10 @@ def _check_chain(plan: RotationPlan) -> None:
     with ThreadPoolExecutor() as pool:
         reports = list(pool.map(partial(_ask_node, plan), plan.rpc))
     current = [report for report in reports if not report.trouble]
-    troubles = "; ".join(report.trouble for report in reports if report.trouble)
+    problems = "; ".join(report.trouble for report in reports if report.trouble)
     if not current:
         raise UnavailableError(
-            f"no endpoint in `rpc` is up to date, so the replicas would not see the key change: {troubles}. Fix one, "
+            f"no endpoint in `rpc` is up to date, so the replicas would not see the key change: {problems}. Fix one, "
             "or add another to config.toml on every host"
         )
     newest = max(current, key=lambda report: report.height)
@@ -126,7 +128,7 @@ def _check_chain(plan: RotationPlan) -> None:
             "warning: only one endpoint in `rpc` is up to date; if it fails during the key change, a few blocks "
             "will be missed"
         )
-        typer.echo(printable(f"{warning}. {troubles or 'Add a second one'}"), err=True)
+        typer.echo(printable(f"{warning}. {problems or 'Add a second one'}"), err=True)
 
 
 def _check_relays(chain: ChainStatus) -> None:
@@ -139,6 +141,7 @@ def _check_relays(chain: ChainStatus) -> None:
 
 
 def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:
+    """Return what an endpoint reports about the validator, with `trouble` set if it fails or is behind."""
     node = NodeRpc(rpc)
     report = ValidatorReader(node, plan.signing, plan.address).read().report
     if report.trouble:
@@ -153,7 +156,9 @@ def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:
 
 def confirm_further_key(plan: RotationPlan, *, yes: bool) -> None:
     """Prompt before a second rotation, in case the operator only wanted to see the first one's transaction."""
-    if plan.key_id in plan.states or len(plan.states) == 1:
+    is_resumed = plan.key_id in plan.states
+    is_first_rotation = len(plan.states) == 1
+    if is_resumed or is_first_rotation:
         return
     states = list(plan.states.values())
     is_unfinished = KeyState.RETIRED in states or states.count(KeyState.SIGNING) > 1

@@ -28,10 +28,10 @@ def on(
     You can run this on any replica. Warnings about missing replicas are silenced, but critical alerts still fire, for
     example if signing stops.
     """
-    lasts = int(parse_given("--for", seconds, parse_duration))
-    if not lasts:
+    window_seconds = int(parse_given("--for", seconds, parse_duration))
+    if not window_seconds:
         raise OperatorError("--for: expected at least 1s; to end a maintenance window, run `cmkms maintenance off`")
-    until = ReplicaClient(home).call(AnnounceMaintenance(seconds=lasts)).until
+    until = ReplicaClient(home).call(AnnounceMaintenance(seconds=window_seconds)).until
     typer.echo(f"maintenance window ends at {to_minute(until)} UTC")
 
 

@@ -42,7 +42,8 @@ def relay(
     if not save:
         raise typer.Exit(run_relay(config, lambda: load_relay_config(flags, os.environ)))
     identity = relay_identity(config.identity_file)
-    if flags.node or flags.listen or is_missing(config.home.config_file):
+    sets_addresses = flags.node or flags.listen
+    if sets_addresses or is_missing(config.home.config_file):
         for warning in _warnings(config):
             typer.echo(f"Warning: {warning}", err=True)
     write_config(config.home.config_file, config.text)

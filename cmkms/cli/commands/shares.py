@@ -20,7 +20,7 @@ from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.change_and_reset import show_plan
 from cmkms.cli.deadline import Deadline, NotYetError, WaitAbortedError
 from cmkms.cli.migration.export import EXPORT_NOTE, key_for_tmkms
-from cmkms.cli.open_chains import open_key
+from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import print_json, printable
@@ -83,19 +83,21 @@ def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) 
     The key itself does not change, and signing is not interrupted.
     """
     deadline = Deadline(seconds)
-    replica = open_key(home, chain)
+    replica = client_for_open_chain(home, chain)
     keys = _keys_in_shares(replica)
     for key in keys:
         replica.require_approved(key)
-    _show_all([_renew(client, deadline) for client in [*map(replica.for_key, keys)] or [replica]])
+    # If no key is in shares, send the request anyway, and let the replica respond to it.
+    clients = [replica.for_key(key) for key in keys] or [replica]
+    _show_all([_renew(client, deadline) for client in clients])
 
 
-def _renew(key: ReplicaClient, deadline: Deadline) -> SharesReply:
-    before = key.call(GetShares())
-    key.call(RenewShares())
+def _renew(client: ReplicaClient, deadline: Deadline) -> SharesReply:
+    before = client.call(GetShares())
+    client.call(RenewShares())
 
     def renewed() -> SharesReply:
-        info = key.call(GetShares())
+        info = client.call(GetShares())
         if info.epoch != before.epoch:
             return info
         if not info.is_under_way and info.waiting_for:
@@ -115,7 +117,11 @@ def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:
 def _awaits_first_share(replica: ReplicaClient) -> bool:
     """Return whether the key has yet to be generated, or this host has yet to join the cluster."""
     info = replica.call(GetShares())
-    return not info.pub_key or not (info.share_count or any(key.is_active for key in replica.served_keys()))
+    if not info.pub_key:
+        return True
+    if info.share_count:
+        return False
+    return not any(key.is_active for key in replica.served_keys())
 
 
 @app.command()
@@ -133,7 +139,7 @@ def threshold(
     interrupting signing.
     """
     deadline = Deadline(seconds)
-    replica = open_key(home, chain)
+    replica = client_for_open_chain(home, chain)
     if _awaits_first_share(replica):
         replica.call(SetThreshold(threshold=number, reason=why))
         typer.echo(f"the threshold will be {replica.call(GetShares()).next_threshold} once this replica has a share")
@@ -143,17 +149,18 @@ def threshold(
         raise OperatorError(
             "every replica has the whole key; split it into shares with `cmkms cluster change --shares`"
         )
-    first = replica.for_key(keys[0])
+    key_client = replica.for_key(keys[0])
     replica.require_approved(keys[0], changing=())
-    members = first.call(GetProgress()).members
+    members = key_client.call(GetProgress()).members
     wanted = number or usual_threshold(len(members))
     request = PlanChange(members=members, threshold=wanted)
-    plan = first.call(request)
+    plan = key_client.call(request)
     if plan.has_effect:
         show_plan(plan)
     approve([ReplicaClient(home, keys[0].id)], lambda key: request if key.in_shares else None, deadline, confirmed=plan)
-    for key in keys if why else ():
-        replica.for_key(key).call(SetThreshold(threshold=wanted, reason=why))
+    if why:
+        for key in keys:
+            replica.for_key(key).call(SetThreshold(threshold=wanted, reason=why))
     typer.echo(f"{wanted} of {len(members)} replicas are needed to sign")
 
 
@@ -164,10 +171,15 @@ def delete_old(chain: OnlyChain = None, home: HomeDir = None) -> None:
     Run this on each host. When every replica is needed to sign, losing one host would lose the key, so cmkms keeps the
     old shares as a fallback. However, an attacker who compromises enough hosts could use them.
     """
-    replica = open_key(home, chain)
-    shared = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
-    for key in [key for key in shared if key.call(GetShares()).keeps_old] or shared[:1] or [replica]:
-        key.call(DeleteOldShares())  # If there is nothing to delete, the replica explains why.
+    replica = client_for_open_chain(home, chain)
+    clients = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
+    with_old_share = [client for client in clients if client.call(GetShares()).keeps_old]
+    for client in with_old_share:
+        client.call(DeleteOldShares())
+    if not with_old_share:
+        # Send the request anyway, so that the replica explains why there is nothing to delete.
+        client = clients[0] if clients else replica
+        client.call(DeleteOldShares())
     typer.echo("done: this host no longer has an old share")
 
 
@@ -192,16 +204,17 @@ def seal(
     if (edited := with_table_value(content, SHARES_TABLE, SEALED_BY.key, by)) is None:
         raise OperatorError(f"cannot edit {file} automatically; rewrite [{SHARES_TABLE}] as a separate table")
     with HomeLock(config.home, "cmkms shares seal"):
-        chains = {chain.id: marker for chain in config.chains if (marker := read_key_marker(config.home, chain.id))}
-        if not chains:
+        markers = {key.id: marker for key in config.chains if (marker := read_key_marker(config.home, key.id))}
+        if not markers:
             raise OperatorError(f"{config.home.path} has no key shares; to encrypt a whole key, use `cmkms key move`")
         is_new = stores.make_passphrase(by, Owner(config.id, KeyId("")))
-        for chain, marker in chains.items():
-            owner = Owner(config.id, chain)
-            before = stores.share_sealer(owner, config.shares_sealed_by)
-            after = stores.share_sealer(owner, by)
-            if after is not None:
-                _reseal(ShareStore(config.home, chain, marker, sealer=EitherSealer(before, after)), after)
+        for key_id, marker in markers.items():
+            owner = Owner(config.id, key_id)
+            old_sealer = stores.share_sealer(owner, config.shares_sealed_by)
+            new_sealer = stores.share_sealer(owner, by)
+            if new_sealer is not None:
+                store = ShareStore(config.home, key_id, marker, sealer=EitherSealer(old_sealer, new_sealer))
+                _reseal(store, new_sealer)
         write_setting(file, edited, content)
     typer.echo(f"This replica's shares are now encrypted with {by}{' (newly generated)' if is_new else ''}.")
     typer.echo("Start this replica. Once every replica has encrypted its shares, run `cmkms shares renew`.")
@@ -246,15 +259,15 @@ def rename(
         for move in moves:
             for epoch in _with_former_threshold(move.source):
                 move.source.wipe(epoch.id)
-            if move.new_id != new:
+            if move.new_id != new:  # Only the first key has the chain's own ID, so this is a rotated one.
                 write_rotated_key(config.home, move.new_id, read_rotated_keys(config.home)[move.old_id])
             move.target.take_from(move.source)
     typer.echo(
         f"On this host, chain {new} now uses the key from chain {old}. Update the chain ID in "
         f"{config.home.config_file}."
     )
-    stored = read_rotated_keys(config.home)
-    if any(move.new_id != new and not stored[move.new_id].is_discarded for move in moves):
+    rotated_keys = read_rotated_keys(config.home)
+    if any(move.new_id != new and not rotated_keys[move.new_id].is_discarded for move in moves):
         typer.echo(
             "A key rotation was in progress. After `cmkms cluster activate`, run `cmkms key rotate` to resume it."
         )
@@ -283,26 +296,28 @@ def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
     The key in use becomes the new chain's first key and is moved last. Later keys that have never signed are renumbered
     to follow it.
     """
-    stored = read_rotated_keys(home)
-    chain = chain_named(old)
-    named = key_named(old)
-    ids = keys_of(chain, {named, *stored}) if old == chain else [named]
-    heights = stored_heights(home, (key for key in ids if not stored.get(key, RotatedKey()).has_ended))
+    rotated_keys = read_rotated_keys(home)
+    old_chain = chain_named(old)
+    names_whole_chain = old == old_chain  # Otherwise it names one key, such as `testnet-1#2`.
+    key_ids = keys_of(old_chain, {key_named(old), *rotated_keys}) if names_whole_chain else [key_named(old)]
+    live_ids = [key_id for key_id in key_ids if not rotated_keys.get(key_id, RotatedKey()).has_ended]
+    heights = stored_heights(home, live_ids)
     if not heights:
         return []
-    in_use = key_in_use(heights, key_states(chain, heights, stored))
+    in_use = key_in_use(heights, key_states(old_chain, heights, rotated_keys))
     renamed: list[tuple[KeyId, KeyId]] = [(in_use, key_named(new))]
-    for key, height in heights.items():
-        if number_of(key) > number_of(in_use) and not height:
-            renamed.append((key, key_id_of(ChainId(new), len(renamed) + 1)))
-    return [pair for pair in reversed(renamed) if read_key_marker(home, pair[0]) is not None]
+    for key_id, height in heights.items():
+        if number_of(key_id) > number_of(in_use) and not height:
+            renamed.append((key_id, key_id_of(ChainId(new), len(renamed) + 1)))
+    return [(old_id, new_id) for old_id, new_id in reversed(renamed) if read_key_marker(home, old_id) is not None]
 
 
 def _plan_move(config: NodeConfig, old: KeyId, new: KeyId) -> _Move:
     marker = read_key_marker(config.home, old) or KeyMarker()
     if read_key_marker(config.home, new) not in {None, marker}:
         raise OperatorError(f"{config.home.path} already has shares of a different key for chain {chain_of(new)}")
-    source, target = (share_store(config, key, marker) for key in (old, new))
+    source = share_store(config, old, marker)
+    target = share_store(config, new, marker)
     if source.damage:
         raise OperatorError(
             f"nothing was changed: {source.damage[0]}. Delete the damaged share file; the next renewal will replace it"
@@ -324,16 +339,13 @@ def _show(info: SharesReply) -> None:
         typer.echo("shares      none; every replica has the whole key")
         return
     typer.echo(f"export      {EXPORT_NOTE}")
-    why = f" ({printable(info.threshold_reason)})" if info.threshold_reason else ""
+    reason = f" ({printable(info.threshold_reason)})" if info.threshold_reason else ""
     if info.epoch:
         since = f"since {_local_time(info.dealt_at)}" if info.dealt_at else "dealt by a single host"
-        hours, rest = divmod(info.renew_seconds, 3600)
-        every = f"{hours:g}h" * bool(hours) + f"{rest / 60:g}m" * bool(rest)
-        renewed = f"every {every}" if every else "only on request"
-        typer.echo(f"shares      set {info.epoch}, {since}; renewed {renewed}")
-        typer.echo(f"threshold   {info.threshold} of {info.share_count}{why}")
+        typer.echo(f"shares      set {info.epoch}, {since}; renewed {_renewal_schedule(info.renew_seconds)}")
+        typer.echo(f"threshold   {info.threshold} of {info.share_count}{reason}")
     if info.next_threshold != info.threshold:
-        typer.echo(f"next        threshold {info.next_threshold}{why}")
+        typer.echo(f"next        threshold {info.next_threshold}{reason}")
     for holder, state in info.holders.items():
         typer.echo(f"  {holder}  {state}")
     if info.overdue_since:
@@ -341,6 +353,15 @@ def _show(info: SharesReply) -> None:
         typer.echo(f"overdue     {since}any stolen shares are still valid")
     if info.waiting_for:
         typer.echo(f"waiting     {printable(info.waiting_for)}")
+
+
+def _renewal_schedule(interval_seconds: float) -> str:
+    if not interval_seconds:
+        return "only on request"
+    hours, seconds = divmod(interval_seconds, 3600)
+    hours_text = f"{hours:g}h" if hours else ""
+    minutes_text = f"{seconds / 60:g}m" if seconds else ""
+    return f"every {hours_text}{minutes_text}"
 
 
 def _local_time(seconds: float) -> str:
@@ -392,22 +413,11 @@ def combine(
     Anyone who obtains the file can sign as the validator.
     """
     harden_process()
-    epochs: dict[tuple[int, bytes], dict[int, Epoch]] = {}
     configs = [load_config(Flags(home=str(home)), {}) for home in homes]
     key_id, *others = _keys_to_combine(configs, chain)
-    for epoch in [epoch for config in configs for epoch in _shares_in(config, key_id, recovery)]:
-        epochs.setdefault((epoch.number, epoch.id), {})[epoch.index] = epoch
-    if not epochs:
-        raise OperatorError("these homes contain no key shares")
-    needed = {at: next(iter(shares.values())).threshold for at, shares in epochs.items()}
-    newest = max((at for at, shares in epochs.items() if len(shares) >= needed[at]), default=None)
-    if newest is None:
-        raise OperatorError(
-            f"these homes contain too few shares from the same share set; {min(needed.values())} are needed"
-        )
-    shares = epochs[newest]
-    key = Ed25519ScalarKey.from_scalar(interpolate(ED25519, {at: share.secret_share for at, share in shares.items()}))
-    if key.pub_key != next(iter(shares.values())).group_key:
+    shares = _newest_sufficient_set([share for config in configs for share in _shares_in(config, key_id, recovery)])
+    key = Ed25519ScalarKey.from_scalar(interpolate(ED25519, {share.index: share.secret_share for share in shares}))
+    if key.pub_key != shares[0].group_key:
         raise OperatorError("the shares in these homes do not combine into the expected key. Nothing was written")
     if cmkms:
         write_key_file(out, key)
@@ -429,20 +439,37 @@ def combine(
         typer.echo(f"This chain has another key in shares. To rebuild it, add `--chain-id {shlex.quote(other)}`.")
 
 
+def _newest_sufficient_set(shares: Sequence[Epoch]) -> list[Epoch]:
+    """Return the distinct shares of the newest share set that meets its threshold, or raise OperatorError."""
+    if not shares:
+        raise OperatorError("these homes contain no key shares")
+    share_sets: dict[tuple[int, bytes], dict[int, Epoch]] = {}
+    for share in shares:
+        by_index = share_sets.setdefault((share.number, share.id), {})
+        by_index[share.index] = share
+    newest_first = [list(share_sets[set_id].values()) for set_id in sorted(share_sets, reverse=True)]
+    for share_set in newest_first:
+        if len(share_set) >= share_set[0].threshold:
+            return share_set
+    needed = min(share_set[0].threshold for share_set in newest_first)
+    raise OperatorError(f"these homes contain too few shares from the same share set; {needed} are needed")
+
+
 def _keys_to_combine(configs: Sequence[NodeConfig], chain: str | None) -> list[KeyId]:
     """Return the key to rebuild, followed by the chain's other threshold keys.
 
     The home with the latest vote determines which key is in use.
     """
-    candidates: list[tuple[int, list[KeyId]]] = []
+    keys_by_height: dict[int, list[KeyId]] = {}
     for config in configs:
         if chain is None and len(config.chain_ids) > 1:
             names = ", ".join(config.chain_ids)
             raise OperatorError(f"{config.home.path} has several chains; specify one of {names} with --chain-id")
         first, *others = select_keys(config, chain)
-        shared = [key.id for key in others if read_key_marker(config.home, key.id) is not None]
-        candidates.append((stored_heights(config.home, [first.id])[first.id], [first.id, *shared]))
-    return max(candidates, key=lambda candidate: candidate[0])[1]
+        in_shares = [key.id for key in others if read_key_marker(config.home, key.id) is not None]
+        height = stored_heights(config.home, [first.id])[first.id]
+        keys_by_height.setdefault(height, [first.id, *in_shares])
+    return keys_by_height[max(keys_by_height)]
 
 
 def _shares_in(config: NodeConfig, key_id: KeyId, recovery: Path | None) -> list[Epoch]:
@@ -454,11 +481,13 @@ def _shares_in(config: NodeConfig, key_id: KeyId, recovery: Path | None) -> list
     store = share_store(config, key_id, marker, is_owner=False)
     for damage in store.damage:
         typer.echo(printable(damage), err=True)
-    opened = open_kept(store, recovery) if recovery else []
-    if recovery and store.sealed() and not opened:
+    if recovery is None:
+        return [*store.epochs]
+    recovered = open_kept(store, recovery)
+    if store.sealed() and not recovered:
         # This is not fatal, because one malicious peer may have sent the only copy here, and other homes may suffice.
         warning = (
             f"{recovery} is not the recovery key for these shares, or the copies in {config.home.path} are invalid"
         )
         typer.echo(printable(warning), err=True)
-    return [*store.epochs, *opened]
+    return [*store.epochs, *recovered]

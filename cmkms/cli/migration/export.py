@@ -86,7 +86,7 @@ def _tmkms(state: SignState) -> bytes:
         round_ = hrs.round + 1
         step = 0
     else:
-        height = hrs.height + (hrs != NEVER)
+        height = 0 if hrs == NEVER else hrs.height + 1
         round_ = 0
         step = 0
     parts = {"total": block.part_set_header.total, "hash": block.part_set_header.hash.hex().upper()}

@@ -38,22 +38,24 @@ class Share:
 
 
 @explain_denied()
-def read_key(found: list[ForeignChain]) -> WholeKey:
+def read_key(sources: list[ForeignChain]) -> WholeKey:
     """Return a chain's key from the given homes and key files.
 
     Raises OperatorError if there is no key, if two keys differ, or if there are too few shares.
     """
-    if not (files := key_files(found)):
-        raise OperatorError(f"{found[0].home}: {found[0].why_no_key}")
-    keys = _read_all(found)
+    if not (files := key_files(sources)):
+        raise OperatorError(f"{sources[0].home}: {sources[0].why_no_key}")
+    keys = _read_all(sources)
+    # Reversing the list lets each key's first file overwrite its later ones.
     by_key = {key.pub_key: path for path, key in reversed([*zip(files, keys, strict=True)])}
     if len(by_key) > 1:
         both = " and ".join(f"{path} (validator {address_of(pub_key)})" for pub_key, path in reversed(by_key.items()))
         raise OperatorError(
             f"{both} are different keys; pass the homes of only one validator, or add the correct key file"
         )
-    shares = [key for key in keys if isinstance(key, Share)]
-    key = next((key for key in keys if not isinstance(key, Share)), None) or _join(shares)
+    if whole_keys := [key for key in keys if not isinstance(key, Share)]:
+        return whole_keys[0]
+    key = _join([share for share in keys if isinstance(share, Share)])
     if key is None:
         raise OperatorError(
             f"{files[0]} is a key share, and there are too few shares to rebuild the key; add more cosigners' homes, "
@@ -62,8 +64,8 @@ def read_key(found: list[ForeignChain]) -> WholeKey:
     return key
 
 
-def key_files(found: list[ForeignChain]) -> list[Path]:
-    return [path for chain in found for path in chain.files.keys]
+def key_files(sources: list[ForeignChain]) -> list[Path]:
+    return [path for chain in sources for path in chain.files.keys]
 
 
 def public_key_of(path: Path, key_type: str) -> bytes | None:
@@ -77,23 +79,26 @@ def narrow_to(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
     """If the configuration could refer to several key files, select the one that matches `pub_key`."""
     if len(chain.files.keys) <= 1:
         return chain
-    matching = (path for path in chain.files.keys if public_key_of(path, chain.key_type) == pub_key)
-    return chain if (path := next(matching, None)) is None else replace(chain, files=chain.files.with_key(path))
+    for path in chain.files.keys:
+        if public_key_of(path, chain.key_type) == pub_key:
+            return replace(chain, files=chain.files.with_key(path))
+    return chain
 
 
-def prefer_named_key(found: list[ForeignChain]) -> list[ForeignChain]:
+def prefer_named_key(sources: list[ForeignChain]) -> list[ForeignChain]:
     """Let a whole key named on the command line override the keys named in configurations."""
-    named = [chain for chain in found if chain.is_key_file]
+    named = [chain for chain in sources if chain.is_key_file]
     try:
         pub_key = read_key(named).pub_key if named else None
     except OperatorError:
         pub_key = None  # The file is a share or is corrupt. Corruption is reported when all keys are read.
     if pub_key is None:
-        return found
-    return [chain if chain.is_key_file else _overridden(narrow_to(chain, pub_key), pub_key) for chain in found]
+        return sources
+    return [chain if chain.is_key_file else _overridden(narrow_to(chain, pub_key), pub_key) for chain in sources]
 
 
 def _overridden(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
+    """Return the chain without its devices, and without its key files unless they all contain `pub_key`."""
     keys = {path: public_key_of(path, chain.key_type) for path in chain.files.keys}
     if set(keys.values()) == {pub_key}:
         return replace(chain, devices=())
@@ -104,11 +109,15 @@ def _overridden(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
     return replace(chain, files=files, devices=(), left_out=(*chain.left_out, *left_out))
 
 
-def read_shares(found: list[ForeignChain]) -> tuple[int, dict[int, Scalar]]:
+def read_shares(sources: list[ForeignChain]) -> tuple[int, dict[int, Scalar]]:
     """Return a split key's threshold and its shares by number. The threshold is 0 for a whole key."""
-    shares = [key for key in _read_all(found) if isinstance(key, Share)]
-    enough = next((count for count in range(1, len(shares) + 1) if _join(shares[:count]) is not None), 0)
-    return enough, {share.number: share.value for share in shares}
+    shares = [key for key in _read_all(sources) if isinstance(key, Share)]
+    by_number = {share.number: share.value for share in shares}
+    # The threshold is the smallest number of shares that rebuilds the key.
+    for count in range(1, len(shares) + 1):
+        if _join(shares[:count]) is not None:
+            return count, by_number
+    return 0, by_number
 
 
 def _join(shares: list[Share]) -> Ed25519ScalarKey | None:
@@ -122,18 +131,19 @@ def _join(shares: list[Share]) -> Ed25519ScalarKey | None:
     return key if {key.pub_key} == {share.pub_key for share in shares} else None
 
 
-def _read_all(found: list[ForeignChain]) -> list[WholeKey | Share]:
-    return [_read(path, KEY_TYPES[chain.key_type]) for chain in found for path in chain.files.keys]
+def _read_all(sources: list[ForeignChain]) -> list[WholeKey | Share]:
+    return [_read(path, KEY_TYPES[chain.key_type]) for chain in sources for path in chain.files.keys]
 
 
-def _read(path: Path, bare: KeyType) -> WholeKey | Share:
+def _read(path: Path, default_type: KeyType) -> WholeKey | Share:
     text = read_text(path)
     document = parse_document(text) or {}
     if "privateShard" not in document:
-        return parse_key(text.encode(), path, bare)
+        return parse_key(text.encode(), path, default_type)
     number: Any = document.get("id")
     with suppress(LookupError, TypeError, ValueError):
-        value, public = (b64decode(document[name], validate=True) for name in ("privateShard", "pubKey"))
+        value = b64decode(document["privateShard"], validate=True)
+        public = b64decode(document["pubKey"], validate=True)
         if not isinstance(number, bool) and number in range(1, _MAX_COSIGNERS + 1):
             # The raw key is at the end of both the protobuf and the older Amino encoding.
             return Share(int(number), ED25519.decode_scalar(value), public[-SEED_BYTES:])

@@ -44,7 +44,7 @@ def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
     distinct_keys = _distinct(all_keys)
     states = _distinct(_candidates(state, folder))
     # If both locations have the same key, one is a copy of the other, so both states belong to that key.
-    is_copy = len(all_keys) > len(distinct_keys) == 1
+    is_copy = len(all_keys) > 1 and len(distinct_keys) == 1
     if len(states) > 1 and not is_copy:
         return Files(distinct_keys, rival_states=states, folder=folder)
     return Files(distinct_keys, states)
@@ -60,8 +60,10 @@ def _candidates(configured: str, folder: Path) -> list[Path]:
     if os.path.isfile(named) and _is_below(named, folder):  # noqa: PTH113 - unlike Path.is_file, never raises
         return [named]
     parts = [part for part in Path(configured).parts if part not in {"/", ".."}]
+    # For `/a/b/c`, try `a/b/c`, `b/c` and `c` in the configuration's directory.
     beside = [folder.joinpath(*parts[start:]) for start in range(len(parts))]
-    return [path for path in (named, *beside) if os.access(path, os.R_OK) and path.is_file()] or [named]
+    readable = [path for path in (named, *beside) if os.access(path, os.R_OK) and path.is_file()]
+    return readable or [named]
 
 
 def _is_below(path: Path, folder: Path) -> bool:
@@ -69,6 +71,7 @@ def _is_below(path: Path, folder: Path) -> bool:
 
 
 def _distinct(paths: Iterable[Path]) -> tuple[Path, ...]:
+    """Return the paths without those whose contents repeat an earlier one's."""
     distinct: list[Path] = []
     for path in dict.fromkeys(paths):
         if not any(_are_equal(path, other) for other in distinct):

@@ -77,8 +77,9 @@ class ForeignDevice(Struct, frozen=True):
     @property
     def description(self) -> str:
         shown = [f"{name} {value}" for name, value in self.table if value and name in {"serial", "region", "profile"}]
-        where = ", ".join(filter(None, (*shown, self.reached_by)))
-        return self.place + (f" ({where})" if where else "")
+        if self.reached_by:
+            shown.append(self.reached_by)
+        return f"{self.place} ({', '.join(shown)})" if shown else self.place
 
 
 class ForeignChain(Struct, frozen=True):
@@ -138,8 +139,8 @@ def _by_id(key_id: bytes) -> str:
 def _yubihsm_keys(providers: Document, chain_id: str) -> Iterator[ForeignDevice]:
     """Yield the YubiHSM consensus keys that tmkms uses for a chain."""
     for device in providers.get("yubihsm", ()):
-        login = int(device.get("auth", {}).get("key", 1))
-        pin = f"{login:04x}, followed by the password of authentication key {login}"
+        auth_key = int(device.get("auth", {}).get("key", 1))
+        pin = f"{auth_key:04x}, followed by the password of authentication key {auth_key}"
         # tmkms pads serial numbers to ten digits, but Yubico's module pads them to eight.
         serial = {"serial": f"{int(device['serial_number']):08}"} if "serial_number" in device else {}
         connector = device.get("adapter", {}).get("addr")
@@ -155,60 +156,75 @@ def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
     """Describe each provider that holds a consensus key for this chain but that cmkms cannot import from."""
     for name in sorted(providers.keys() - {"softsign", "yubihsm"}):
         entries = providers[name] if isinstance(providers[name], list) else [providers[name]]
-        keys = [key for entry in entries for key in entry.get("keys") or entry.get("signing_keys") or [entry]]
-        if any(chain_id in key.get("chain_ids", [key.get("chain_id", chain_id)]) for key in keys):
+        keys = [key for entry in entries for key in _keys_of_provider(entry)]
+        if any(_may_sign_for(key, chain_id) for key in keys):
             yield _DEVICES.get(name, name)
 
 
+def _keys_of_provider(entry: Document) -> list[Document]:
+    """Return the keys that a tmkms provider lists. An entry without a list is itself the key."""
+    listed = entry.get("keys") or entry.get("signing_keys")
+    return listed or [entry]
+
+
+def _may_sign_for(key: Document, chain_id: str) -> bool:
+    """Return True if a tmkms key names this chain, or does not name any."""
+    only_chain = key.get("chain_id", chain_id)
+    return chain_id in key.get("chain_ids", [only_chain])
+
+
 def _left_out(table: Document, taken: str, of: str = "") -> list[str]:
-    """List the settings in `table` that are not in `taken`, to show the operator which are not imported."""
+    """List the settings in `table` that are not in `taken`, to show the operator which are not imported.
+
+    `taken` is separated by spaces. The result is one line that ends with `of`, or no line at all.
+    """
     names = ", ".join(sorted(table.keys() - taken.split()))
     return [f"{names}{of}"] if names else []
 
 
 def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
     """Read a `tmkms.toml`, which may list several chains with keys in files or devices."""
-    found: list[ForeignChain] = []
+    chains: list[ForeignChain] = []
     providers = document["providers"]
     for chain in document["chain"]:
         name = chain["id"]
-        soft = [key for key in providers.get("softsign", ()) if name in key["chain_ids"]]
+        softsign_keys = [key for key in providers.get("softsign", ()) if name in key["chain_ids"]]
         devices = tuple(_yubihsm_keys(providers, name))
-        elsewhere = next(_other_providers(providers, name), "")
+        other_provider = next(_other_providers(providers, name), "")
         # An "account" key (secp256k1) is used for votes only if there is no consensus key.
-        has_consensus_key = devices or elsewhere or any(key.get("key_type") != "account" for key in soft)
+        has_consensus_key = devices or other_provider or any(key.get("key_type") != "account" for key in softsign_keys)
         kind = "consensus" if has_consensus_key else "account"
-        keys = [key["path"] for key in soft if key.get("key_type", "consensus") == kind]
+        keys = [key["path"] for key in softsign_keys if key.get("key_type", "consensus") == kind]
         state = chain.get("state_file", f"{name}_priv_validator_state.json")
         nodes = [node for node in document.get("validator", ()) if node["chain_id"] == name]
         left_out = [f"max_height {node['max_height']} of {node['addr']}" for node in nodes if "max_height" in node]
         left_out += _left_out(chain, "id state_file sign_extensions")
         module_config = "set `connector` in the file that YUBIHSM_PKCS11_CONF names (docs/KEYS.md#yubihsm-2)"
-        left_out += [f"{one.reached_by or 'the USB adapter'}: {module_config}" for one in devices]
+        left_out += [f"{device.reached_by or 'the USB adapter'}: {module_config}" for device in devices]
         left_out += [
             text for node in nodes for text in _left_out(node, "addr chain_id max_height", f" of {node['addr']}")
         ]
-        found.append(
+        chains.append(
             ForeignChain(
                 "tmkms",
                 path,
                 name,
                 # If there is also a key in a device that we cannot read, the file may be the wrong key.
-                locate(path.parent, [] if elsewhere else keys, state),
+                locate(path.parent, [] if other_provider else keys, state),
                 key_type="ed25519" if kind == "consensus" else "secp256k1",
-                why_no_key=f"its key is in {elsewhere}" if elsewhere else _NO_KEY,
+                why_no_key=f"its key is in {other_provider}" if other_provider else _NO_KEY,
                 nodes=tuple(node["addr"] if "://" in node["addr"] else f"tcp://{node['addr']}" for node in nodes),
                 left_out=tuple(left_out),
                 has_extension_setting="sign_extensions" in chain,
-                devices=() if elsewhere else devices,
+                devices=() if other_provider else devices,
             )
         )
-    return found
+    return chains
 
 
 def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
     """Read a cosmos/kms `kms.yaml`, whose keys are in files, PKCS#11 tokens or AWS KMS."""
-    found: list[ForeignChain] = []
+    chains: list[ForeignChain] = []
     for chain in document["chains"]:
         name = chain["id"]
         keys = [key for key in document.get("keys", ()) if name in key["chain_ids"]]
@@ -225,7 +241,7 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
         left_out += [text for node in nodes for text in _left_out(node, "addr chain_id", f" of {node['addr']}")]
         advice = "set `token` under [pkcs11] to the label of the token in that slot"
         left_out += [f"{device.reached_by}: {advice}" for device in devices if device.reached_by]
-        found.append(
+        chains.append(
             ForeignChain(
                 "cosmos/kms",
                 path,
@@ -237,7 +253,7 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
                 devices=devices,
             )
         )
-    return found
+    return chains
 
 
 def _require_usable(key: Document) -> Document:
@@ -276,18 +292,22 @@ def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
     cosigners.
     """
     home = path.parent
-    shared = document.get("thresholdMode")
+    threshold_mode = document.get("thresholdMode")
     key_dir = Path(document.get("keyDir") or "")
-    states = home / "state"
-    key = "_shard.json" if shared else "_priv_validator_key.json"
-    endings = ["_priv_validator_state.json", *([SHARE_STATE] if shared else [])]
-    chains = {file.name.removesuffix(key) for keys in (home, home / key_dir) for file in _glob(keys, f"*{key}")}
+    state_dir = home / "state"
+    key_suffix = "_shard.json" if threshold_mode else "_priv_validator_key.json"
+    state_suffixes = ["_priv_validator_state.json", *([SHARE_STATE] if threshold_mode else [])]
+    chains = {
+        file.name.removesuffix(key_suffix)
+        for directory in (home, home / key_dir)
+        for file in _glob(directory, f"*{key_suffix}")
+    }
     # Unlike `glob`, `iterdir` raises if access is denied.
-    names = [file.name for file in states.iterdir()] if states.is_dir() else []
-    chains |= {name.removesuffix(ending) for ending in endings for name in names if name.endswith(ending)}
+    names = [file.name for file in state_dir.iterdir()] if state_dir.is_dir() else []
+    chains |= {name.removesuffix(suffix) for suffix in state_suffixes for name in names if name.endswith(suffix)}
     nodes = tuple(node["privValAddr"] for node in document.get("chainNodes") or ())
     left_out = _left_out(document, "keyDir signMode thresholdMode chainNodes")
-    left_out += _left_out(shared or {}, "threshold cosigners")
+    left_out += _left_out(threshold_mode or {}, "threshold cosigners")
     if len(chains) > 1:
         left_out.append("chainNodes, which does not say which chain each node belongs to")
     return [
@@ -296,15 +316,19 @@ def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
             path,
             chain,
             Files(
-                locate_keys(home, [str(key_dir / f"{chain}{key}")]),
-                tuple(states / f"{chain}{ending}" for ending in endings),
+                locate_keys(home, [str(key_dir / f"{chain}{key_suffix}")]),
+                tuple(state_dir / f"{chain}{suffix}" for suffix in state_suffixes),
             ),
-            homes_needed=len(shared["cosigners"]) - int(shared["threshold"]) + 1 if shared else 1,
+            homes_needed=_cosigners_to_read(threshold_mode) if threshold_mode else 1,
             nodes=nodes if len(chains) == 1 else (),
             left_out=tuple(left_out),
         )
         for chain in sorted(chains)
     ]
+
+
+def _cosigners_to_read(threshold_mode: Document) -> int:
+    return len(threshold_mode["cosigners"]) - int(threshold_mode["threshold"]) + 1
 
 
 def _glob(folder: Path, pattern: str) -> list[Path]:
@@ -355,7 +379,8 @@ def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
     settings = dict[str, str]()
     for name, parse in _KEPT_SETTINGS.items():
         with suppress(ValueError):
-            parse(text := str(document.get(name, "")))
+            text = str(document.get(name, ""))
+            parse(text)
             settings[name] = text
     return [
         ForeignChain(

@@ -61,21 +61,21 @@ def explain_denied() -> Generator[None]:
 @explain_denied()
 def find_chains(paths: Iterable[Path]) -> list[ForeignChain]:
     """Return all chains found in these files and directories. A directory may contain several homes."""
-    found: dict[tuple[Path, str | None], ForeignChain] = {}
+    distinct: dict[tuple[Path, str | None], ForeignChain] = {}
     for path in paths:
         if path.is_dir() or path.suffix == ".toml":
             _refuse_own(path)
-        chains = _in_folder(path) if path.is_dir() else _from_config(path) or _single_file(path)
+        chains = _in_directory(path) if path.is_dir() else _in_file(path)
         if not chains:
             raise _unrecognized(path)
-        found |= {(chain.home.resolve(), chain.id): chain for chain in chains}
-    return list(found.values())
+        distinct |= {(chain.home.resolve(), chain.id): chain for chain in chains}
+    return list(distinct.values())
 
 
 def _unrecognized(path: Path) -> OperatorError:
     """Return an error that says what a path lacks, for one in which no chain was found."""
     homes = [path, *sorted(path.iterdir())] if path.is_dir() else []
-    files = [file for home in homes for pattern in CONFIG_FILES for file in sorted(home.glob(pattern))] or [path]
+    files = _config_files(homes) or [path]
     documents = {file: parse_document(read_text(file)) or {} for file in files if file.is_file()}
     instead = "the key and state files instead; `cmkms import` then also needs --chain-id and --validator-addr"
     for file, document in documents.items():
@@ -91,44 +91,54 @@ def _unrecognized(path: Path) -> OperatorError:
 
 def _refuse_own(path: Path) -> None:
     """Raise OperatorError if the path is a cmkms home or a directory of such homes."""
-    found = classify_folder(path)
-    for folder in (found, *(classify_folder(path / name) for name in found.homes)):
-        if folder.kind is DirectoryKind.REPLICA:
-            where = quote(str(folder.path))
-            then = (
+    top = classify_folder(path)
+    for directory in (top, *(classify_folder(path / name) for name in top.homes)):
+        if directory.kind is DirectoryKind.REPLICA:
+            where = quote(str(directory.path))
+            advice = (
                 f"To export its last signed height, run `cmkms state export --home {where}`"
-                if has_begun(Home(folder.path))
+                if has_begun(Home(directory.path))
                 else f"It has not signed anything yet; to use it, run `cmkms start --home {where}`"
             )
-            raise OperatorError(f"{folder.description}, not another signer's. {then}")
-        if folder.kind in {DirectoryKind.RELAY, DirectoryKind.KEY_SERVER}:
-            raise OperatorError(f"{folder.description}, which has no consensus key; {_EXPECTED}")
+            raise OperatorError(f"{directory.description}, not another signer's. {advice}")
+        if directory.kind in {DirectoryKind.RELAY, DirectoryKind.KEY_SERVER}:
+            raise OperatorError(f"{directory.description}, which has no consensus key; {_EXPECTED}")
 
 
-def _in_folder(folder: Path) -> list[ForeignChain]:
+def _in_directory(directory: Path) -> list[ForeignChain]:
     # Look for a configuration in this directory first, and then in its subdirectories.
-    for homes in ([folder], sorted(entry for entry in folder.iterdir() if entry.is_dir())):
-        files = [path for home in homes for pattern in CONFIG_FILES for path in sorted(home.glob(pattern))]
-        if found := [chain for path in files if path.is_file() for chain in _from_config(path)]:
-            return found
+    for homes in ([directory], sorted(entry for entry in directory.iterdir() if entry.is_dir())):
+        files = _config_files(homes)
+        if chains := [chain for path in files if path.is_file() for chain in _from_config(path)]:
+            return chains
     # A node keeps its P2P key next to the validator key.
-    others = [path for path in sorted(folder.glob("*.json")) if path.name != "node_key.json"]
-    if found := [chain for path in others for chain in _from_config(path)]:
-        return found
-    loose = [chain for path in others for chain in _single_file(path)]
-    if len(keys := [chain.home.name for chain in loose if chain.is_key_file]) > 1:
+    json_files = [path for path in sorted(directory.glob("*.json")) if path.name != "node_key.json"]
+    if chains := [chain for path in json_files for chain in _from_config(path)]:
+        return chains
+    loose = [chain for path in json_files for chain in _single_file(path)]
+    keys = [chain.home.name for chain in loose if chain.is_key_file]
+    if len(keys) > 1:
         raise OperatorError(
-            f"{folder} contains several keys and no configuration: {', '.join(keys)}. Specify the key file"
+            f"{directory} contains several keys and no configuration: {', '.join(keys)}. Specify the key file"
         )
     return loose
 
 
+def _in_file(path: Path) -> list[ForeignChain]:
+    return _from_config(path) or _single_file(path)
+
+
+def _config_files(homes: Iterable[Path]) -> list[Path]:
+    return [file for home in homes for pattern in CONFIG_FILES for file in sorted(home.glob(pattern))]
+
+
 def _from_config(path: Path) -> list[ForeignChain]:
+    """Return the chains in a signer's configuration, or none if the file is something else."""
     text = read_text(path)
     document = parse_document(text)
     if document is None:
         # Otherwise a malformed configuration would be ignored and the import would use the remaining files.
-        _refuse_mistakes(path, text)
+        _require_valid_syntax(path, text)
         document = {}
     reader = next((reader for field, reader in READERS.items() if field in document), None)
     if reader is None:
@@ -148,7 +158,8 @@ def _checked(chain: ForeignChain) -> ForeignChain:
     return convert(asdict(chain) | {"devices": [asdict(device) for device in chain.devices]}, ForeignChain)
 
 
-def _refuse_mistakes(path: Path, text: str) -> None:
+def _require_valid_syntax(path: Path, text: str) -> None:
+    """Raise OperatorError if the file is not the valid TOML or YAML that its suffix implies."""
     try:
         if path.suffix == ".toml":
             parse_toml(text)
@@ -170,8 +181,8 @@ def _line_of(error: Exception) -> str:
     if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark is not None:
         return f"line {error.problem_mark.line + 1}"
     # tomllib exposes the line as an attribute only from Python 3.14.
-    found = re.search(r"\(at line (\d+), column \d+\)$", str(error))
-    return f"line {found[1]}" if found else "the file"
+    match = re.search(r"\(at line (\d+), column \d+\)$", str(error))
+    return f"line {match[1]}" if match else "the file"
 
 
 def _single_file(path: Path) -> list[ForeignChain]:
@@ -219,6 +230,7 @@ def _parse_yaml(text: str) -> Any:
 
 
 def _check_size(root: yaml.Node | None) -> None:
+    """Walk a YAML document as its aliases expand, and raise if it has too many values."""
     pending = [root]
     for _ in range(_MAX_YAML_NODES):
         match pending.pop():

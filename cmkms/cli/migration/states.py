@@ -58,37 +58,38 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
     with_state = [chain for chain in homes_of_chain if chain.files.states]
     if not with_state:
         raise OperatorError(f"{named} is a key, not a state; specify the state file or, {_OTHERWISE}")
-    found = [chain for chain in with_state if not all(map(is_missing, chain.files.states))]
-    if not found:
+    sources = [chain for chain in with_state if not all(map(is_missing, chain.files.states))]
+    if not sources:
         raise OperatorError(
             f"{with_state[0].files.states[0]} does not exist, so the last signed height is unknown. For a new key, "
             f"use --never-signed; {_OTHERWISE}"
         )
-    homes = Counter(chain.signer for chain in found)
-    short = next((chain for chain in found if chain.homes_needed > homes[chain.signer]), None)
-    if short is not None:
+    home_counts = Counter(chain.signer for chain in sources)
+    incomplete = next((chain for chain in sources if chain.homes_needed > home_counts[chain.signer]), None)
+    if incomplete is not None:
         raise OperatorError(
-            f"{short.home}: not every home of {short.signer} records the last signed height. Specify "
-            f"{short.homes_needed} homes that include their states; {_OTHERWISE}"
+            f"{incomplete.home}: not every home of {incomplete.signer} records the last signed height. Specify "
+            f"{incomplete.homes_needed} homes that include their states; {_OTHERWISE}"
         )
-    keys = {path: public_key_of(path, chain.key_type) for chain in found for path in chain.files.keys}
+    keys = {path: public_key_of(path, chain.key_type) for chain in sources for path in chain.files.keys}
     for path, key in keys.items():
-        if key not in {None, pub_key}:
-            theirs, ours = (b64encode(public or b"").decode() for public in (key, pub_key))
+        if key is not None and key != pub_key:
+            theirs = b64encode(key).decode()
+            ours = b64encode(pub_key).decode()
             raise OperatorError(
                 f"{path} is a different key (public key {theirs}) from this cluster's ({ours}), so the state next to "
                 f"it does not apply. Specify the state for this cluster's key; {_OTHERWISE}"
             )
-    state, where = last_signature_of(found, key_id, partial(signed_by, pub_key))
-    has_keys = all(chain.files.keys for chain in found) and None not in keys.values()
+    state, where = last_signature_of(sources, key_id, partial(signed_by, pub_key))
+    has_keys = all(chain.files.keys for chain in sources) and None not in keys.values()
     return LastSignature(state, where, is_proven=state.signature is not None or has_keys)
 
 
-def ambiguous_states(found: Sequence[ForeignChain]) -> list[Path]:
+def ambiguous_states(sources: Sequence[ForeignChain]) -> list[Path]:
     """Return the conflicting candidates for the state file, unless the operator has named one."""
-    if any(chain.is_state_file for chain in found):
+    if any(chain.is_state_file for chain in sources):
         return []
-    return [path for chain in found for path in chain.files.rival_states]
+    return [path for chain in sources for path in chain.files.rival_states]
 
 
 def describe_ambiguity(candidates: Sequence[Path]) -> str:
@@ -99,17 +100,20 @@ def describe_ambiguity(candidates: Sequence[Path]) -> str:
 
 @explain_denied()
 def last_signature_of(
-    found: list[ForeignChain], key_id: KeyId, verify: Callable[[bytes, bytes], bool]
+    sources: list[ForeignChain], key_id: KeyId, verify: Callable[[bytes, bytes], bool]
 ) -> tuple[SignState, str]:
     """Return the highest state in these homes and its file, raising OperatorError if any state is corrupt."""
-    files = [path for chain in found for path in chain.files.states]
+    files = [path for chain in sources for path in chain.files.states]
     states = {path: _read(path, key_id, verify) for path in files if not is_missing(path)}
     if not states:
         return SignState(NEVER), "there is no state file"
-    path, last = max(states.items(), key=lambda item: (item[1].hrs, item[1].sign_bytes is not None))
+    # At the same HRS, prefer a state that records what was signed.
+    path = max(states, key=lambda file: (states[file].hrs, states[file].sign_bytes is not None))
+    last = states[path]
     if last.hrs == NEVER:
         return last, f"{path} is at height 0, so it does not show what has been signed"
-    if len({state.sign_bytes for state in states.values() if state.hrs == last.hrs and state.sign_bytes}) > 1:
+    signed_at_last = {state.sign_bytes for state in states.values() if state.hrs == last.hrs and state.sign_bytes}
+    if len(signed_at_last) > 1:
         # The states disagree about what was signed at this HRS, so block it.
         last = SignState(last.hrs)
     return last, str(path)

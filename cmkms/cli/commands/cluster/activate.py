@@ -142,75 +142,78 @@ def activate(
     explicitly.
     """
     deadline = Deadline(seconds)
-    above = above and above.strip().lower()
-    given = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
-    _check(given)
+    above = None if above is None else above.strip().lower()
+    options = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
+    _check(options)
     replica = ReplicaClient(home, chain)
     chains = deadline.wait_for(
         lambda: PendingChains(replica, chains_to_activate(home, chain), deadline, ASKING_SECONDS)
     )
     if chains.active and len(chains.addresses) > 1:
-        since = "If another signer has used one of their keys since, name that chain explicitly"
-        typer.echo(f"{chains.active} of {len(chains.addresses)} chains are already active. {since}")
+        advice = "If another signer has used one of their keys since, name that chain explicitly"
+        typer.echo(f"{chains.active} of {len(chains.addresses)} chains are already active. {advice}")
     if not chains.is_single:
-        _check_for_many(given, chains.ready)
-    chains.ensure(partial(_require_replicas, without=given.without))
+        _check_for_many(options, chains.ready)
+    chains.ensure(partial(_require_replicas, without=options.without))
     if chains.is_single:
         (history,) = chains.histories.values()
         if history.is_active:
-            _resume_active_chain(ReplicaClient(home, history.key_id), history, given, deadline)
+            _resume_active_chain(ReplicaClient(home, history.key_id), history, options, deadline)
             return
     _wait_for_dns(home, chains.histories.values())
-    chains.ensure(partial(_require_rpc, given, time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)))
-    if given.above != NOW:
-        chains.each(partial(_starting_point, given))  # Report a bad state file before waiting for a node.
-    require_request = partial(_require_request, given, time.monotonic() + ASKING_SECONDS)
+    rpc_deadline = time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)
+    chains.ensure(partial(_require_rpc, options, rpc_deadline))
+    if options.above != NOW:
+        chains.each(partial(_starting_point, options))  # Report a bad state file before waiting for a node.
+    require_request = partial(_require_request, options, time.monotonic() + ASKING_SECONDS)
     chains.wait(require_request)
-    points = chains.each(partial(_starting_point, given))
+    points = chains.each(partial(_starting_point, options))
     _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
-    chains.each(partial(_warn_if_isolated, given))
+    chains.each(partial(_warn_if_isolated, options))
     if chains.is_single:
         (history,) = chains.histories.values()
-        _show(history, points[history.key_id], given.without)
-        _confirm_warnings(history.key_id, points[history.key_id], given)
+        _show(history, points[history.key_id], options.without)
+        _confirm_warnings(history.key_id, points[history.key_id], options)
     else:
-        _leave_out_with_warnings(chains, points, given)
+        _leave_out_with_warnings(chains, points, options)
         _show_all(chains, points)
-    left_out = dict(chains.problems)
+    already_reported = dict(chains.problems)
     if chains.ready:
-        _confirm_stopped(chains, points, given)
-        _activate(replica, chains, points, given, require_request)
-    for line in summarize_problems((name, why) for name, why in chains.problems.items() if name not in left_out):
+        _confirm_stopped(chains, points, options)
+        _activate(replica, chains, points, options, require_request)
+    for line in summarize_problems(
+        (name, reason) for name, reason in chains.problems.items() if name not in already_reported
+    ):
         typer.echo(printable(line), err=True)
     if chains.problems:
         raise typer.Exit(EXIT_FAILED)
 
 
-def _check(given: _Options) -> None:
+def _check(options: _Options) -> None:
     """Reject conflicting options before any waiting starts."""
-    if sum((bool(given.source), given.above is not None, given.never_signed)) > 1:
+    starting_options = [bool(options.source), options.above is not None, options.never_signed]
+    if starting_options.count(True) > 1:
         raise OperatorError("--from, --above and --never-signed are mutually exclusive")
-    if given.above is not None:
-        parse_above(given.above, 0)
-    elif given.without and not given.source:
+    if options.above is not None:
+        parse_above(options.above, reached=0)
+    elif options.without and not options.source:
         raise OperatorError(
-            f"--without {given.without[0]}: that replica may know of a later signature than the others; pass its "
+            f"--without {options.without[0]}: that replica may know of a later signature than the others; pass its "
             "state with --from, or use --above"
         )
 
 
-def _check_for_many(given: _Options, names: list[KeyId]) -> None:
+def _check_for_many(options: _Options, names: list[KeyId]) -> None:
     """Raise OperatorError if an option that applies to a single chain is used with several."""
-    loose = given.source and any(chain.id is None for chain in find_chains(map(Path, given.source)))
-    options = {
-        "--from": "this file does not identify its chain" if loose else "",
-        f"--above {given.above}": "" if given.above in {None, NOW} else "each chain is at a different height",
-        "--chain-waits": "each chain must be confirmed separately" if given.chain_waits else "",
-        "--confirm": "each chain must be confirmed separately" if given.confirm else "",
-    }
-    for option, why in options.items():
-        if why:
-            raise OperatorError(f"{option}: {why}. Specify one chain: {', '.join(names)}")
+    advice = f"Specify one chain: {', '.join(names)}"
+    if options.source and any(chain.id is None for chain in find_chains(map(Path, options.source))):
+        raise OperatorError(f"--from: this file does not identify its chain. {advice}")
+    if options.above not in {None, NOW}:
+        raise OperatorError(f"--above {options.above}: each chain is at a different height. {advice}")
+    if options.chain_waits:
+        raise OperatorError(f"--chain-waits: each chain must be confirmed separately. {advice}")
+    if options.confirm:
+        raise OperatorError(f"--confirm: each chain must be confirmed separately. {advice}")
 
 
 # ------------------------------------------------------------------------------------------- preconditions
@@ -226,80 +229,93 @@ def _require_replicas(history: KeyHistory, without: list[str]) -> None:
         raise OperatorError(f"--without {unknown[0]}: no such replica; the replicas are {', '.join(history.members)}")
     if present := [member for member in without if member not in history.absent]:
         raise OperatorError(f"--without {present[0]}: that replica is online; omit this option")
-    absent = [f"{one} is {why}" for one, why in history.absent.items() if one not in without]
-    hint = [_ABSENT_HINT] if absent else []
-    if reasons := absent + hint + [f"{member}: {why}" for member, why in history.guard_errors.items()]:
+    reasons = [f"{member} is {state}" for member, state in history.absent.items() if member not in without]
+    if reasons:
+        reasons.append(_ABSENT_HINT)
+    reasons += [f"{member}: {error}" for member, error in history.guard_errors.items()]
+    if reasons:
         raise NotYetError("; ".join(reasons))
 
 
-def _require_rpc(given: _Options, deadline: float, history: KeyHistory) -> None:
+def _require_rpc(options: _Options, deadline: float, history: KeyHistory) -> None:
     """Raise NotYetError until `deadline` if `rpc` is failing, because it may have recovered since the last poll."""
-    relies_on_rpc = history.has_rpc and not (given.source or given.above or given.never_signed)
-    if relies_on_rpc and not history.rpc_responds and time.monotonic() < deadline:
+    if options.source or options.above or options.never_signed:
+        return  # The starting point does not depend on `rpc`.
+    is_failing = history.has_rpc and not history.rpc_responds
+    if is_failing and time.monotonic() < deadline:
         raise NotYetError("waiting for an endpoint in `rpc` to respond")
 
 
-def _require_request(given: _Options, deadline: float, history: KeyHistory) -> None:
+def _require_request(options: _Options, deadline: float, history: KeyHistory) -> None:
     """Raise NotYetError while we still expect a node's request to reveal the chain's height."""
-    if (
-        given.above == NOW
-        and given.is_unattended
-        and history.is_requesting
-        and history.request_age > UNATTENDED_SECONDS
-    ):
+    needs_fresh_request = options.above == NOW and options.is_unattended
+    is_stale = history.is_requesting and history.request_age > UNATTENDED_SECONDS
+    if needs_fresh_request and is_stale:
         raise NotYetError(
             f"the node has been waiting for over {UNATTENDED_SECONDS:.0f} s, so another signer may have signed later "
             f"heights. Restart the node to let this command continue, or add --confirm {quote(history.chain_id)} if "
             "every other signer was already stopped by then"
         )
-    is_late = time.monotonic() >= deadline and not history.may_be_retrying
-    is_there = history.node_count or history.foreign_node
-    if history.is_requesting and (is_late or not history.foreign_node):
-        return
-    needs_it = given.chain_waits or given.above == NOW
-    if needs_it or (not is_late and (is_there or _may_halt(given, history))):
+    can_wait = time.monotonic() < deadline or history.may_be_retrying
+    if history.is_requesting:
+        must_wait = can_wait and bool(history.foreign_node)  # Another node still appears to use another signer.
+    elif options.chain_waits or options.above == NOW:
+        must_wait = True  # These options take their height from the request.
+    elif history.node_count or history.foreign_node:
+        must_wait = can_wait
+    else:
+        must_wait = can_wait and _may_halt(options, history)
+    if must_wait:
         raise NotYetError(other_signer(history) or missing_request(history))
 
 
-def _may_halt(given: _Options, history: KeyHistory) -> bool:
+def _may_halt(options: _Options, history: KeyHistory) -> bool:
     """Return whether the chain needs this validator and no sentry can show its next height.
 
     In that case, the starting height has to come from the node's request.
     """
-    chain = None if given.never_signed else _chain_config(given.home, history.key_id)
-    return chain is not None and bool(_is_needed(chain, history)) and not _sentries_are_there(chain, history)
+    if options.never_signed:
+        return False
+    chain = _chain_config(options.home, history.key_id)
+    if chain is None or not _is_needed(chain, history):
+        return False
+    return not _sentries_report_votes(chain, history)
 
 
 # ------------------------------------------------------------------------------------------------- starting height
 
 
-def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
+def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
     """Determine where signing starts, adding a warning if the chain is waiting at a height we would skip.
 
     Raises OperatorError if activation would halt the chain.
     """
-    point = find(history, given.source, given.above, never_signed=given.never_signed, unattended=given.is_unattended)
+    point = find(
+        history, options.source, options.above, never_signed=options.never_signed, unattended=options.is_unattended
+    )
     hrs = point.initial.hrs
-    asked = history.requested_height
-    is_open = asked == hrs.height and hrs.step < Step.PRECOMMIT
-    if given.chain_waits or given.never_signed or not history.is_requesting or is_open:
+    requested = history.requested_height
+    if options.chain_waits or options.never_signed:
         return point
-    chain = _chain_config(given.home, history.key_id)
+    can_still_precommit = requested == hrs.height and hrs.step < Step.PRECOMMIT
+    if not history.is_requesting or can_still_precommit:
+        return point
+    chain = _chain_config(options.home, history.key_id)
     if chain is None or not _is_needed(chain, history):
         return point
-    halts = f"The chain cannot make progress without this validator and is waiting for it at height {asked}"
-    if asked > hrs.height:
-        if _sentries_are_there(chain, history):
+    halts = f"The chain cannot make progress without this validator and is waiting for it at height {requested}"
+    if requested > hrs.height:
+        if _sentries_report_votes(chain, history):
             return point  # The guards sign this height unless a sentry objects.
-        why = (
-            f"{halts}, so signing will start there. Continue only if {UNSIGNED.format(height=asked)}. Otherwise, "
+        reason = (
+            f"{halts}, so signing will start there. Continue only if {UNSIGNED.format(height=requested)}. Otherwise, "
             "the validator can double-sign"
         )
         others = {warning: text for warning, text in point.warnings.items() if warning is not StartWarning.TOO_LOW}
-        return replace(point, warnings={**others, StartWarning.NEEDED: why})
-    if hrs.round == MAX_ROUND:
+        return replace(point, warnings={**others, StartWarning.NEEDED: reason})
+    if hrs.round == MAX_ROUND:  # The watermark blocks a whole height, rather than recording a vote.
         raise OperatorError(
-            f"{halts}, so it would halt. If nothing has been signed at that height, use --above {asked - 1}"
+            f"{halts}, so it would halt. If nothing has been signed at that height, use --above {requested - 1}"
         )
     raise OperatorError(
         f"{halts}. The previous signer has already signed at that height, and only it can repeat that signature. Stop "
@@ -310,7 +326,9 @@ def _starting_point(given: _Options, history: KeyHistory) -> StartingPoint:
 def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
     """Return a chain's settings, or None if they were passed as flags to `cmkms start`."""
     config = saved_config(home)
-    return None if config is None else next((chain for chain in config.chains if chain.id == key_id), None)
+    if config is None:
+        return None
+    return next((chain for chain in config.chains if chain.id == key_id), None)
 
 
 def _wait_for_dns(home: str | None, histories: Iterable[KeyHistory]) -> None:
@@ -324,16 +342,19 @@ def _wait_for_dns(home: str | None, histories: Iterable[KeyHistory]) -> None:
 def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool | None:
     """Return whether the chain would halt without this validator's voting power, or None if no node responds."""
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
-    usual = [f"http://{f'[{host}]' if ':' in host else host}:{_NODE_RPC_PORT}" for host in hosts]
-    for node in map(NodeRpc, chain.rpc or usual):
+    url_hosts = [f"[{host}]" if ":" in host else host for host in hosts]
+    default_urls = [f"http://{host}:{_NODE_RPC_PORT}" for host in url_hosts]
+    for node in map(NodeRpc, chain.rpc or default_urls):
         with suppress(RpcError):
             if signs_for(history.key_id, node.status(_NODE_RPC_SECONDS).node_info.network):
                 powers = node.powers(_NODE_RPC_SECONDS)
-                return 3 * powers.get(address_of(bytes.fromhex(history.pub_key)), 0) >= sum(powers.values())
+                our_power = powers.get(address_of(bytes.fromhex(history.pub_key)), 0)
+                # A block needs more than two thirds of the voting power.
+                return 3 * our_power >= sum(powers.values())
     return None
 
 
-def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
+def _sentries_report_votes(chain: ChainConfig, history: KeyHistory) -> bool:
     """Return whether `rpc` lists sentries and all of them report the votes at the requested height.
 
     The validator's own node does not count as a sentry.
@@ -344,7 +365,12 @@ def _sentries_are_there(chain: ChainConfig, history: KeyHistory) -> bool:
     sentries = [(blocks, problem) for blocks, problem in views if blocks is None or not blocks.is_own]
     # Until its first block, a chain reports a tip of 0, whatever its initial height.
     tips = {height - 1, 0} if not history.latest_block else {height - 1}
-    return bool(sentries) and all(blocks and not problem and blocks.newest in tips for blocks, problem in sentries)
+    for blocks, problem in sentries:
+        if problem or not blocks:
+            return False
+        if blocks.newest not in tips:
+            return False
+    return bool(sentries)
 
 
 # -------------------------------------------------------------------------------------------- operator confirmation
@@ -357,12 +383,14 @@ def _warn_about_rpc(histories: Iterable[KeyHistory]) -> None:
         typer.echo(printable(f"warning: {line}"), err=True)
 
 
-def _warn_if_isolated(given: _Options, history: KeyHistory) -> None:
+def _warn_if_isolated(options: _Options, history: KeyHistory) -> None:
     """Warn if only the replica can reach `rpc`, as happens when this command runs in a container without a network."""
-    if given.chain_waits or given.never_signed or not history.rpc_responds:
+    if options.chain_waits or options.never_signed or not history.rpc_responds:
         return
-    chain = _chain_config(given.home, history.key_id)
-    if chain is not None and chain.rpc and _is_needed(chain, history) is None:
+    chain = _chain_config(options.home, history.key_id)
+    if chain is None or not chain.rpc:
+        return
+    if _is_needed(chain, history) is None:
         warning = (
             f"warning: this command cannot query `rpc` for whether {history.chain_id} needs this validator. If it "
             "does, skipping a height halts the chain; run the command on the replica's network, or add --chain-waits"
@@ -373,16 +401,21 @@ def _warn_if_isolated(given: _Options, history: KeyHistory) -> None:
 def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
     typer.echo(f"chain      {history.key_id}")
     for member in history.members:
-        state = history.states.get(member)
-        unknown = "state file at height 0" if member in history.unused_states else "no state file"
-        knows = unknown if state is None else f"last known: {state.hrs.words}"
-        typer.echo(f"{member:10} {'excluded' if member in without else knows}")
+        typer.echo(f"{member:10} {'excluded' if member in without else _describe_state_file(history, member)}")
     height = history.requested_height
-    typer.echo(f"node       {f'requesting height {height}' if height else 'no request yet'}")
+    request = f"requesting height {height}" if height else "no request yet"
+    typer.echo(f"node       {request}")
     hrs = point.initial.hrs
-    typer.echo(f"starts     {f'after {hrs.words}' if hrs.height else _describe_launch(point)}")
+    start = f"after {hrs.words}" if hrs.height else _describe_launch(point)
+    typer.echo(f"starts     {start}")
     if 0 < height < hrs.height:
         typer.echo(f"skips      {hrs.height - height + 1:,} blocks")
+
+
+def _describe_state_file(history: KeyHistory, member: str) -> str:
+    if (state := history.states.get(member)) is not None:
+        return f"last known: {state.hrs.words}"
+    return "state file at height 0" if member in history.unused_states else "no state file"
 
 
 def _describe_launch(point: StartingPoint) -> str:
@@ -410,64 +443,66 @@ def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> N
 
 def _last_known(history: KeyHistory | None, point: StartingPoint | None) -> str:
     """Describe the last signature, from a state file or from the chain, whichever sets the starting point."""
-    if point is not None and (hrs := point.initial.hrs).height and hrs.step is not Step.NONE and hrs.round != MAX_ROUND:
-        return hrs.words
+    if point is not None:
+        hrs = point.initial.hrs
+        is_between_heights = hrs.step is Step.NONE or hrs.round == MAX_ROUND
+        if hrs.height and not is_between_heights:
+            return hrs.words
     if history is None:
         return ""
     if not (history.requested_height or history.latest_block):
         return "state file at height 0" if history.unused_states else "no request yet"
-    return (
-        f"height {history.requested_height} requested"
-        if history.is_requesting
-        else f"block {max(history.latest_block, history.requested_height - 1)}"
-    )
+    if history.is_requesting:
+        return f"height {history.requested_height} requested"
+    return f"block {max(history.latest_block, history.requested_height - 1)}"
 
 
 def _first_height(point: StartingPoint) -> str:
     hrs = point.initial.hrs
-    return str(max(1, hrs.height + (hrs.step is Step.PRECOMMIT)))
+    height = hrs.height + 1 if hrs.step is Step.PRECOMMIT else hrs.height
+    return str(max(1, height))
 
 
-def _confirm_warnings(key_id: KeyId, point: StartingPoint, given: _Options) -> None:
-    if not (warnings := _open_warnings(point, given)):
+def _confirm_warnings(key_id: KeyId, point: StartingPoint, options: _Options) -> None:
+    if not (warnings := _open_warnings(point, options)):
         return
-    why = ". ".join(point.warnings[warning] for warning in warnings)
-    if given.is_unattended:
-        raise OperatorError(f"{why}. To activate anyway, add --confirm {quote(chain_of(key_id))}")
-    typer.echo(printable(why), err=True)
-    confirm_by_chain_id(key_id, given.confirm, "activate anyway")
+    reason = ". ".join(point.warnings[warning] for warning in warnings)
+    if options.is_unattended:
+        raise OperatorError(f"{reason}. To activate anyway, add --confirm {quote(chain_of(key_id))}")
+    typer.echo(printable(reason), err=True)
+    confirm_by_chain_id(key_id, options.confirm, "activate anyway")
 
 
-def _leave_out_with_warnings(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
+def _leave_out_with_warnings(chains: PendingChains, points: Mapping[KeyId, StartingPoint], options: _Options) -> None:
     for key_id, point in points.items():
-        if warnings := ", ".join(warning.value for warning in _open_warnings(point, given)):
+        if warnings := ", ".join(warning.value for warning in _open_warnings(point, options)):
             command = f"`cmkms cluster activate {quote(chain_of(key_id))}`"
             chains.problems[key_id] = f"{warnings}. Run {command} to see the details and activate it"
 
 
-def _open_warnings(point: StartingPoint, given: _Options) -> list[StartWarning]:
+def _open_warnings(point: StartingPoint, options: _Options) -> list[StartWarning]:
     """Return the warnings that the prompt in `_confirm_stopped` does not cover."""
-    return [warning for warning in point.warnings if given.yes or warning is not StartWarning.OLD]
+    return [warning for warning in point.warnings if options.yes or warning is not StartWarning.OLD]
 
 
-def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint], given: _Options) -> None:
+def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint], options: _Options) -> None:
     """Have the operator confirm that no other signer uses any of the keys, and exit otherwise."""
-    old = [chain for chain in chains.ready if StartWarning.OLD in points[chain].warnings]
+    stale = [chain for chain in chains.ready if StartWarning.OLD in points[chain].warnings]
     when = ""
-    if old and not given.yes:
+    if stale and not options.yes:
         # Signers that were stopped before the oldest request were also stopped before all the later ones.
-        oldest = max(old, key=lambda chain: chains.histories[chain].request_age)
+        oldest = max(stale, key=lambda chain: chains.histories[chain].request_age)
         typer.echo(f"{oldest}: {points[oldest].warnings[StartWarning.OLD]}", err=True)
         when = " before that request"
     keys = "this key" if chains.is_single else "these keys"
-    ask_operator(f"Have you permanently stopped every other signer for {keys}{when}?", yes=given.yes)
+    ask_operator(f"Have you permanently stopped every other signer for {keys}{when}?", yes=options.yes)
 
 
 def _activate(
     replica: ReplicaClient,
     chains: PendingChains,
     shown: Mapping[KeyId, StartingPoint],
-    given: _Options,
+    options: _Options,
     require_request: Callable[[KeyHistory], None],
 ) -> None:
     """Activate each chain above anything signed since the prompt, and wait until all are active."""
@@ -476,22 +511,22 @@ def _activate(
     def request_activation(history: KeyHistory) -> None:
         require_request(history)
         chain = history.key_id
-        point = _starting_point(given, history)
+        point = _starting_point(options, history)
         before = shown[chain]
-        if new := [
-            warning.value
-            for warning in point.warnings
-            if warning not in before.warnings and warning is not StartWarning.OLD
-        ]:
+        accepted = {*before.warnings, StartWarning.OLD}
+        if new := [warning.value for warning in point.warnings if warning not in accepted]:
             raise OperatorError(f"the situation changed after you confirmed: {', '.join(new)}. Run the command again")
         if point.initial != before.initial:
             raised[chain] = (
                 f"more votes were signed after you confirmed; signing starts after {point.initial.hrs.words}"
             )
-        initial = starting_at(history.requested_height) if StartWarning.NEEDED in point.warnings else point.initial
-        if given.chain_waits:
-            initial = _requested_height(history, point, given.confirm)
-        members = [member for member in history.members if member not in given.without]
+        if options.chain_waits:
+            initial = _confirm_requested_height(history, point, options.confirm)
+        elif StartWarning.NEEDED in point.warnings:
+            initial = starting_at(history.requested_height)
+        else:
+            initial = point.initial
+        members = [member for member in history.members if member not in options.without]
         replica.call(Activate(chain=chain, initial=initial, members=members))
 
     chains.wait(request_activation, "activating")
@@ -501,41 +536,45 @@ def _activate(
     signing = ((", ".join(chains.histories[chain].signers), chain) for chain in chains.ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
-    waiting = ((chain, why) for chain in chains.ready if (why := chains.histories[chain].waiting_for))
+    waiting = ((chain, reason) for chain in chains.ready if (reason := chains.histories[chain].waiting_for))
     for line in summarize_problems(waiting):
         typer.echo(printable(f"warning: {line}"), err=True)
 
 
 def _require_active(history: KeyHistory) -> None:
     """Raise NotYetError until the key can sign, or lacks only the first block of a chain that has yet to launch."""
-    awaits_launch = history.rpc_responds and not history.latest_block and history.skipped_height > 0
-    if (history.waiting_for and not awaits_launch) or not history.is_active:
+    if not history.is_active:
         raise NotYetError(history.waiting_for or "its guards are not ready yet")
+    has_no_blocks = history.rpc_responds and not history.latest_block
+    awaits_launch = has_no_blocks and history.skipped_height > 0
+    if history.waiting_for and not awaits_launch:
+        raise NotYetError(history.waiting_for)
 
 
-def _requested_height(history: KeyHistory, point: StartingPoint, confirm: str | None) -> InitialWatermark:
+def _confirm_requested_height(history: KeyHistory, point: StartingPoint, confirm: str | None) -> InitialWatermark:
     """Return a watermark that allows the requested height, once the operator confirms it has not been signed."""
     if not history.is_requesting or history.requested_height <= point.height:
         raise OperatorError(f"--chain-waits: no node is requesting a height above {point.height}; start the node first")
-    what = f"confirm that {UNSIGNED.format(height=history.requested_height)}"
-    confirm_by_chain_id(history.key_id, confirm, what)
+    purpose = f"confirm that {UNSIGNED.format(height=history.requested_height)}"
+    confirm_by_chain_id(history.key_id, confirm, purpose)
     return starting_at(history.requested_height)
 
 
 # --------------------------------------------------------------------------------------- chains that are already active
 
 
-def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Options, deadline: Deadline) -> None:
+def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _Options, deadline: Deadline) -> None:
     """Raise the guards if another signer has used the key, or unblock a height that was skipped."""
     if is_reclaim := history.is_exported:
-        history = _reclaim_key(replica, history, deadline, given.confirm)
+        history = _reclaim_key(replica, history, deadline, options.confirm)
     state = None
-    if given.source:
-        history, state = _read_state(replica, history, given.source)
+    if options.source:
+        history, state = _read_state(replica, history, options.source)
     chain = history.chain_id
     last = history.highest_vote
-    above = given.above
-    if above is not None and above != NOW and parse_above(above, 0) > last:
+    above = options.above
+    fixed_height = None if above == NOW else above
+    if fixed_height is not None and parse_above(fixed_height, reached=0) > last:
         raise OperatorError(
             f"chain {chain} is already active, at {last.words}, and --above has no effect on an active chain. If "
             "another signer has used the key since, pass its state with --from"
@@ -547,34 +586,43 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, given: _Op
             narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
             notice = f"chain {chain} is already active, so this does the same as {narrower}"
             typer.echo(printable(f"{notice}. Continue only if the chain is waiting for this validator"), err=True)
-            confirm_height(given.home, history.key_id, history.skipped_height, given.confirm)
+            confirm_height(options.home, history.key_id, history.skipped_height, options.confirm)
         else:
             unchanged = f"chain {chain} is already active, at {last.words}; nothing was changed"
             typer.echo(f"done: reclaimed the key for {chain}" if is_reclaim else unchanged)
         return
-    since = f"this cluster last signed {last.words}, but another signer has signed {state.hrs.words}"
+    _raise_guards(replica, history, state, options.source[0], deadline)
+
+
+def _raise_guards(
+    replica: ReplicaClient, history: KeyHistory, state: SignState, source: str, deadline: Deadline
+) -> None:
+    """Raise the guards to another signer's later `state`, which was read from the path `source`."""
+    chain = history.chain_id
+    discrepancy = (
+        f"this cluster last signed {history.highest_vote.words}, but another signer has signed {state.hrs.words}"
+    )
     if state.signature is None:
         raise OperatorError(
-            f"{since}. The file contains no signature to prove this. Do not start a node yet. On each replica in "
-            f"turn, stop it, run `cmkms state import {quote(chain)} {quote(given.source[0])}`, and start it again"
+            f"{discrepancy}. The file contains no signature to prove this. Do not start a node yet. On each replica in "
+            f"turn, stop it, run `cmkms state import {quote(chain)} {quote(source)}`, and start it again"
         )
     if history.requested_height > state.hrs.height + 1:
         raise OperatorError(
-            f"{since}. This state is out of date, because the chain has a signature from this key at height "
+            f"{discrepancy}. This state is out of date, because the chain has a signature from this key at height "
             f"{history.requested_height - 1}. Do not start a node yet; copy the state again now that the other signer "
             "has stopped"
         )
-    typer.echo(since)
+    typer.echo(discrepancy)
     # The replica picks up the file, raises its guard and notifies its peers.
     file = Path(history.state_file)
-    signed = state.hrs
     write_durably(file, render_state(state))
 
     def imported() -> KeyHistory:
-        now = ask_history(replica, history.key_id, exact=True)
-        if file.exists() or now.highest_vote < signed:
-            raise NotYetError(now.waiting_for or "some guards have not been raised yet")
-        return now
+        current = ask_history(replica, history.key_id, exact=True)
+        if file.exists() or current.highest_vote < state.hrs:
+            raise NotYetError(current.waiting_for or "some guards have not been raised yet")
+        return current
 
     history = deadline.wait_for(imported, "Do not start a node until this succeeds")
     typer.echo(f"done: {', '.join(history.signers)} will continue from there")
@@ -597,21 +645,23 @@ def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -
 
 def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline, confirm: str | None) -> KeyHistory:
     """Resume signing after the state was exported or a conflicting signer was detected."""
-    detected = "another signer was detected using this key"
-    exported = "this key was exported to another signer"
-    typer.echo(detected if history.is_taken else exported, err=True)
-    hold = "that another signer triggered" if history.is_taken else "on the exported key"
-    what = f"lift the hold {hold} and resume signing, confirming that every other signer is permanently stopped"
-    confirm_by_chain_id(history.key_id, confirm, what)
+    if history.is_taken:
+        typer.echo("another signer was detected using this key", err=True)
+        hold = "that another signer triggered"
+    else:
+        typer.echo("this key was exported to another signer", err=True)
+        hold = "on the exported key"
+    purpose = f"lift the hold {hold} and resume signing, confirming that every other signer is permanently stopped"
+    confirm_by_chain_id(history.key_id, confirm, purpose)
     needs_second_replica = replica.call(ReclaimKey()).needs_second_replica
 
     def reclaimed() -> KeyHistory:
-        now = ask_history(replica, history.key_id)
-        if now.is_exported:
+        current = ask_history(replica, history.key_id)
+        if current.is_exported:
             raise NotYetError(
                 ON_A_SECOND_REPLICA if needs_second_replica else ("some replicas have not been notified yet")
             )
-        return now
+        return current
 
     history = deadline.wait_for(reclaimed)
     typer.echo(f"{', '.join(history.signers)} will resume signing after the next block")

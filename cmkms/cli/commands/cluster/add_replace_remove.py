@@ -62,37 +62,42 @@ def add(
     deadline = Deadline(seconds)
     new = {peer.id: peer for peer in map(_parse_line, line)}
     replica = ReplicaClient(home)
-    cluster, chains = _find_members(home, changing=new)
+    cluster, chain_clients = _find_members(home, changing=new)
     if cluster.me in new:
         raise OperatorError(f"{cluster.me} is the local replica; edit its entry in `peer` and restart it instead")
     for peer in new.values():
         typer.echo(f"{peer.id:<12} {_describe_new(peer, cluster)}; key {peer.pin}")
-        if any(_is_running(peer, members, cluster.guard_problems[key]) for key, members in cluster.members.items()):
+        if any(
+            _replaces_healthy_member(peer, members, cluster.guard_problems[key])
+            for key, members in cluster.members.items()
+        ):
             raise OperatorError(f"{peer.id} is online and signing; stop it first, or give the new host a different ID")
     joining = [peer.id for peer in new.values() if not _is_member(peer, cluster)]
     if joining:
         require_active(home, {*map(chain_of, cluster.members)}, distrusted=joining)
     is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
-    _save_peers(replica, cluster, new, (), deadline)
+    _save_peers(replica, cluster, new=new, removed=(), deadline=deadline)
     if _was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {_describe_removed(cluster)}")
     if joining:
-        for chain in chains:
-            _show_key(chain, joining, deadline)
-    request = PlanChange(members=[f"+{name}" for name in new], identities={one: new[one].identity.hex() for one in new})
-    approve(chains, lambda _: request, deadline)
+        for client in chain_clients:
+            _show_share_command(client, joining, deadline)
+    identities = {name: peer.identity.hex() for name, peer in new.items()}
+    request = PlanChange(members=[f"+{name}" for name in new], identities=identities)
+    approve(chain_clients, lambda _: request, deadline)
     if is_relayed:
         # If none was joining, an interrupted run has completed the change without printing this step.
         print_relay_step({name: new[name].pin for name in joining or new})
 
 
-def _show_key(replica: ReplicaClient, new: Collection[str], deadline: Deadline) -> None:
+def _show_share_command(replica: ReplicaClient, new: Collection[str], deadline: Deadline) -> None:
     """Print the command that authorizes a new replica to accept a share.
 
     A replica accepts a share only of the public key that its own operator entered.
     """
-    if (served := deadline.wait_for(replica.served_keys)[0]).in_shares:
+    served = deadline.wait_for(replica.served_keys)[0]
+    if served.in_shares:
         chain = replica.chain or served.chain_id
         key = replica.call(GetShares()).pub_key
         typer.echo(
@@ -115,8 +120,8 @@ def renew_guard(
     """
     deadline = Deadline(seconds)
     name = parse_given("ID", member, parse_replica_id)
-    cluster, chains = _find_members(home, changing=())
-    lost = {key: why[name] for key, why in cluster.guard_problems.items() if name in why}
+    cluster, chain_clients = _find_members(home, changing=())
+    lost = {key_id: problems[name] for key_id, problems in cluster.guard_problems.items() if name in problems}
     if not lost:
         if cluster.is_cut_off and cluster.unreachable:  # Only peers can detect a restored guard.
             raise OperatorError(_describe_cut_off(cluster))
@@ -126,11 +131,13 @@ def renew_guard(
             )
         typer.echo(f"{name}'s guard is healthy; there is nothing to replace")
         return
-    for chain, why in {chain_of(key): why for key, why in reversed(lost.items())}.items():
-        typer.echo(f"{chain:<12} {printable(why)}")
-    keys = [ReplicaClient(home, chain_of(key), key) for key in lost]
+    # Show one line for each chain. Reversing the keys lets its first one overwrite the others.
+    problem_by_chain = {chain_of(key_id): problem for key_id, problem in reversed(lost.items())}
+    for chain, problem in problem_by_chain.items():
+        typer.echo(f"{chain:<12} {printable(problem)}")
+    key_clients = [ReplicaClient(home, chain_of(key_id), key_id) for key_id in lost]
     is_here = name == cluster.me
-    if not is_here and not all(_would_rejoin(key, name) for key in keys):
+    if not is_here and not all(_would_rejoin(client, name) for client in key_clients):
         # Only a replica's own operator may discard its guard. After that, this host may need to approve as well.
         raise OperatorError(
             f"{name}'s guard can only be renewed on its own host; the other replicas keep signing in the meantime. "
@@ -139,43 +146,45 @@ def renew_guard(
     confirm(f"Replace {name}'s guard?", yes=yes)
 
     # Discarding a guard restarts the replica, which clears its approvals, so approve only after the last one.
-    for key, key_id in zip(keys, lost, strict=True):
-        if is_here and deadline.wait_for(partial(_has_old_guard, key, key_id, name)):
-            deadline.wait_for(partial(key.call, RenewGuard(member=name)))
-        deadline.wait_for(partial(_require_new_guard, key, key_id, name), "Run this command again")
-    affected = [chain for chain in chains if chain.chain in {*map(chain_of, lost)}]
-    approve(affected, lambda key: PlanChange(members=[f"+{name}"]) if key.id in lost else None, deadline)
+    for client, key_id in zip(key_clients, lost, strict=True):
+        if is_here and deadline.wait_for(partial(_has_old_guard, client, key_id, name)):
+            deadline.wait_for(partial(client.call, RenewGuard(member=name)))
+        deadline.wait_for(partial(_require_new_guard, client, key_id, name), "Run this command again")
+    lost_chains = {chain_of(key_id) for key_id in lost}
+    affected = [client for client in chain_clients if client.chain in lost_chains]
+    approve(affected, lambda served: PlanChange(members=[f"+{name}"]) if served.id in lost else None, deadline)
     # The relay knows a replica by its identity, which is new only if the whole home was lost.
     with suppress(UnavailableError):  # The renewal has succeeded, and the status reports a rejection too.
-        renewed = keys[0].call(GetMachines())
-        if _identities_of(name, renewed) - _identities_of(name, cluster) and has_relay(home):
+        renewed = key_clients[0].call(GetMachines())
+        new_identities = _identities_of(name, renewed) - _identities_of(name, cluster)
+        if new_identities and has_relay(home):
             print_relay_step({name: None})
 
 
-def _would_rejoin(key: ReplicaClient, name: str) -> bool:
+def _would_rejoin(client: ReplicaClient, name: str) -> bool:
     """Return whether a member has a new guard that a membership change could admit."""
     try:
-        return name in key.call(PlanChange(members=[f"+{name}"])).new
+        return name in client.call(PlanChange(members=[f"+{name}"])).new
     except (OperatorError, UnavailableError):
         return False
 
 
-def _require_new_guard(key: ReplicaClient, key_id: KeyId, name: str) -> None:
+def _require_new_guard(client: ReplicaClient, key_id: KeyId, name: str) -> None:
     """Raise NotYetError until the member has replaced its lost guard."""
-    problems = key.call(GetMachines()).guard_problems
+    problems = client.call(GetMachines()).guard_problems
     if key_id in problems and name not in problems[key_id]:
         return  # The same command on another host has already completed the renewal.
     try:
-        plan = key.call(PlanChange(members=[f"+{name}"]))
+        plan = client.call(PlanChange(members=[f"+{name}"]))
     except (OperatorError, UnavailableError) as error:
         raise NotYetError(error) from None
     if name not in plan.new:
         raise NotYetError(f"{name} still has its old guard")
 
 
-def _has_old_guard(key: ReplicaClient, key_id: KeyId, name: str) -> bool:
+def _has_old_guard(client: ReplicaClient, key_id: KeyId, name: str) -> bool:
     try:
-        _require_new_guard(key, key_id, name)
+        _require_new_guard(client, key_id, name)
     except NotYetError:
         return True
     return False
@@ -194,7 +203,7 @@ def remove(
     deadline = Deadline(seconds)
     removed = {parse_given("ID", name, parse_replica_id) for name in member}
     replica = ReplicaClient(home)
-    cluster, chains = _find_members(home, changing=removed, leaving=removed)
+    cluster, chain_clients = _find_members(home, changing=removed, leaving=removed)
     if cluster.me in removed:
         raise OperatorError(f"{cluster.me} is the local replica; run this command on a replica that will remain")
     if _was_removed(cluster):
@@ -203,12 +212,15 @@ def remove(
         names = ", ".join(sorted(unknown))
         raise OperatorError(f"unknown or already removed: {names}; {_members_are(cluster)}")
     require_active(home, {*map(chain_of, cluster.members)}, distrusted=removed)
-    for chain, members in {chain_of(key): members for key, members in reversed(cluster.members.items())}.items():
+    # Show one line for each chain. Reversing the keys lets its first one overwrite the others.
+    members_by_chain = {chain_of(key): members for key, members in reversed(cluster.members.items())}
+    for chain, members in members_by_chain.items():
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
     is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
-    approve(chains, lambda _: PlanChange(members=[f"!{name}" for name in removed]), deadline)
-    _save_peers(replica, _with_current_keys(replica.call(GetMachines()), _current_keys(chains)), {}, removed, deadline)
+    approve(chain_clients, lambda _: PlanChange(members=[f"!{name}" for name in removed]), deadline)
+    cluster = _with_current_keys(replica.call(GetMachines()), _current_keys(chain_clients))
+    _save_peers(replica, cluster, new={}, removed=removed, deadline=deadline)
     typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
     if is_relayed:
         print_relay_step({}, removed)
@@ -251,13 +263,13 @@ def _find_members(
         raise OperatorError(
             f"the peer list cannot be changed until you upgrade {', '.join(older)} from an older release"
         )
-    chains = [ReplicaClient(home, chain) for chain in dict.fromkeys(map(chain_of, cluster.members))]
-    keys = _current_keys(chains)
+    chain_clients = [ReplicaClient(home, chain) for chain in dict.fromkeys(map(chain_of, cluster.members))]
+    keys = _current_keys(chain_clients)
     if stopped := next((key for key in keys if key.is_exported), None):
         raise OperatorError((ReclaimTakenKey if stopped.is_taken else ReclaimExportedKey)(stopped.chain_id))
-    if shared := next((key for key in keys if key.in_shares), None):
-        replica.require_approved(shared, changing)
-    return _with_current_keys(cluster, keys), chains
+    if threshold_key := next((key for key in keys if key.in_shares), None):
+        replica.require_approved(threshold_key, changing)
+    return _with_current_keys(cluster, keys), chain_clients
 
 
 def _describe_cut_off(cluster: MachinesReply) -> str:
@@ -269,8 +281,8 @@ def _describe_cut_off(cluster: MachinesReply) -> str:
     )
 
 
-def _current_keys(chains: Iterable[ReplicaClient]) -> list[ServedKey]:
-    return [key for chain in chains for key in chain.served_keys() if key.is_current]
+def _current_keys(chain_clients: Iterable[ReplicaClient]) -> list[ServedKey]:
+    return [key for client in chain_clients for key in client.served_keys() if key.is_current]
 
 
 def _with_current_keys(cluster: MachinesReply, keys: Sequence[ServedKey]) -> MachinesReply:
@@ -310,9 +322,10 @@ def _describe_new(peer: Peer, cluster: MachinesReply) -> str:
     return "is already a member" if _is_member(peer, cluster) else "replaces the current member with this ID"
 
 
-def _is_running(peer: Peer, members: Mapping[str, str], problems: Collection[str]) -> bool:
+def _replaces_healthy_member(peer: Peer, members: Mapping[str, str], problems: Collection[str]) -> bool:
     """Return whether a different host is a healthy member under this peer's ID."""
-    return members.get(peer.id, peer.identity.hex()) != peer.identity.hex() and peer.id not in problems
+    is_other_host = peer.id in members and members[peer.id] != peer.identity.hex()
+    return is_other_host and peer.id not in problems
 
 
 def _save_peers(
@@ -326,7 +339,7 @@ def _save_peers(
 
     This waits until the replica has loaded the list and shown it to its peers.
     """
-    members = {cluster.me, *(member for members in cluster.members.values() for member in members)} - {*removed}
+    members = {cluster.me}.union(*cluster.members.values()) - set(removed)
     lines = {name: cluster.lines[name] for name in members} | {name: str(peer) for name, peer in new.items()}
     wanted = [lines[name] for name in sorted(lines)]
     replica.call(SetPeers(lines=wanted))

@@ -64,6 +64,7 @@ def approve(
 
     def advance() -> None:
         reasons: list[str] = []
+        # Query this at most once per attempt, and only if it is needed.
         unreachable = cache(lambda: chains[0].call(GetMachines()).unreachable)
         for change in deadline.each_chain(tuple(unfinished), "changing"):
             try:
@@ -116,9 +117,11 @@ class _ChainChange:
         if waits:
             raise waits[0]
         if done:
-            _report(keys[0].chain_id, next((result for result in done if result.has_effect), done[0]))
+            effective = [result for result in done if result.has_effect]
+            _report(keys[0].chain_id, effective[0] if effective else done[0])
 
     def _change_of(self, key: ServedKey) -> _KeyChange | None:
+        """Return a key's change, creating it on first use, or None if the key is to be skipped."""
         if key.id not in self._changes and (request := self._request(key)) is not None:
             is_confirmed = self._confirmed is not None and self._confirmed.key_id == key.id
             confirmed = self._confirmed if is_confirmed else None
@@ -143,7 +146,8 @@ class _KeyChange:
         self._retries = 0 if confirmed else _RETRIES
         self._approved: PlanReply | None = None
         """The plan that this replica has approved."""
-        self._follow_until = 0.0
+        self._follow_until: float | None = None
+        """When to stop waiting for lagging members, or None until the change has taken effect."""
 
     @property
     def is_lowering(self) -> bool:
@@ -160,7 +164,9 @@ class _KeyChange:
             NotYetError: If the change has not taken effect yet.
             WaitAbortedError: If the members chose a different roster.
         """
-        plan = self._approved = self._approved or self._approve()
+        if self._approved is None:
+            self._approved = self._approve()
+        plan = self._approved
         try:
             progress = self._replica.call(GetProgress())
         except OperatorError as error:
@@ -172,10 +178,11 @@ class _KeyChange:
     def _require_in_effect(self, plan: PlanReply, progress: Progress) -> None:
         if progress.generation == plan.generation:
             raise NotYetError(progress.waiting_for or "the members are voting")
-        if ({*progress.members}, progress.quorum_size) != ({*plan.members}, plan.quorum_size):
+        if set(progress.members) != set(plan.members) or progress.quorum_size != plan.quorum_size:
+            is_removal = set(plan.members) < set(plan.former_members)
+            is_stalled_removal = is_removal and set(progress.members) == set(plan.former_members)
             # A member could otherwise outlast its removal by having the roster renewed, which voids the approvals.
-            is_stalled_removal = {*plan.members} < {*plan.former_members} == {*progress.members} and not self._confirmed
-            if not is_stalled_removal:
+            if self._confirmed or not is_stalled_removal:
                 self._retries -= 1
             if self._retries < 0:
                 raise WaitAbortedError(
@@ -184,7 +191,8 @@ class _KeyChange:
                 )
             self._approved = None
             raise NotYetError("another change took effect first")
-        self._follow_until = self._follow_until or time.monotonic() + _FOLLOW_SECONDS
+        if self._follow_until is None:
+            self._follow_until = time.monotonic() + _FOLLOW_SECONDS
         if progress.lagging and time.monotonic() < self._follow_until:
             raise NotYetError(f"the change has taken effect; still waiting for {', '.join(progress.lagging)}")
 
@@ -198,7 +206,8 @@ class _KeyChange:
             if self._confirmed:
                 raise
             raise _NotApprovedError(error, joining=self._request.identities or ()) from None
-        if plan.has_effect and plan.approvals > 1 and not self._confirmed:
+        needs_other_hosts = plan.has_effect and plan.approvals > 1
+        if needs_other_hosts and not self._confirmed:  # A confirmed plan has already shown this.
             members = ", ".join(plan.former_members)
             typer.echo(f"{self._replica.chain:<12} run this command on {plan.approvals} of {members}")
         return plan
@@ -206,16 +215,18 @@ class _KeyChange:
 
 def _report(chain_id: ChainId, result: _ChangeResult) -> None:
     """Print the result of a completed change."""
-    done = result.progress
-    signed = f"done: the members for chain {chain_id} are {', '.join(done.members)}"
+    progress = result.progress
+    summary = f"done: the members for chain {chain_id} are {', '.join(progress.members)}"
     if not result.has_effect:
-        void = ". Earlier approvals on this replica have been revoked" if done.in_shares else ""
-        typer.echo(f"{signed}, as before (quorum {done.quorum_size}){void}")
+        revocation = ". Earlier approvals on this replica have been revoked" if progress.in_shares else ""
+        typer.echo(f"{summary}, as before (quorum {progress.quorum_size}){revocation}")
         return
-    typer.echo(f"{signed} (membership version {done.generation})")
-    for member in done.lagging:
-        typer.echo(f"{member} has not applied the change yet: {printable(done.guards.get(member, 'not connected'))}")
-    if done.in_shares and done.quorum_size == len(done.members):
+    typer.echo(f"{summary} (membership version {progress.generation})")
+    for member in progress.lagging:
+        typer.echo(
+            f"{member} has not applied the change yet: {printable(progress.guards.get(member, 'not connected'))}"
+        )
+    if progress.in_shares and progress.quorum_size == len(progress.members):
         typer.echo(
             "Losing any one host would now lose the key, so each host keeps its old share until you add a replica or "
             "run `cmkms shares delete-old` there"

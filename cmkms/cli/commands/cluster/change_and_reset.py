@@ -14,7 +14,7 @@ from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
 from cmkms.cli.commands.cluster.split_key import split_keys
 from cmkms.cli.deadline import Deadline
-from cmkms.cli.open_chains import open_key
+from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
@@ -53,7 +53,7 @@ def change(
     if shares:
         split_keys(home, chain, deadline, yes=yes, plan_only=plan_only)
         return
-    replica = open_key(home, chain)
+    replica = client_for_open_chain(home, chain)
     in_use, *others = replica.served_keys()
     plan = replica.for_key(in_use).call(PlanChange(members=member, allow_no_effect=True))
 
@@ -70,9 +70,8 @@ def change(
             return True  # A new member has not received this key yet.
 
     if not plan.has_effect and not any(lags(key) for key in others if key.is_current):
-        plan = replica.for_key(in_use).call(
-            PlanChange(members=member)
-        )  # Raises with an explanation of why nothing changes.
+        # Without `allow_no_effect`, this raises with an explanation of why nothing changes.
+        plan = replica.for_key(in_use).call(PlanChange(members=member))
     show_plan(plan)
     if plan_only:
         return
@@ -101,15 +100,16 @@ def reset_watermark(
     approval.
     """
     deadline = Deadline(seconds)
-    replica = open_key(home, chain)
+    replica = client_for_open_chain(home, chain)
     plan = replica.call(PlanChange(lower_to=height))
-    replica.chain = name = chain_named(plan.key_id)
+    name = chain_named(plan.key_id)
+    replica.chain = name
     typer.echo(
         f"chain        {name}, signed up to {plan.watermark}\nreset to     {plan.lowers_to}; the guards will forget "
         f"everything above it\nrequires     this command on each of {', '.join(plan.members)}"
     )
-    what = f"make this guard forget what it signed above height {height}"
-    confirm_by_chain_id(plan.key_id, confirm, what, yes=yes)
+    purpose = f"make this guard forget what it signed above height {height}"
+    confirm_by_chain_id(plan.key_id, confirm, purpose, yes=yes)
     if replica.call(PlanChange(lower_to=height)).watermark != plan.watermark:
         raise OperatorError(
             f"chain {name} is still running: the key signed more votes while you were confirming. Nothing was "

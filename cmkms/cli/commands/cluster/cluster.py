@@ -96,13 +96,13 @@ def init(
     case they start signing immediately.
     """
     harden_process()
-    nodes = parse_replicas(replicas)
-    if len(nodes) == 1:
+    peers = parse_replicas(replicas)
+    if len(peers) == 1:
         raise ConfigError("--replica: a cluster needs more than one replica; use `cmkms init` for a standalone replica")
     # Given a peer list, `raft_addr` can be any address, because peers connect to the one in the list.
-    check_flags(replace(flags, id=nodes[0].id, peer=tuple(map(str, nodes))))
-    whole = _whole_key(key, key_type, new_key=new_key)
-    threshold = _threshold(len(nodes), threshold, flags, shares=shares)
+    check_flags(replace(flags, id=peers[0].id, peer=tuple(map(str, peers))))
+    whole_key = _whole_key(key, key_type, new_key=new_key)
+    threshold = _threshold(len(peers), threshold, flags, shares=shares)
     if threshold and new_key:
         raise OperatorError(
             "--generate-key cannot be combined with --shares: the replicas generate the key jointly, so that no host "
@@ -112,24 +112,38 @@ def init(
         parse_given("--recovery", recovery, parse_recovery_key)
         if not threshold:
             raise OperatorError("--recovery requires --shares")
-    content, last = (None, None) if state is None else _read_state(state, flags.chain_id, None if new_key else whole)
-    chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole),)
-    homes = HomeSet(out.absolute(), nodes, flags, chains, content, threshold, recovery_key=recovery or "")
+    content = None
+    last = None
+    if state is not None:
+        content, last = _read_state(state, flags.chain_id, key=None if new_key else whole_key)
+    chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole_key),)
+    homes = HomeSet(out.absolute(), peers, flags, chains, content, threshold, recovery_key=recovery or "")
     members = make_homes(homes)
     typer.echo(f"Created {len(members)} home directories in {homes.out}, with this peer list:")
     for member in members:
         typer.echo(f"  {member}")
-    if whole is not None:
-        what = "a share of the" if threshold else "the new" if new_key else "the"
-        typer.echo(f"Each contains {what} key for validator {whole.address}.")
+    if whole_key is not None:
+        typer.echo(_describe_key(whole_key, in_shares=threshold > 0, is_new=new_key))
     if threshold:
         _describe_shares(threshold, len(members), key, recovery)
     if last is not None:
         typer.echo(_describe_state(last))
-    with suppress(ConfigError):  # A missing setting is reported in the next steps.
-        for warning in load_config(Flags(home=str(homes.path(nodes[0]))), {}).warnings:
-            typer.echo(f"Warning: {warning}", err=True)
+    _print_warnings(homes.path(peers[0]))
     _print_next_steps(homes, new_key=new_key)
+
+
+def _print_warnings(home: Path) -> None:
+    with suppress(ConfigError):  # A missing setting is reported in the next steps.
+        for warning in load_config(Flags(home=str(home)), {}).warnings:
+            typer.echo(f"Warning: {warning}", err=True)
+
+
+def _describe_key(key: WholeKey, *, in_shares: bool, is_new: bool) -> str:
+    if in_shares:
+        return f"Each contains a share of the key for validator {key.address}."
+    if is_new:
+        return f"Each contains the new key for validator {key.address}."
+    return f"Each contains the key for validator {key.address}."
 
 
 def _describe_state(last: HRS) -> str:
@@ -145,27 +159,31 @@ def _describe_shares(threshold: int, count: int, key: Path | None, recovery: str
         typer.echo(EXPORT_WARNING, err=True)
 
 
-def _if_homes_are_lost(spare: int, key: Path | None, recovery: str | None) -> str:
+def _if_homes_are_lost(tolerated: int, key: Path | None, recovery: str | None) -> str:
     if recovery:
         return "The key can be rebuilt from any one home and the recovery key."
     if key is not None:
         return (
-            f"If more than {spare} of the homes are lost, {key} will be the only copy of the key, so keep it offline."
+            f"If more than {tolerated} of the homes are lost, {key} will be the only copy of the key, so keep it "
+            "offline."
         )
     return (
-        f"If more than {spare} of the homes are lost, the key is lost too, because backups do not include the shares. "
-        "To prevent this, create a recovery key with `cmkms shares recovery-key`."
+        f"If more than {tolerated} of the homes are lost, the key is lost too, because backups do not include the "
+        "shares. To prevent this, create a recovery key with `cmkms shares recovery-key`."
     )
 
 
 def _whole_key(key: Path | None, key_type: str, *, new_key: bool) -> WholeKey | None:
+    """Generate or read the key that the options specify, or return None if they specify none."""
     if key is not None and new_key:
         raise OperatorError("--key and --generate-key are mutually exclusive")
     if key_type != ED25519.name and not new_key:
         raise OperatorError(
             f"--type {key_type} requires --generate-key; a file passed with --key specifies its own type"
         )
-    return make_key(key_type) if new_key else None if key is None else _read_key(key)
+    if new_key:
+        return make_key(key_type)
+    return None if key is None else _read_key(key)
 
 
 def _read_key(path: Path) -> WholeKey:
@@ -209,30 +227,32 @@ def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple
 def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:
     replicas_make_key = homes.threshold > 0 and homes.key is None
     missing = [name for name in ("chain_id", "validator_addr") if not getattr(homes.flags, name)]
-    before = [f"Set {' and '.join(missing)} in the config.toml of every home."] if missing else []
+    first_steps = [f"Set {' and '.join(missing)} in the config.toml of every home."] if missing else []
     if new_key:
-        shown = f"cmkms key show --home {shlex.quote(str(homes.path(homes.nodes[0])))}"
-        before.append(f"Register the new key on the chain, in the genesis file or as a new validator:\n{shown}")
+        show_command = f"cmkms key show --home {shlex.quote(str(homes.path(homes.replicas[0])))}"
+        first_steps.append(
+            f"Register the new key on the chain, in the genesis file or as a new validator:\n{show_command}"
+        )
     elif homes.key is None and not replicas_make_key:
-        before.append(
+        first_steps.append(
             "The homes have no key yet. Copy the same priv_validator_key.json (mode 0600) into priv/ in each of them."
         )
     chain = shlex.quote(homes.flags.chain_id) if homes.flags.chain_id else "CHAIN"
 
     def activation_step(home: str) -> str:
         if replicas_make_key:
-            made = (
+            explanation = (
                 "Once all replicas are connected, they generate the key and start signing. Register the key on "
                 "the chain:"
             )
-            return f"{made}\n{command_for_home(home, 'key show')}"
+            return f"{explanation}\n{command_for_home(home, 'key show')}"
         if new_key:
-            once = "To start signing, confirm on one replica that the key is new:"
-            return f"{once}\n{command_for_home(home, f'cluster activate {chain} --never-signed')}"
+            explanation = "To start signing, confirm on one replica that the key is new:"
+            return f"{explanation}\n{command_for_home(home, f'cluster activate {chain} --never-signed')}"
         command = command_for_home(home, f"cluster activate {chain}")
         return begin_step(command if homes.flags.rpc else f"{command} {FROM_STATE}")
 
-    print_next(homes, before, activation_step)
+    print_next(homes, first_steps, activation_step)
 
 
 def wait(
@@ -259,9 +279,15 @@ def wait(
             status = status.restricted_to(set(status.chain_ids) - inactive)
             if not status.chains:
                 return status
-        unserved = ((one, verdict) for one, verdict in verdicts(status) if one.is_ready and status.has_lost_node(one))
-        found = restart_obstacles(status) + one_line_each(unserved) if every else obstacles(status)
-        if reasons := found + _newer_states(home, status):
+        if every:
+            unserved = (
+                (entry, health) for entry, health in verdicts(status) if entry.is_ready and status.has_lost_node(entry)
+            )
+            reasons = restart_obstacles(status) + one_line_each(unserved)
+        else:
+            reasons = obstacles(status)
+        reasons = reasons + _newer_states(home, status)
+        if reasons:
             raise NotYetError("; ".join(reasons))
         return status
 
@@ -280,18 +306,19 @@ def handover(
 
     You can run this on any replica.
     """
-    before = ask_status(home).leader_id
+    old_leader = ask_status(home).leader_id
     ReplicaClient(home).call(HandOver(to=to))
     asked_at = time.monotonic()
 
     def with_new_leader() -> NodeStatus:
         nonlocal asked_at
         status = ask_status(home)
-        if status.leader_id == before and time.monotonic() > asked_at + _HANDOVER_SECONDS / 5:
+        if status.leader_id == old_leader and time.monotonic() > asked_at + _HANDOVER_SECONDS / 5:
             asked_at = time.monotonic()  # A request that coincides with an election is lost.
             with suppress(OperatorError, UnavailableError):
                 ReplicaClient(home).call(HandOver(to=to))
-        is_done = status.leader_id == to if to else status.leader_id not in {"", before}
+        has_new_leader = bool(status.leader_id) and status.leader_id != old_leader
+        is_done = status.leader_id == to if to else has_new_leader
         if not is_done:
             raise NotYetError("no new leader has been elected yet")
         return status
@@ -320,8 +347,8 @@ def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
             newer.append(f"{error}. Do not start a node yet")
             continue
         if state is not None and state.hrs > HRS(guard.height, guard.round, Step(guard.step)):
-            why = f"the guard for {chain.chain_id} has not been raised to {state.hrs.words}"
-            newer.append(f"{path}: {why}. Do not start a node yet")
+            problem = f"the guard for {chain.chain_id} has not been raised to {state.hrs.words}"
+            newer.append(f"{path}: {problem}. Do not start a node yet")
     return newer
 
 

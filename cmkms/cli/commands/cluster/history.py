@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 from msgspec.structs import replace
@@ -24,6 +24,14 @@ from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import read_key_marker
 
 _KEY_BYTES: Final = 32
+
+
+class _Entry(NamedTuple):
+    """A roster in the history. `error` is empty unless its proof was checked and is invalid."""
+
+    kept: KeptRoster
+    is_checked: bool
+    error: str = ""
 
 
 def history(
@@ -51,15 +59,19 @@ def history(
         raise OperatorError(
             f"this home has no membership history for chain {files.key_id}; activate it with `cmkms cluster activate`"
         )
-    checked = check_history(rosters, identities) if verify else ((roster, None) for roster in rosters)
-    found = [(roster, str(error or "") if verify else None) for roster, error in checked]
+    if verify:
+        entries = [
+            _Entry(kept, is_checked=True, error=str(error or "")) for kept, error in check_history(rosters, identities)
+        ]
+    else:
+        entries = [_Entry(kept, is_checked=False) for kept in rosters]
     if output is OutputFormat.JSON:
-        print_json([_fields(*roster) for roster in found])
+        print_json([_fields(entry) for entry in entries])
     else:
         typer.echo(f"chain {printable(files.chain_id)}")
-        for roster in found:
-            _show(*roster)
-    if any(why for _, why in found):
+        for entry in entries:
+            _show(entry)
+    if any(entry.error for entry in entries):
         raise typer.Exit(EXIT_OPERATOR)
 
 
@@ -71,11 +83,13 @@ def _current_roster(files: GuardFiles) -> Roster | None:
     roster = roster_of(files, marker, ())
     shares = read_key_marker(files.home, files.key_id)
     count = len(roster.members)
-    needed = majority(count) if shares is None else shares.threshold or usual_threshold(count)
-    return replace(roster, needed=needed)
+    if shares is None:
+        return replace(roster, needed=majority(count))
+    return replace(roster, needed=shares.threshold or usual_threshold(count))
 
 
 def _parse_key(text: str) -> tuple[str, bytes]:
+    """Parse `ID=KEY` or `ID=HOST:PORT#KEY`, and return the ID and the hash of the identity key."""
     name, _, rest = text.partition("=")
     try:
         key = bytes.fromhex(rest.rpartition("#")[2])
@@ -88,29 +102,35 @@ def _parse_key(text: str) -> tuple[str, bytes]:
     return parse_replica_id(name), hashlib.sha256(key).digest()
 
 
-def _show(entry: KeptRoster, why: str | None) -> None:
-    roster = entry.roster
+def _show(entry: _Entry) -> None:
+    kept = entry.kept
+    roster = kept.roster
     members = ", ".join(member.id for member in roster.members)
-    together = f" (quorum {roster.needed} of {len(roster.members)})" if len(roster.members) > 1 else " (standalone)"
-    since = "" if entry.since is None else f"since {to_second(rfc3339(entry.since))} UTC, "
-    typer.echo(f"\nversion {roster.number}  {printable(members)}{together}")
-    typer.echo(f"  {printable(since + entry.origin)}")
+    quorum = f" (quorum {roster.needed} of {len(roster.members)})" if len(roster.members) > 1 else " (standalone)"
+    since = "" if kept.since is None else f"since {to_second(rfc3339(kept.since))} UTC, "
+    typer.echo(f"\nversion {roster.number}  {printable(members)}{quorum}")
+    typer.echo(f"  {printable(since + kept.origin)}")
     if roster.lowered and roster.begins is not None:
         typer.echo(f"  the watermark was reset to {roster.begins.hrs}")
-    if why is not None:
-        proof = "the members match the keys you provided" if entry.elected is None else "the proof is valid"
-        typer.secho(f"  INVALID: {printable(why)}" if why else f"  ok: {proof}", fg="red" if why else "green")
+    if entry.error:
+        typer.secho(f"  INVALID: {printable(entry.error)}", fg="red")
+    elif entry.is_checked:
+        proof = "the members match the keys you provided" if kept.elected is None else "the proof is valid"
+        typer.secho(f"  ok: {proof}", fg="green")
 
 
-def _fields(entry: KeptRoster, why: str | None) -> dict[str, Any]:
-    roster = entry.roster
+def _fields(entry: _Entry) -> dict[str, Any]:
+    kept = entry.kept
+    roster = kept.roster
     fields: dict[str, Any] = {
         "roster": roster.number,
         "hash": roster.id.hash.hex(),
-        "since": None if entry.since is None else rfc3339(entry.since),
-        "approved_by": [*entry.approvals],
+        "since": None if kept.since is None else rfc3339(kept.since),
+        "approved_by": [*kept.approvals],
         "members": [member.id for member in roster.members],
         "together": roster.needed,
-        "origin": entry.origin,
+        "origin": kept.origin,
     }
-    return fields if why is None else fields | {"ok": not why, "why": why}
+    if entry.is_checked:
+        fields |= {"ok": not entry.error, "why": entry.error}
+    return fields

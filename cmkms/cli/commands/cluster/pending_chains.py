@@ -19,7 +19,7 @@ from cmkms.replica.control.requests import GetKeyHistory
 
 _RESUME: Final = "Run the command again to resume, with a longer --timeout if necessary"
 
-_Found = TypeVar("_Found")
+_Result = TypeVar("_Result")
 
 
 def ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> KeyHistory:
@@ -84,26 +84,27 @@ class PendingChains:
 
     @property
     def ready(self) -> list[KeyId]:
-        return [chain for chain in self.histories if chain not in self.problems]
+        return [key_id for key_id in self.histories if key_id not in self.problems]
 
-    def each(self, do: Callable[[KeyHistory], _Found]) -> dict[KeyId, _Found]:
+    def each(self, do: Callable[[KeyHistory], _Result]) -> dict[KeyId, _Result]:
         """Call `do` for every ready chain, skipping any for which it raises OperatorError."""
-        found: dict[KeyId, _Found] = {}
+        results: dict[KeyId, _Result] = {}
 
         def do_all() -> None:
-            for chain in self._deadline.each_chain([one for one in self.ready if one not in found], "checking"):
+            remaining = [key_id for key_id in self.ready if key_id not in results]
+            for key_id in self._deadline.each_chain(remaining, "checking"):
                 try:
-                    found[chain] = do(self.histories[chain])
+                    results[key_id] = do(self.histories[key_id])
                 except OperatorError as error:
-                    self._leave_out(chain, error)
+                    self._leave_out(key_id, error)
 
         self._deadline.wait_for(do_all, _RESUME)
-        return found
+        return results
 
     def ensure(self, require: Callable[[KeyHistory], None]) -> None:
         """Like `wait`, but do not query the replica again about a chain that already satisfies `require`."""
         self._poll(
-            [chain for chain in self.ready if not _satisfies(self.histories[chain], require)], require, "checking"
+            [key_id for key_id in self.ready if not _satisfies(self.histories[key_id], require)], require, "checking"
         )
 
     def wait(self, require: Callable[[KeyHistory], None], doing: str = "checking") -> None:
@@ -111,6 +112,7 @@ class PendingChains:
         self._poll(self.ready, require, doing)
 
     def _poll(self, waiting: list[KeyId], require: Callable[[KeyHistory], None], doing: str) -> None:
+        """Poll the `waiting` keys, and record a problem for each that does not satisfy `require` in time."""
         progressed_at = CommandClock.now()
         patience = min(self._patience, self._deadline.remaining / 2)  # Leave time to activate the others.
         reasons: dict[KeyId, str] = {}
@@ -118,35 +120,38 @@ class PendingChains:
         def poll() -> None:
             nonlocal progressed_at
             is_late = CommandClock.now() >= progressed_at + patience
-            for chain in self._deadline.each_chain(tuple(waiting), doing):
+            for key_id in self._deadline.each_chain(tuple(waiting), doing):
                 try:
-                    self.histories[chain] = ask_history(self._replica, chain)
-                    require(self.histories[chain])
+                    self.histories[key_id] = ask_history(self._replica, key_id)
+                    require(self.histories[key_id])
                 except NotYetError as wait:
-                    reasons[chain] = str(wait)
+                    reasons[key_id] = str(wait)
                     continue
                 except OperatorError as error:
-                    self._leave_out(chain, error)
-                waiting.remove(chain)
-                reasons.pop(chain, None)
+                    self._leave_out(key_id, error)
+                waiting.remove(key_id)
+                reasons.pop(key_id, None)
                 progressed_at = CommandClock.now()
                 is_late = False
-            if len(waiting) == len(self.ready) > 0:
+            if not waiting:
+                return
+            if len(waiting) == len(self.ready):  # No chain could go on without the others.
                 raise NotYetError(most_common(reasons))
-            if waiting and not is_late:
+            if not is_late:
                 raise NotYetError(f"{len(waiting)} of {len(self.ready)} chains: {most_common(reasons)}")
 
         try:
             self._deadline.wait_for(poll, "" if self.is_single else _RESUME)
         except UnavailableError:
+            # A timeout leaves chains out only if each of them has been polled and has a reason to show.
             if self.is_single or reasons.keys() != {*waiting}:
                 raise
         self.problems.update(reasons)
 
-    def _leave_out(self, key_id: KeyId, why: OperatorError) -> None:
+    def _leave_out(self, key_id: KeyId, error: OperatorError) -> None:
         if self.is_single:
-            raise why
-        self.problems[key_id] = str(why)
+            raise error
+        self.problems[key_id] = str(error)
 
 
 def _satisfies(history: KeyHistory, require: Callable[[KeyHistory], None]) -> bool:

@@ -12,7 +12,7 @@ import typer
 
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.open_chains import open_key, saved_config
+from cmkms.cli.open_chains import client_for_open_chain, saved_config
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
 from cmkms.core.errors import OperatorError
@@ -34,29 +34,30 @@ _RESTART_SECONDS: Final = 10.0
 
 def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: bool, plan_only: bool) -> None:
     """Split the key in use and any whole key that may succeed it, then list the copies to delete."""
-    replica = open_key(home, chain)
+    replica = client_for_open_chain(home, chain)
     in_use, *others = replica.served_keys()
     chain = in_use.chain_id
-    whole = [key for key in (in_use, *(key for key in others if key.is_current)) if not key.in_shares]
-    if not whole:
+    current = [in_use, *(key for key in others if key.is_current)]
+    whole_keys = [key for key in current if not key.in_shares]
+    if not whole_keys:
         if _needs_threshold(replica) and not plan_only:
             confirm(f"A previous key split for chain {chain} was interrupted. Finish it?", yes=yes)
             _adopt_threshold(ReplicaClient(home, chain), deadline)
             return
         raise OperatorError(f"the key for chain {chain} is already split into shares; see `cmkms shares show`")
-    before = [replica.for_key(key).call(GetShares()) for key in whole]
+    before = [replica.for_key(key).call(GetShares()) for key in whole_keys]
     if any(info.is_external for info in before):
         raise OperatorError(
             f"the key for chain {chain} cannot be split because it is held in a store or device that does not export "
             f"it. To generate a new key as shares, run `cmkms key rotate {quote(chain)} --shares`"
         )
-    for key in whole:
+    for key in whole_keys:
         replica.require_approved(key)
-    what = "the key" if len(whole) == 1 else f"the {len(whole)} keys"
+    the_keys = "the key" if len(whole_keys) == 1 else f"the {len(whole_keys)} keys"
     holders = before[0].holders
     threshold = before[0].next_threshold
     typer.echo(
-        f"{', '.join(holders)} will each get a share of {what} for chain {chain}, with a threshold of {threshold}."
+        f"{', '.join(holders)} will each get a share of {the_keys} for chain {chain}, with a threshold of {threshold}."
     )
     typer.echo("Run the same command on each of them to switch it over to its share.")
     if plan_only:
@@ -67,16 +68,17 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
     if any(info.needs_reopening for info in before):
         replica.call(Reopen())
     # Split one key at a time, because the restart that follows a split would interrupt the next one.
-    *_, done = [_split(replica.for_key(key), deadline) for key in whole]
+    results = [_split(replica.for_key(key), deadline) for key in whole_keys]
+    shares = results[-1]
     _adopt_threshold(ReplicaClient(home, chain), deadline)
-    typer.echo(f"done: {done.threshold} of {len(done.holders)} replicas are needed to sign")
-    elsewhere = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
-    if any(info.pub_key in elsewhere for info in before):
+    typer.echo(f"done: {shares.threshold} of {len(shares.holders)} replicas are needed to sign")
+    other_chains_keys = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
+    if any(info.pub_key in other_chains_keys for info in before):
         typer.echo("Another chain uses the same key. Keep the whole key until that chain has switched to shares too.")
         typer.echo("`cmkms key check` lists the copies that are no longer needed.")
         return
-    typer.echo(f"Keep one copy of {what} offline, and delete all others from every host and backup:")
-    for step in _removal_steps(home, [key.id for key in whole]):
+    typer.echo(f"Keep one copy of {the_keys} offline, and delete all others from every host and backup:")
+    for step in _removal_steps(home, [key.id for key in whole_keys]):
         typer.echo(printable(f"  {step}"))
 
 
@@ -87,29 +89,32 @@ def _status_with_all_online(home: str | None) -> NodeStatus:
     return status
 
 
-def _split(key: ReplicaClient, deadline: Deadline) -> SharesReply:
+def _split(client: ReplicaClient, deadline: Deadline) -> SharesReply:
     """Request the split of one key, repeating the request if the replica restarts, and return the result."""
     refusal: OperatorError | None = None
 
-    def order() -> SharesReply:
+    def request_split() -> SharesReply:
         nonlocal refusal
-        info = key.call(GetShares())
-        if info.is_whole and not info.is_splitting and not info.needs_reopening:
+        info = client.call(GetShares())
+        is_busy = info.is_splitting or info.needs_reopening
+        if info.is_whole and not is_busy:
             try:
-                key.call(SplitKey())
+                client.call(SplitKey())
             except OperatorError as error:
                 refusal = error  # The request remains pending, and the split starts as soon as it can.
-        if not info.epoch:
-            raise NotYetError(info.waiting_for or refusal or "the new shares are being generated")
-        return info
+        if info.epoch:
+            return info
+        if info.waiting_for:
+            raise NotYetError(info.waiting_for)
+        raise NotYetError(refusal or "the new shares are being generated")
 
-    return deadline.wait_for(order, "Check the progress with `cmkms shares show`")
+    return deadline.wait_for(request_split, "Check the progress with `cmkms shares show`")
 
 
 def _needs_threshold(replica: ReplicaClient) -> bool:
     """Return whether any key's guards still use a majority quorum that is below its share threshold."""
-    keys = (replica.for_key(key) for key in replica.served_keys() if key.is_current and key.in_shares)
-    return any(key.call(GetProgress()).quorum_size < key.call(GetShares()).threshold for key in keys)
+    clients = (replica.for_key(key) for key in replica.served_keys() if key.is_current and key.in_shares)
+    return any(client.call(GetProgress()).quorum_size < client.call(GetShares()).threshold for client in clients)
 
 
 def _adopt_threshold(replica: ReplicaClient, deadline: Deadline) -> None:
@@ -132,5 +137,8 @@ def _adopt_threshold(replica: ReplicaClient, deadline: Deadline) -> None:
 def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:
     if (config := saved_config(home)) is None:  # The settings were passed as flags to `cmkms start`.
         return ["shred -u priv_validator_key.json"]
-    places = [key.key for key in config.chains if key.id in key_ids]
-    return [f"shred -u {quote(str(place.path))}" if place.path else f"delete {place.place}" for place in places]
+    references = [key.key for key in config.chains if key.id in key_ids]
+    return [
+        f"shred -u {quote(str(reference.path))}" if reference.path else f"delete {reference.place}"
+        for reference in references
+    ]

@@ -45,12 +45,13 @@ MARGIN: Final = 20
 FRESH_SECONDS: Final = 8.0
 """Maximum age of a request that `MARGIN` covers, assuming 0.4 s blocks."""
 UNATTENDED_MARGIN: Final = 40
-UNATTENDED_SECONDS: Final = 16.0
-"""The equivalent limits for `--yes`, where nobody confirms when the previous signer was stopped.
+"""The equivalent of `MARGIN` for `--yes`, where nobody confirms when the previous signer was stopped.
 
 By default, the Cosmos SDK jails a validator that misses more than 50 of 100 blocks (x/slashing/types/params.go). The
 requested height and the cutover itself also count toward that, so the margin has to stay well below it.
 """
+UNATTENDED_SECONDS: Final = 16.0
+"""Maximum age of a request that `UNATTENDED_MARGIN` covers."""
 _MANY_HEIGHTS: Final = 1000
 """If `--above HEIGHT` skips more heights than this, it is probably a typo that would stop signing for months."""
 
@@ -91,20 +92,19 @@ def find(
     `unattended` means that nobody can confirm that the previous signer was stopped before the node's request. Raises
     OperatorError if there is no usable evidence.
     """
-    is_late = unattended and history.request_age > FRESH_SECONDS
+    needs_wider_margin = unattended and history.request_age > FRESH_SECONDS
     unproven: str | None = None
     if never_signed:
         initial = NEVER_SIGNED
     elif above is not None:
-        margin = UNATTENDED_MARGIN if is_late else MARGIN
-        initial = InitialWatermark(
-            WatermarkKind.STATE, parse_above(above, max(history.requested_height, history.latest_block), margin)
-        )
+        margin = UNATTENDED_MARGIN if needs_wider_margin else MARGIN
+        reached = max(history.requested_height, history.latest_block)
+        initial = InitialWatermark(WatermarkKind.STATE, parse_above(above, reached, margin))
         unproven = f"height {above}"
     else:
         last = _read_source(history, source) if source else None
-        given = _by_chain(history) if last is None else initial_watermark(last.state)
-        initial = max((*history.states.values(), given), key=lambda state: state.hrs)
+        candidate = _by_chain(history) if last is None else initial_watermark(last.state)
+        initial = max((*history.states.values(), candidate), key=lambda state: state.hrs)
         if initial == UNKNOWN:
             unused = ", ".join(history.unused_states)
             note = f". The state file on {unused} is at height 0, so it does not show what has been signed"
@@ -113,13 +113,13 @@ def find(
                 "Alternatively, use --from PATH with the previous signer's state, --above now, or --never-signed for "
                 f"a new key{note if unused else ''}"
             )
-        is_by_chain = last is None and history.rpc_responds
-        is_proven = initial.sign_bytes is not None or (last is not None and last.is_proven and initial == given)
-        is_proven = is_proven or is_by_chain
-        unproven = None if is_proven else f"the unsigned state at {initial.hrs.words}"
+        is_proven_by_chain = last is None and history.rpc_responds
+        is_proven_by_source = last is not None and last.is_proven and initial == candidate
+        if initial.sign_bytes is None and not (is_proven_by_chain or is_proven_by_source):
+            unproven = f"the unsigned state at {initial.hrs.words}"
     warnings = dict(_warnings(history, initial.hrs.height, above, unproven))
-    if is_late and history.request_age <= UNATTENDED_SECONDS:
-        warnings.pop(StartWarning.OLD, None)
+    if needs_wider_margin and history.request_age <= UNATTENDED_SECONDS:
+        warnings.pop(StartWarning.OLD, None)  # The wider margin covers a request of this age.
     if never_signed and history.requested_height > 1:
         # By accepting the warning, the operator confirms that the key is new, so no height needs to be skipped.
         initial = starting_at(history.requested_height)
@@ -138,9 +138,12 @@ def _by_chain(history: KeyHistory) -> InitialWatermark:
     The key may have voted since, even on a chain without blocks, so the guards still need proof before they sign.
     """
     reached = max(history.latest_block, history.requested_height - 1)
-    if not history.rpc_responds or (history.rpc_lag and not reached):
+    if not history.rpc_responds:
         return UNKNOWN
-    return InitialWatermark(WatermarkKind.STATE, end_of(reached)) if reached > 0 else BEFORE_FIRST_BLOCK
+    if reached > 0:
+        return InitialWatermark(WatermarkKind.STATE, end_of(reached))
+    # An endpoint that is behind may have no blocks even though the chain does.
+    return UNKNOWN if history.rpc_lag else BEFORE_FIRST_BLOCK
 
 
 def starting_at(height: int) -> InitialWatermark:
@@ -151,37 +154,36 @@ def starting_at(height: int) -> InitialWatermark:
 def _warnings(
     history: KeyHistory, height: int, above: str | None, unproven: str | None
 ) -> list[tuple[StartWarning, str]]:
+    """Return the warnings about starting above `height`. `unproven` describes that point, unless it is verified."""
     warnings: list[tuple[StartWarning, str]] = []
     if history.requested_height > height + 1:
-        why = (
+        text = (
             f"The node is {history.requested_height - height - 1} heights ahead. If this key has signed any of them, "
             "starting here could double-sign. --above now starts above them"
         )
-        warnings.append((StartWarning.TOO_LOW, why))
-    reached = min(filter(None, (history.requested_height, history.latest_block)), default=0)
-    if unproven and reached and (unsigned := height + 1 - reached) > _MANY_HEIGHTS:
-        why = f"The chain is at height {reached}, so the validator would miss {unsigned} blocks"
-        warnings.append((StartWarning.TOO_HIGH, f"{why}. --above now misses at most about {UNATTENDED_MARGIN}"))
+        warnings.append((StartWarning.TOO_LOW, text))
+    reported_heights = [reported for reported in (history.requested_height, history.latest_block) if reported]
+    reached = min(reported_heights, default=0)
+    missed = height + 1 - reached if reached else 0
+    if unproven and missed > _MANY_HEIGHTS:
+        text = f"The chain is at height {reached}, so the validator would miss {missed} blocks"
+        warnings.append((StartWarning.TOO_HIGH, f"{text}. --above now misses at most about {UNATTENDED_MARGIN}"))
     if unproven and not history.is_requesting:
-        why = (
+        text = (
             f"Cannot verify that {unproven} is at or above this key's last signature. Start the node so that its next "
             "request can confirm it"
         )
-        warnings.append((StartWarning.UNPROVEN, why))
+        warnings.append((StartWarning.UNPROVEN, text))
     if above == NOW and history.rpc_lag:
-        warnings.append(
-            (
-                StartWarning.BEHIND,
-                (f"{history.rpc_lag}. A node that is behind may request heights that have already been signed"),
-            )
-        )
+        text = f"{history.rpc_lag}. A node that is behind may request heights that have already been signed"
+        warnings.append((StartWarning.BEHIND, text))
     if above == NOW and history.request_age > FRESH_SECONDS:
-        why = (
+        text = (
             f"The node requested height {history.requested_height} {history.request_age:.0f} s ago and has been "
             "waiting since. If another signer was still running after that, it may have signed later heights for a "
             "different node; in that case, restart the node and try again"
         )
-        warnings.append((StartWarning.OLD, why))
+        warnings.append((StartWarning.OLD, text))
     if problem := other_signer(history):
         warnings.append((StartWarning.IN_USE, str(problem)))
     return warnings
@@ -198,7 +200,9 @@ def missing_request(history: KeyHistory) -> Problem:
         return NodeRunsOtherChain(history.running_instead)
     if history.node_count and history.chain_node_count:
         return NodeRequestsNothing(MARGIN)
-    return NodesUnreachable(tuple(map(Verbatim, history.node_problems))) if history.node_problems else NodeNotStarted()
+    if history.node_problems:
+        return NodesUnreachable(tuple(map(Verbatim, history.node_problems)))
+    return NodeNotStarted()
 
 
 def parse_above(text: str, reached: int, margin: int = MARGIN) -> HRS:

@@ -46,8 +46,9 @@ _PROGRAM: Final = {"ignore_unknown_options": True, "allow_interspersed_args": Fa
 _START_SECONDS: Final = 120.0
 """How long to wait for the key servers at startup. Giving up sooner would only cause a restart loop."""
 _NOT_FOUND: Final = 127
+"""The exit code that shells use for a program that does not exist."""
 _NOT_EXECUTABLE: Final = 126
-"""The exit codes that shells use for these two failures."""
+"""The exit code that shells use for a program that cannot be run."""
 
 _Pubkey = Annotated[str, flag("--pubkey HEX", "Expected master public key, if known.")]
 _AppId = Annotated[str, flag("--app-id ID", "Application ID.")]
@@ -81,8 +82,8 @@ class _Application(KeyServers, kw_only=True):
         """Fetch the application's secrets and return the environment to run it with."""
         secrets = client.retrieve_secrets(self.app_id, self.image_digest)
         check_variables(secrets.public_env)
-        own = {name: value for name, value in os.environ.items() if not name.startswith("KMS_")}
-        return own | {**secrets.public_env} | read_environment(secrets.env)
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("KMS_")}
+        return inherited | {**secrets.public_env} | read_environment(secrets.env)
 
 
 @kms_client.command(name="run", context_settings=_PROGRAM)
@@ -118,16 +119,16 @@ def watch(
     The program receives the new secrets as environment variables, and can reload or restart your application.
     """
     client = application.proving_client()
-    last = None
+    previous = None
     while True:
         try:
-            new = application.environment(client)
+            current = application.environment(client)
         except CmkmsError as error:
             typer.echo(f"cmkms: {printable(str(error))}", err=True)
         else:
-            if last not in (None, new):
-                subprocess.run(program, env=new, check=False)  # noqa: S603 - the operator supplies the command
-            last = new
+            if previous is not None and current != previous:
+                subprocess.run(program, env=current, check=False)  # noqa: S603 - the operator supplies the command
+            previous = current
         time.sleep(seconds)
 
 
@@ -203,13 +204,13 @@ def history(servers: KeyServers, app_id: _AppId) -> None:
     Marks the revoked publications, and ends by saying, on standard error, which releases are in effect.
     """
     changes, access = servers.client().get_history_and_access(app_id)
-    revoked = dict(merge_by_server({server: one.revoked for server, one in access.items()}))
+    revoked = dict(merge_by_server({server: report.revoked for server, report in access.items()}))
     for change in changes:
-        by = to_base64(bytes.fromhex(change.by))
+        publisher = to_base64(bytes.fromhex(change.by))
         mark = f" [revoked{revoked[change.number]}]" if change.number in revoked else ""
-        typer.echo(printable(f"{rfc3339(change.number)} by {by}: {'; '.join(change.what) or 'nothing'}{mark}"))
-    for text, where in merge_by_server({server: [one.describe()] for server, one in access.items()}):
-        typer.echo(printable(f"{app_id}{where}: {text}"), err=True)
+        typer.echo(printable(f"{rfc3339(change.number)} by {publisher}: {'; '.join(change.what) or 'nothing'}{mark}"))
+    for text, on_servers in merge_by_server({server: [report.describe()] for server, report in access.items()}):
+        typer.echo(printable(f"{app_id}{on_servers}: {text}"), err=True)
 
 
 @kms_client.command()

@@ -83,13 +83,14 @@ _ChainId = Annotated[
 ]
 
 
-def _port(text: object) -> int:
+def _port(value: object) -> int:
     """Parse a port, ignoring the `KMS_PORT=tcp://...` that Kubernetes sets for a Service named kms."""
-    if str(text).startswith("tcp://"):
-        return 0
-    if not re.fullmatch(r"[0-9]{1,5}", str(text)) or int(str(text)) > _LAST_PORT:
+    text = str(value)
+    if text.startswith("tcp://"):
+        return 0  # This selects the default port.
+    if not re.fullmatch(r"[0-9]{1,5}", text) or int(text) > _LAST_PORT:
         raise typer.BadParameter(f"{text}: expected a port from 1 to {_LAST_PORT}")
-    return int(str(text))
+    return int(text)
 
 
 class _Location(Struct, kw_only=True):
@@ -102,8 +103,8 @@ class _Location(Struct, kw_only=True):
 
 def _options(given: _Location | _ServeOptions, **more: Any) -> Options:
     chain = given.chain_id or _USUAL_CHAIN
-    usual = Path.home() / ".cmkms-kms" / str(chain) / f"node-{given.node_id}"
-    return Options(given.node_id, chain, given.home or usual, **more)
+    default_home = Path.home() / ".cmkms-kms" / str(chain) / f"node-{given.node_id}"
+    return Options(given.node_id, chain, given.home or default_home, **more)
 
 
 class _ServeOptions(KeyServers, kw_only=True):
@@ -162,9 +163,11 @@ def serve(given: _ServeOptions, context: typer.Context) -> None:
     make_at = given.make_at
     if make_at and not re.fullmatch(r"[0-9]{1,10}", make_at):
         raise ConfigError(f"--dkg-at {make_at}: expected a Unix timestamp, as printed by `date +%s`, or 0")
-    more = {name: value for name, value in asdict(given).items() if name not in {"url", *_Location.__struct_fields__}}
-    more |= {"make_at": int(make_at) if make_at else None, "registry": contract[1] if contract else ""}
-    raise typer.Exit(run(_options(given, **more), create_app))
+    excluded = {"url", *_Location.__struct_fields__}  # `_options` fills in the location.
+    settings = {name: value for name, value in asdict(given).items() if name not in excluded}
+    settings["make_at"] = int(make_at) if make_at else None
+    settings["registry"] = contract[1] if contract else ""
+    raise typer.Exit(run(_options(given, **settings), create_app))
 
 
 @kms_server.command()
@@ -191,25 +194,27 @@ def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
     issuer's keys.
     """
     statuses = survey(servers.client())
-    having, needed = count_shares(statuses)
+    ready, needed = count_shares(statuses)
     if output is OutputFormat.JSON:
         print_json(to_builtins(statuses))
     else:
         outliers = find_outliers(statuses)
         for url, state in statuses.items():
             typer.echo(printable(f"{url}  {_summary(state, outliers.get(url))}"))
-        typer.echo(f"Key servers ready: {having}; applications need {needed}.")
-    if having < needed:
+        typer.echo(f"Key servers ready: {ready}; applications need {needed}.")
+    if ready < needed:
         raise typer.Exit(EXIT_FAILED)
 
 
 def _summary(server: ServerStatus | str, difference: str | None) -> str:
+    """Describe a server in one line. A string in place of its status says why it did not respond."""
     if isinstance(server, str):
         return server
-    notes = server.loss or server.why, server.trouble, server.catching_up and CatchingUp(), difference
-    why = "".join(f"; {text}" for text in notes if text)
+    catching_up = CatchingUp() if server.catching_up else None
+    notes = [server.loss or server.why, server.trouble, catching_up, difference]
+    remarks = "".join(f"; {text}" for text in notes if text)
     if not server.epoch:
-        return f"key server {server.operator}: no share{why}"
+        return f"key server {server.operator}: no share{remarks}"
     age = duration(max(0, time.time() - server.since))
     needed = f"threshold {server.threshold} of {len(server.holders)}"
     others = "".join(
@@ -217,7 +222,7 @@ def _summary(server: ServerStatus | str, difference: str | None) -> str:
         for other, state in server.holders.items()
         if state != ShareState.PRESENT
     )
-    return f"key server {server.operator}: share {server.epoch}, {age} old; {needed}{others}{why}"
+    return f"key server {server.operator}: share {server.epoch}, {age} old; {needed}{others}{remarks}"
 
 
 @kms_server.command()
@@ -258,14 +263,15 @@ def wait(
             # Read it each time, because it may be the installed file, and be replaced while we wait.
             service = read_service(servers.config, DEV_CHAIN, skip_unreadable=True)
             findings += verify_access(_ask_online(client, service, statuses), service)
-        missing = [*_describe_unready(statuses), *(f"{one.about}: {one.text}" for one in findings if one.kind == "bad")]
-        if not missing:
+        obstacles = _describe_unready(statuses)
+        obstacles += [f"{finding.about}: {finding.text}" for finding in findings if finding.kind == "bad"]
+        if not obstacles:
             break
         if time.monotonic() > start + timeout:
-            typer.echo("\n".join(map(printable, missing)), err=True)
+            typer.echo("\n".join(map(printable, obstacles)), err=True)
             raise typer.Exit(EXIT_FAILED)
         if not has_explained and time.monotonic() > start + _QUIET_SECONDS:
-            typer.echo("\n".join(printable(f"still waiting: {reason}") for reason in missing), err=True)
+            typer.echo("\n".join(printable(f"still waiting: {reason}") for reason in obstacles), err=True)
             has_explained = True
         time.sleep(1)
     for finding in findings:
@@ -275,7 +281,14 @@ def wait(
 
 
 def _ask_online(client: KMSClient, service: Service, statuses: Mapping[str, ServerStatus | str]) -> Reports:
-    return client.get_access(service.applications, [url for url, state in statuses.items() if isinstance(state, str)])
+    offline = [url for url, state in statuses.items() if isinstance(state, str)]
+    return client.get_access(service.applications, offline)
+
+
+def _is_up_to_date(server: ServerStatus | str) -> bool:
+    if isinstance(server, str):  # It did not respond.
+        return False
+    return bool(server.epoch) and not server.catching_up
 
 
 def _describe_unready(statuses: Mapping[str, ServerStatus | str]) -> list[str]:
@@ -283,7 +296,7 @@ def _describe_unready(statuses: Mapping[str, ServerStatus | str]) -> list[str]:
     return [
         _summary(state, outliers.get(url))
         for url, state in statuses.items()
-        if isinstance(state, str) or not state.epoch or state.catching_up or url in outliers
+        if not _is_up_to_date(state) or url in outliers
     ]
 
 
@@ -311,11 +324,14 @@ def check(
     def diagnose() -> Iterator[Finding]:
         service = read_service(config, chain)
         yield from diagnose_file(service, config)
-        old = read_service(against, chain) if against != _INSTALLED_FILE or against.is_file() else None
-        if old is not None:
+        old = None
+        apps = set(service.applications)
+        if against != _INSTALLED_FILE or against.is_file():  # Only the default file may be missing.
+            old = read_service(against, chain)
+            apps.update(old.applications)
             yield from diagnose_changes(old, service, against)
         current = old if old and old.operators else service
-        yield from predict_access(ask(current, {*service.applications, *(old or service).applications}), old, service)
+        yield from predict_access(ask(current, apps), old, service)
 
     def ask(current: Service, apps: set[str]) -> Reports:
         if not (current.operators or servers.registry):
@@ -358,8 +374,8 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
     def diagnose() -> Iterator[Finding]:
         service = read_service(config, chain_id or _USUAL_CHAIN)
         yield from diagnose_file(service, config)
-        if found := asyncio.run(diagnose_issuer(service, ca_file)):
-            yield found
+        if finding := asyncio.run(diagnose_issuer(service, ca_file)):
+            yield finding
         client = KMSClient(config=config, ca_file=ca_file)
         statuses = survey(client)
         reports = _ask_online(client, service, statuses)
