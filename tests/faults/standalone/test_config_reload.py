@@ -88,7 +88,7 @@ REFUSED = {
 
 
 async def test_bad_config_edit_never_stops_a_signing_chain(replica, node, other):
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     # An editor or a configuration management tool may have replaced the file with a symlink.
     config = replica.home / "config.toml"
     written = replica.folder / "written.toml"
@@ -127,7 +127,7 @@ async def test_bad_config_edit_never_stops_a_signing_chain(replica, node, other)
 
 
 async def test_chain_that_failed_to_load_is_retried_automatically(replica, node, other):
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     key = replica.key_file(OTHER)
     away = replica.folder / "away"
     key.rename(away)

@@ -54,7 +54,7 @@ async def test_guard_stays_disabled_after_restart(replica, peer, listener):
 
 @pytest.mark.slow
 async def test_disk_failure_disables_guards_of_other_chains_too(replica, listener, other):
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     await replica.start(never_signed=True)
     peer = await listener.meet()
     await break_disk(replica, peer)

@@ -100,7 +100,7 @@ async def activate(replica, node):
     "stage", [pytest.param(one, marks=() if one == "signer" else pytest.mark.slow) for one in LOADING]
 )
 async def test_chain_that_fails_to_load_at_startup_is_reported_and_recovers(replica, node, other, stage):
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     trigger = inject(replica, LOADING)[stage]
     trigger.touch()
     await replica.start(never_signed=True)
@@ -120,7 +120,7 @@ async def test_runtime_errors_are_reported_and_do_not_stop_another_chain(replica
     for stage in LOADING:
         triggers[stage].touch()
         if OTHER not in replica.chains:
-            replica.add_key(OTHER, other.address)
+            replica.add_chain(OTHER, other.address)
         await reload_until(replica, lambda status: "internal error" in problem_of(status))
         assert await signs(node, vote(next(heights))), stage
         triggers[stage].unlink()
@@ -128,7 +128,7 @@ async def test_runtime_errors_are_reported_and_do_not_stop_another_chain(replica
         await replica.invoke("chain", "remove", OTHER, "--yes")
         del replica.chains[OTHER]
         replica.key_file(OTHER).unlink()
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     await reload_until(replica, lambda status: "not been activated" in problem_of(status))
     await activate(replica, other)
 
@@ -146,7 +146,7 @@ async def test_runtime_errors_are_reported_and_do_not_stop_another_chain(replica
 
 @pytest.mark.slow
 async def test_error_in_node_request_closes_only_that_connection(replica, node, other):
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     trigger = inject(replica, RUNNING)["request"]
     await replica.start(never_signed=True)
     trigger.touch()
@@ -178,7 +178,7 @@ async def test_malformed_requests_and_corrupt_files_do_not_terminate_the_process
 
 
 async def test_chain_whose_shares_cannot_be_opened_does_not_prevent_startup(replica, node, other):
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     (replica.home / "priv/born").mkdir(0o700)
     (replica.home / f"priv/born/{OTHER}.shares").write_text("damaged")
     await replica.start(never_signed=True)

@@ -67,7 +67,7 @@ async def test_exported_key_signs_once_it_is_activated_again(replica, node):
 
 
 async def test_fork_with_another_key_is_reported_until_it_is_removed(replica, node):
-    replica.add_key(OTHER, node.address)
+    replica.add_chain(OTHER, node.address)
     replica.key_file(OTHER).unlink()
     write_key_file(replica.key_file(OTHER), Ed25519Key(b"f" * 32))
     await replica.start(never_signed=True)

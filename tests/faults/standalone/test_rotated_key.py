@@ -51,7 +51,7 @@ async def test_new_key_uses_the_store_that_current_key_was_just_moved_to(replica
 async def test_configured_id_with_key_number_signs_for_the_chain_its_node_runs(replica, chain, other):
     async with SimulatedNode("tcp://127.0.0.1:0", chain) as node:
         replica.chains = {}
-        replica.add_key("net#2", node.address)
+        replica.add_chain("net#2", node.address)
         await replica.start(never_signed=True)
         assert await node.boot() == KEY.pub_key
         assert await signs(node, vote(1))
@@ -60,7 +60,7 @@ async def test_configured_id_with_key_number_signs_for_the_chain_its_node_runs(r
 
 
 async def test_chain_that_collides_with_a_key_id_is_reported_and_can_be_removed(replica, node):
-    replica.add_key(f"{CHAIN}#2", "tcp://127.0.0.1:1")
+    replica.add_chain(f"{CHAIN}#2", "tcp://127.0.0.1:1")
     await replica.start()
     assert "look like two keys" in replica.log
     assert "done" in await replica.cmkms("chain", "remove", f"{CHAIN}#2", "--yes")

@@ -64,7 +64,7 @@ class TestSeveralChains:
     """A broken chain does not stop another one."""
 
     async def test_other_chains_are_served(self, replica, node, other):
-        replica.add_key(OTHER, other.address)
+        replica.add_chain(OTHER, other.address)
         replica.key_file(OTHER).unlink()
         await replica.start(never_signed=True)
         assert await signs(node, vote(1))

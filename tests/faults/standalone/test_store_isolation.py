@@ -51,7 +51,7 @@ def keep_in(replica, vault, places, secret=SECRET):
 
 
 async def test_chain_signs_while_another_store_is_silent_whose_chain_then_starts_as_usual(replica, node, other, vault):
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     keep_in(replica, vault, {OTHER: "vault:secret/other"})
     vault.responds.clear()
     await replica.start(never_signed=True)
@@ -65,7 +65,7 @@ async def test_chain_signs_while_another_store_is_silent_whose_chain_then_starts
 async def test_chain_is_added_while_a_reload_waits_for_a_silent_store(replica, node, other, vault):
     await replica.start(never_signed=True)
     vault.responds.clear()
-    replica.add_key("third-1", "tcp://127.0.0.1:1")
+    replica.add_chain("third-1", "tcp://127.0.0.1:1")
     keep_in(replica, vault, {"third-1": "vault:secret/third"})
     await eventually(lambda: vault.asked)
     await replica.cmkms("chain", "add", OTHER, "--validator-addr", other.address, "--key", str(replica.key_file(CHAIN)))
@@ -107,7 +107,7 @@ async def test_replica_stays_up_with_a_rejected_credential_and_later_signs(repli
 
 
 async def test_reloads_do_not_repeat_a_rejected_credential_and_a_corrected_one_is_used(replica, node, other, vault):
-    replica.add_key(OTHER, other.address)
+    replica.add_chain(OTHER, other.address)
     keep_in(replica, vault, {OTHER: "vault:secret/other"}, "mistyped")
     await replica.start(never_signed=True)
     await replica.cmkms("chain", "add", "third-1", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
@@ -122,7 +122,7 @@ async def test_key_switches_to_a_credential_that_was_edited_while_the_old_one_st
     keep_in(replica, vault, {CHAIN: "vault-transit:validator"})
     await replica.start(never_signed=True)
     assert await signs(node, vote(1))
-    replica.add_key(OTHER, "tcp://127.0.0.1:1")
+    replica.add_chain(OTHER, "tcp://127.0.0.1:1")
     keep_in(replica, vault, {CHAIN: "vault-transit:validator"}, "renewed")
     await replica.logged("config.toml has changed")
     vault.secret = "renewed"

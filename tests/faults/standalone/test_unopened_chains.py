@@ -26,7 +26,7 @@ ON_THE_ONLY_CHAIN = (
 @pytest.fixture
 async def broken(replica, node):
     """A replica that signs for one chain, and cannot open another because its key file is missing."""
-    replica.add_key(OTHER, "tcp://127.0.0.1:1")
+    replica.add_chain(OTHER, "tcp://127.0.0.1:1")
     replica.key_file(OTHER).unlink()
     await replica.start(never_signed=True)
     assert await signs(node, vote(5))
@@ -57,7 +57,7 @@ async def test_chain_with_invalid_settings_is_named(replica):
 
 async def test_chain_that_was_just_added_to_the_file_is_not_skipped(replica):
     await replica.start(never_signed=True)
-    replica.add_key(OTHER, "tcp://127.0.0.1:1")
+    replica.add_chain(OTHER, "tcp://127.0.0.1:1")
     replica.key_file(OTHER).unlink()
     refused = await replica.invoke("cluster", "renew-guard", "node-0", "--yes")
     assert (refused.exit_code, f"{OTHER} is not open" in refused.stderr) == (2, True)
