@@ -27,6 +27,11 @@ route:
       routes:
         - {receiver: pagerduty, continue: true}
         - {receiver: chat}
+    # These warnings look back up to 15 minutes, so one fault raises several of them, at different times and after its repair.
+    # The first one is sent as usual. The rest join its group, whose next message waits until they should all have ended.
+    - matchers: ['alertname=~"CmkmsVotesLate|CmkmsVotesLost|CmkmsSlow|CmkmsLeaseMoves|CmkmsHeightsMissed"']
+      group_by: [job]
+      group_interval: 30m
 
 receivers:
   - name: pagerduty
@@ -34,10 +39,10 @@ receivers:
       # The integration key of an Events API v2 integration.
       - routing_key_file: /etc/alertmanager/secrets/pagerduty-routing-key
         severity: '{{ if eq .CommonLabels.severity "critical" }}critical{{ else }}warning{{ end }}'
-        description: '{{ .GroupLabels.alertname }}:{{ range .Alerts.Firing }} {{ .Annotations.summary }}{{ end }}'
+        description: '{{ (index .Alerts 0).Labels.alertname }}:{{ range .Alerts.Firing }} {{ .Annotations.summary }}{{ end }}'
         group: '{{ .GroupLabels.job }}'
         details:
-          help: cmkms explain {{ .GroupLabels.alertname }}
+          help: cmkms explain {{ (index .Alerts 0).Labels.alertname }}
 
   - name: chat
     telegram_configs:
@@ -46,26 +51,26 @@ receivers:
         chat_id: -1
         parse_mode: ""
         message: |-
-          [{{ if .Alerts.Firing }}{{ .CommonLabels.severity }}{{ else }}resolved{{ end }}] {{ .GroupLabels.alertname }}
+          [{{ if .Alerts.Firing }}{{ .CommonLabels.severity }}{{ else }}resolved{{ end }}] {{ (index .Alerts 0).Labels.alertname }}
           {{ range .Alerts }}{{ if eq .Status "resolved" }}Resolved: {{ end }}{{ .Annotations.summary }}
           {{ end }}{{ with .GroupLabels.job }}Job: {{ . }}
-          {{ end }}Help: cmkms explain {{ .GroupLabels.alertname }}
+          {{ end }}Help: cmkms explain {{ (index .Alerts 0).Labels.alertname }}
 
     discord_configs:
       - webhook_url_file: /etc/alertmanager/secrets/discord-webhook-url
-        title: '[{{ if .Alerts.Firing }}{{ .CommonLabels.severity }}{{ else }}resolved{{ end }}] {{ .GroupLabels.alertname }}'
+        title: '[{{ if .Alerts.Firing }}{{ .CommonLabels.severity }}{{ else }}resolved{{ end }}] {{ (index .Alerts 0).Labels.alertname }}'
         # Discord always renders Markdown, so escape it.
         message: |-
           {{ define "escape" }}{{ reReplaceAll "[][\\\\*_~|`<>#]" "\\$0" . }}{{ end -}}
           {{ range .Alerts }}{{ if eq .Status "resolved" }}Resolved: {{ end }}{{ template "escape" .Annotations.summary }}
           {{ end }}{{ with .GroupLabels.job }}Job: {{ template "escape" . }}
-          {{ end }}Help: cmkms explain {{ .GroupLabels.alertname }}
+          {{ end }}Help: cmkms explain {{ (index .Alerts 0).Labels.alertname }}
 
     slack_configs:
       # The URL of an incoming webhook, which also determines the channel.
       - api_url_file: /etc/alertmanager/secrets/slack-webhook-url
         send_resolved: true
-        title: &title '[{{ if .Alerts.Firing }}{{ .CommonLabels.severity }}{{ else }}resolved{{ end }}] {{ .GroupLabels.alertname }}'
+        title: &title '[{{ if .Alerts.Firing }}{{ .CommonLabels.severity }}{{ else }}resolved{{ end }}] {{ (index .Alerts 0).Labels.alertname }}'
         fallback: *title
         # Leaving `text` out of this list turns off its formatting, but Slack still reads <...> as a link or mention.
         mrkdwn_in: [pretext]
@@ -73,7 +78,7 @@ receivers:
           {{ define "escape" }}{{ . | reReplaceAll "&" "&amp;" | reReplaceAll "<" "&lt;" | reReplaceAll ">" "&gt;" }}{{ end -}}
           {{ range .Alerts }}{{ if eq .Status "resolved" }}Resolved: {{ end }}{{ template "escape" .Annotations.summary }}
           {{ end }}{{ with .GroupLabels.job }}Job: {{ template "escape" . }}
-          {{ end }}Help: cmkms explain {{ .GroupLabels.alertname }}
+          {{ end }}Help: cmkms explain {{ (index .Alerts 0).Labels.alertname }}
 
   # The dead man's switch. This URL is called about once a minute while Prometheus and Alertmanager are working. Use a
   # heartbeat service outside your own infrastructure, and have it page you after five minutes without a call.

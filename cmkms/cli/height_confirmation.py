@@ -17,8 +17,8 @@ from cmkms.common.reports import ProofReason
 from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.liveness_marker import LIFETIME_SECONDS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.chain_status import ChainStatus, GuardEvidence, ProofEvidence
-from cmkms.monitoring.health import Code
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.times import duration, to_second, unix
 from cmkms.problems.signing import UNSIGNED

@@ -22,8 +22,9 @@ from cmkms.monitoring.summaries import merge_subjects
 from cmkms.monitoring.times import duration, to_minute, to_second, unix
 
 COLORS: Final = {"good": "green", "doubt": "yellow", "soft": "yellow", "bad": "red"}
-_COLUMNS = 100
-_ROWS = 24
+_UNBREAKABLE: Final = re.compile(r"`[^`]*`|\d (?:ms|s|min|h|d)\b")
+_COLUMNS: Final = 100
+_ROWS: Final = 24
 _MAX_PROBLEM_CHARS: Final = 700
 """Upper bound on one problem, which leaves room for the advice."""
 _CHAIN_WIDTH: Final = 23
@@ -61,10 +62,13 @@ def print_status(status: NodeStatus) -> None:
 
 
 def _wrapped(line: _Line, columns: int) -> list[str]:
-    """Wrap a line, but never inside a command, which the operator may want to copy."""
-    text = re.sub("`[^`]*`", lambda command: command[0].replace(" ", "\0"), without_node_ids(printable(line.text)))
+    """Wrap a line, but never inside a command, which the operator may want to copy, or inside a duration."""
+    text = without_node_ids(printable(line.text))
+    # A NUL stands in for each space at which the line must not break.
+    text = _UNBREAKABLE.sub(lambda match: match[0].replace(" ", "\0"), text)
     wrapper = textwrap.TextWrapper(columns, line.label, " " * (len(line.label) or 2), break_on_hyphens=False)
-    wrapper.break_long_words = "\0" not in text
+    has_command = any("`" in word and "\0" in word for word in text.split())
+    wrapper.break_long_words = not has_command
     return [typer.style(row.replace("\0", " "), fg=COLORS.get(line.tone)) for row in wrapper.wrap(text)] or [""]
 
 

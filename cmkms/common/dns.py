@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from cmkms.common.background import in_background
 from cmkms.common.nss import is_missing
 from cmkms.config.model import HostPort
-from cmkms.problems import Problem
+from cmkms.problems import Hinted, Problem
 from cmkms.problems.network import DnsFails, DnsSlow, NameGone
 
 LOOK_UP_SECONDS: Final = 1.0
@@ -44,7 +44,8 @@ class ResolveError(socket.gaierror):
     """A name has no known address. The message names the host, the cause and the fix."""
 
     def __init__(self, name: str, reason: str) -> None:
-        super().__init__(None, f"cannot resolve the host name {name}: {reason}; check its spelling and DNS")
+        self.problem: Final = Hinted(f"cannot resolve the host name {name}: {reason}", "check its spelling and DNS")
+        super().__init__(None, str(self.problem))
         self.reason: Final = reason
 
     def __str__(self) -> str:

@@ -6,6 +6,8 @@ import ssl
 from collections.abc import Iterator
 from typing import Final
 
+from cmkms.problems import Hinted, Problem
+
 _UNKNOWN_ISSUER: Final = frozenset({2, 7, 18, 19, 20, 21})
 """The `X509_V_ERR_*` codes of OpenSSL that trusting the right certificate authority resolves."""
 _REMEDIES: Final = {
@@ -27,7 +29,7 @@ def causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__ or error.__context__
 
 
-def explain_tls(error: Exception, to_trust: str, to_identify: str = "use an endpoint that does not") -> str | None:
+def explain_tls(error: Exception, to_trust: str, to_identify: str = "use an endpoint that does not") -> Problem | None:
     """Return the cause and fix for a known TLS error, however a library has wrapped it, or None for any other error.
 
     `to_trust` says how this client can trust a certificate authority, and `to_identify` how it presents a certificate.
@@ -35,12 +37,12 @@ def explain_tls(error: Exception, to_trust: str, to_identify: str = "use an endp
     cause = next((cause for cause in causes(error) if isinstance(cause, ssl.SSLError)), None)
     if isinstance(cause, ssl.SSLCertVerificationError):
         remedy = to_trust if cause.verify_code in _UNKNOWN_ISSUER else _REMEDIES.get(cause.verify_code, "reissue it")
-        return f"its certificate is not trusted ({cause.verify_message}); {remedy}"
+        return Hinted(f"its certificate is not trusted ({cause.verify_message})", remedy)
     reason = str(getattr(cause, "reason", ""))
     if "CERTIFICATE_EXPIRED" in reason:
-        return "it reports that this host's client certificate has expired; renew that certificate"
+        return Hinted("it reports that this host's client certificate has expired", "renew that certificate")
     if any(name in reason for name in _CLIENT_CERTIFICATE_ERRORS):
-        return f"it requires a trusted client certificate; {to_identify}"
+        return Hinted("it requires a trusted client certificate", to_identify)
     if any(name in reason for name in _PLAINTEXT_ERRORS):
-        return "it does not speak TLS; check the port, and whether the URL should start with http://"
+        return Hinted("it does not speak TLS", "check the port, and whether the URL should start with http://")
     return None

@@ -227,7 +227,7 @@ class _PolledNode:
         if report.clock_ahead:
             return ClockAheadOfChain(self._node.name, duration(report.clock_ahead))
         if report.trouble:
-            return Verbatim(report.trouble)
+            return self.reader.failure or Verbatim(report.trouble)
         query_problem = self._observer.problem
         if is_awaited and query_problem:  # A failed query for the votes matters only while a vote depends on it.
             return query_problem

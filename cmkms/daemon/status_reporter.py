@@ -23,15 +23,14 @@ from cmkms.diagnosis.status.nodes import with_relay_rejections
 from cmkms.diagnosis.status.peers import own_stall, peer_statuses
 from cmkms.diagnosis.status.rotation import key_statuses, missing_key, rotation_note
 from cmkms.diagnosis.status.standby import on_standby, running_instead, siblings_of
+from cmkms.diagnosis.steady_periods import SteadyPeriods
 from cmkms.monitoring.chain_status import ChainStatus, OwnGuardStatus, PubKey
-from cmkms.monitoring.health import explained_by
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus, ProblemStatus
 from cmkms.problems import Problem, problem_of, text_of
 from cmkms.problems.container import adapt_remedy
 from cmkms.problems.host import ChainUnlisted, SettingsNotApplied, Unreachable
 from cmkms.problems.membership import Starting
-from cmkms.problems.signing import NotReady
 from cmkms.replica.assembly import Assembly
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import Ports
@@ -64,10 +63,14 @@ class StatusReporter:
         self._faults = faults
         self._machine_problems = machine_problems
         self._statuses = ChainStatuses(ports.recent, ports.environment)
+        self._steady_periods = SteadyPeriods(ports.recent.blocks, ports.environment.wall)
         self._started = time.monotonic()
 
     def status(self) -> NodeStatus:
         """Return this replica's state and its view of the peers. A standalone replica is its own leader."""
+        return self._steady_periods.observe(self._snapshot())
+
+    def _snapshot(self) -> NodeStatus:
         config = self._config.started
         replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)
@@ -115,9 +118,9 @@ class StatusReporter:
         """Log the reasons why chains cannot sign again, because an old log line is easily missed."""
         log = self._ports.environment.log
         for key in self._chains.in_use:
-            verdict = self._statuses.evaluate(key, key.on_chain.monitored_report)
-            if why := verdict.waiting_for:
-                log.warning("still waiting", chain=key.chain_id, code=verdict.code, waiting_for=why)
+            health = self._statuses.evaluate(key, key.on_chain.monitored_report)
+            if why := health.waiting_for:
+                log.warning("still waiting", chain=key.chain_id, code=health.code, waiting_for=why)
         if why := text_of(self._network.trouble):
             log.warning("the other replicas cannot connect to this one", reason=why)
         for key_id, error in self._errors.refused.items():
@@ -175,8 +178,16 @@ class StatusReporter:
         nodes = self._nodes[key.chain_id]
         rotation = self._replica.key_rotation
         keys = ValidatorKeys(nodes.served, self._ports.keys.stored)
+        siblings = siblings_of(key, self._config.current, rotation)
+        running = running_instead(key, siblings, self._ports.recent.requests)
+        status = self._statuses.status(
+            key,
+            validator_report(key, nodes.served, rotation.retirement),
+            unloaded_key=self._why_unloaded(key, keys),
+            is_on_standby=running is not None,
+        )
         status = replace(
-            self._statuses.status(key, validator_report(key, nodes.served, rotation.retirement)),
+            status,
             rpc=rpc_statuses(key),
             refusals=nodes.refusals(key),
             connections=tuple(link.status() for link in nodes.links),
@@ -184,19 +195,16 @@ class StatusReporter:
             keys=key_statuses(keys),
         )
         status = with_relay_rejections(status, nodes.links)
-        if running := running_instead(
-            key, siblings_of(key, self._config.current, rotation), self._ports.recent.requests
-        ):
-            self._statuses.excuse(key)
-            status = on_standby(status, key, running)
+        return status if running is None else on_standby(status, key, running)
+
+    def _why_unloaded(self, in_use: OpenKey, keys: ValidatorKeys) -> Problem | None:
+        """Return why the key with which the validator signs is not open on this replica, or None if it is."""
+        rotation = self._replica.key_rotation
         if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):
-            reason = missing_key(rotation, keys)
-        elif keys.states[key.key_id] is not KeyState.SIGNING:
-            reason = self._errors.of_chain(key.chain_id)
-        else:
-            return status
-        status = replace(status, can_sign=False, spare=0, waiting_for=text_of(reason))
-        return explained_by(status, NotReady(reason or Starting()))
+            return missing_key(rotation, keys) or Starting()
+        if keys.states[in_use.key_id] is not KeyState.SIGNING:
+            return self._errors.of_chain(in_use.chain_id) or Starting()
+        return None
 
     def _by_chain(self, peer: PeerStatus) -> PeerStatus:
         """Return a peer's status with only the current key's guard for each chain.

@@ -1,1 +1,1 @@
-"""Explain a replica's state to its operator. Signing depends on nothing in this package."""
+"""Explain a replica's state to its operator. Start with `rules.py`, the table that decides what the status says."""

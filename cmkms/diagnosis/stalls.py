@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Mapping
 
 from cmkms.common.reports import LinkReport, NodeSeen, Stage, Stall
-from cmkms.monitoring.health import ChainView, Health, evaluate
+from cmkms.monitoring.health import ClusterView, why_unable
 from cmkms.problems import all_of, text_of
 from cmkms.problems.guards import Silent
 from cmkms.problems.signing import QuorumAwaitsBlock
@@ -21,14 +21,13 @@ def why_held(key: OpenKey, pending: PendingRequest, failed_disks: Container[str]
     """Return why a request is still pending. `failed_disks` names the replicas on which a guard's write has failed."""
     view = key.situation
     vote = pending.vote
-    health = evaluate(view)
     if (stopped := key.custody.problem or key.rivals.why_stopped) or key.on_chain.is_confirming:
         return Stall(Stage.CUSTODY, stopped.diagnosis if stopped else "another signer may be using this key")
     if key.guards.is_closed:
         return Stall(Stage.MEMBERSHIP, text_of(view.precondition))
     if pending.stage is Stage.KEY_STORE:
         return Stall(Stage.KEY_STORE, text_of(key.key_notice))
-    if stall := (vote is not None and _held_by_guards(key)) or _why_unable(view, health, failed_disks):
+    if stall := (vote is not None and _held_by_guards(key)) or _stall_of_cluster(view, failed_disks):
         return stall
     if vote is not None:
         silent = ", ".join(member.replica for member in view.participants if member.replica not in vote.accepted)
@@ -43,7 +42,7 @@ def why_unserved(key: OpenKey, failed_disks: Container[str], links: Collection[L
     view = key.situation
     nodes = key.nodes
     if sum(member.is_offline for member in view.participants) >= view.needed:
-        return _why_unable(view, evaluate(view), failed_disks)  # The node may be connected to one of the others.
+        return _stall_of_cluster(view, failed_disks)  # The node may be connected to one of the others.
     if complaint := max((link.complaint for link in links), default=""):
         return Stall(Stage.CHAIN_ID, complaint)
     if not any(node.state == "waits" for seen in nodes.values() for node in seen):
@@ -70,15 +69,15 @@ def _held_by_guards(key: OpenKey) -> Stall | None:
     return Stall(Stage.VERIFICATION, "; ".join(filter(None, (guards, text_of(all_of(key.rpc_problems))))))
 
 
-def _why_unable(view: ChainView, health: Health, failed_disks: Container[str]) -> Stall | None:
+def _stall_of_cluster(view: ClusterView, failed_disks: Container[str]) -> Stall | None:
     online = [member for member in view.participants if not member.is_offline]
     if not view.shared and all(member.key for member in online):
         return Stall(Stage.KEY_STORE, text_of(next((member.key for member in online), None)))
-    if health.obstacle is None:
+    if (obstacle := why_unable(view)) is None:
         return None
     if view.key:
-        return Stall(Stage.KEY_STORE, health.obstacle.diagnosis)
+        return Stall(Stage.KEY_STORE, obstacle.diagnosis)
     if isinstance(view.precondition, QuorumAwaitsBlock):
         return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")
     is_disk = sum(member.replica not in failed_disks for member in view.participants) < view.needed
-    return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, health.obstacle.diagnosis)
+    return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, obstacle.diagnosis)

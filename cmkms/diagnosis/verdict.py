@@ -1,44 +1,25 @@
-"""Derive each chain's verdict: what is happening, why, and one thing to do.
+"""Apply the table in `rules.py` to get each chain's verdict: what is happening, why, and one thing to do.
 
 `cmkms status`, `--check`, `cluster wait`, `doctor`, the status page, `/readyz` and the metrics all render it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from enum import StrEnum
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import NEVER
-from cmkms.diagnosis.concerns import ISOLATING, Concern, concerns
-from cmkms.monitoring.chain_status import ChainStatus, Inclusion
-from cmkms.monitoring.health import Code
+from cmkms.diagnosis.facts import Concern, Facts, gather_facts
+from cmkms.diagnosis.rows import NO_PROBLEM, Cause, Headline, Outcome, Reported, Topic, render
+from cmkms.diagnosis.rules import CONSEQUENCES, RULES
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.status import NodeStatus, Tone
 from cmkms.monitoring.summaries import group_by_message, name_some, summarize_problems
 from cmkms.problems import Verbatim
-from cmkms.problems.inclusion import ChainUnseen, MissesShared
 from cmkms.problems.manual import remedy_for
-
-
-class Outcome(StrEnum):
-    """The opening words of a headline, in the order in which several chains need attention."""
-
-    DANGER = "Danger"
-    MISSING_BLOCKS = "Missing blocks"
-    NOT_SIGNING = "Not signing"
-    CANNOT_SIGN = "Cannot sign"
-    CUT_OFF = "Replica cut off"
-    NODE_GAVE_UP = "Node gave up"
-    CONFIRMATION_NEEDED = "Confirmation needed"
-    NO_NODE = "No node is connected"
-    TOMBSTONED = "Tombstoned"
-    JAILED = "Jailed"
-    UNCONFIRMED = "Votes unconfirmed"
-    CAN_SIGN = "Can sign"
-
 
 _TONES: Final[tuple[Tone, ...]] = ("bad", "doubt", "good")
 _OVERRIDING: Final = frozenset({Outcome.DANGER, Outcome.MISSING_BLOCKS, Outcome.NOT_SIGNING, Outcome.UNCONFIRMED})
@@ -89,131 +70,160 @@ class Verdict(Struct, frozen=True):
 
 def verdicts(status: NodeStatus) -> list[tuple[ChainStatus, Verdict]]:
     """Return each chain with its verdict, worst first."""
-    found = ((chain, _verdict(status, chain, problems)) for chain, problems in concerns(status))
-    return sorted(found, key=lambda one: _rank(*one))
+    pairs = ((facts.chain, verdict_of(facts)) for facts in gather_facts(status))
+    return sorted(pairs, key=lambda pair: _listing_order(*pair))
 
 
-def _rank(chain: ChainStatus, verdict: Verdict) -> tuple[int, ...]:
-    urgency = 0 if chain.is_danger else [*Outcome].index(verdict.outcome)
-    return urgency, _TONES.index(verdict.tone), not verdict.reasons, chain.spare or 0
+def _listing_order(chain: ChainStatus, verdict: Verdict) -> tuple[int, ...]:
+    # A tombstoned validator's other signer is still a danger to the other chains.
+    outcome = Outcome.DANGER if chain.is_danger else verdict.outcome
+    return [*Outcome].index(outcome), _TONES.index(verdict.tone), not verdict.reasons, chain.spare or 0
 
 
-def _verdict(status: NodeStatus, chain: ChainStatus, found: list[Concern]) -> Verdict:
-    verdict = _outage(status, chain, found) or _able(chain, found)
-    is_failing = chain.missing or chain.jail or status.has_lost_node(chain)
-    passes_check = chain.is_ready and not is_failing and (not chain.is_unconfirmed or _is_voting_unseen(chain))
-    verdict = replace(verdict, passes_check=passes_check)
-    if not found:
+def matching_rows(facts: Facts) -> Iterator[tuple[Cause | Reported, Sequence[Concern]]]:
+    """Yield each row that reports a problem, with its concerns, most urgent first."""
+    covered: set[Topic] = set()
+    for row in RULES:
+        if isinstance(row, Headline) or row.topic in covered:
+            continue
+        if concerns := row.concerns(facts):
+            yield row, concerns
+            if row.topic is not None:
+                covered.add(row.topic)
+
+
+def headline_row(facts: Facts, main_code: str) -> Headline:
+    return next(row for row in RULES if isinstance(row, Headline) and row.applies(facts, main_code))
+
+
+def verdict_of(facts: Facts) -> Verdict:
+    concerns = [concern for _, of_row in matching_rows(facts) for concern in of_row]
+    headline = headline_row(facts, concerns[0].code if concerns else NO_PROBLEM)
+    # If no vote is due, a row has already said why.
+    shows_evidence = headline.outcome is Outcome.CAN_SIGN and facts.inclusion.state != "not-due"
+    verdict = Verdict(
+        headline.outcome,
+        render(headline.extent, facts),
+        render(headline.since, facts),
+        headline.tone,
+        evidence=facts.inclusion.text if shows_evidence else "",
+        passes_check=_passes_check(facts),
+    )
+    if not concerns:
         return verdict
-    main = found[0]
-    said = "\n".join(found[0].reasons)
-    others = tuple(reason for concern in found[1:] for reason in concern.reasons if reason not in said)
-    return replace(verdict, code=main.code, reasons=main.reasons, advice=main.advice, others=others)
+    main, *others = dict.fromkeys(concerns)  # A problem that two rows report keeps its higher rank.
+    return replace(verdict, code=main.code, reasons=main.reasons, advice=main.advice, others=_unrelated(main, others))
 
 
-def _is_voting_unseen(chain: ChainStatus) -> bool:
-    """Return True if the node keeps getting votes signed at heights that no endpoint shows."""
-    is_unseen = chain.inclusion is not None and chain.inclusion.code == ChainUnseen.code
-    is_ahead = chain.signed_height > (chain.on_chain.height if chain.on_chain else 0) + 1
-    return is_unseen and is_ahead and bool(chain.signed_at) and not chain.has_stalled
+def _unrelated(main: Concern, others: Iterable[Concern]) -> tuple[str, ...]:
+    """Return the other problems' reasons, without those that the main problem causes or already quotes."""
+    consequences = CONSEQUENCES.get(main.code, ())
+    quoted = "\n".join(main.reasons)
+    unrelated: list[str] = []
+    for concern in others:
+        if concern.code not in consequences:
+            unrelated += (reason for reason in concern.briefly or concern.reasons if reason not in quoted)
+    return tuple(unrelated)
 
 
-def _outage(status: NodeStatus, chain: ChainStatus, found: list[Concern]) -> Verdict | None:
-    if chain.jail == "Tombstoned":
-        return Verdict(Outcome.TOMBSTONED)
-    if chain.is_danger:
-        return Verdict(Outcome.DANGER, "this validator may double-sign")
-    if chain.jail:
-        able = "but the replicas are ready to sign" if status.served(chain) else "and no node is connected"
-        return Verdict(Outcome.JAILED, able if chain.can_sign else "and the replicas cannot sign")
-    if chain.missing is not None:
-        return Verdict(Outcome.MISSING_BLOCKS, chain.missing.extent(chain.on_chain), chain.missing.since)
-    if not chain.can_sign:
-        return _unable(status, chain, found[0])
-    if Code.NODE_GAVE_UP in chain.warnings:
-        return Verdict(Outcome.NODE_GAVE_UP, "so nothing is being signed")
-    if chain.operator_task:
-        is_urgent = not status.served(chain) or (chain.is_unconfirmed and chain.has_stalled)
-        return Verdict(Outcome.CONFIRMATION_NEEDED, "before the next vote", tone="bad" if is_urgent else "doubt")
-    return None if status.served(chain) else Verdict(Outcome.NO_NODE, "so nothing is being signed")
+def _passes_check(facts: Facts) -> bool:
+    chain = facts.chain
+    if not chain.is_ready or facts.status.has_lost_node(chain):
+        return False
+    if chain.missing or chain.jail:
+        return False
+    return not chain.is_unconfirmed or facts.is_voting_unseen
 
 
-def _unable(status: NodeStatus, chain: ChainStatus, main: Concern) -> Verdict:
-    """Return the verdict of a replica that cannot sign, which may not know whether the others can."""
-    if main.code == Code.CUT_OFF:
-        return Verdict(Outcome.CUT_OFF, "but the validator is still voting", chain.since)
-    if main.code in ISOLATING and len(chain.participants) > chain.needed and chain.guard.state == "armed":
-        return Verdict(Outcome.CUT_OFF, f"so {status.id} cannot tell whether the others are signing", chain.since)
-    reached = sum(not member.is_offline for member in chain.participants)
-    sees = f"as far as {status.id} can tell: it can reach {reached} of {len(chain.participants)} replicas"
-    is_unsure = main.code == Code.TOO_FEW and 0 < chain.needed <= len(chain.participants) - reached
-    return Verdict(Outcome.CANNOT_SIGN, sees if is_unsure else "", chain.since)
-
-
-def _able(chain: ChainStatus, found: list[Concern]) -> Verdict:
-    """Return the verdict of a cluster that can sign for a connected node. Only this one can be green."""
-    if chain.has_stalled:
-        tone: Tone = "bad" if chain.is_unconfirmed else "doubt"  # Without `rpc`, the chain may merely be halted.
-        return Verdict(Outcome.NOT_SIGNING, "although the replicas are ready", chain.signed_at, tone)
-    if chain.is_unconfirmed:
-        extent = "although they are being signed" if _is_voting_unseen(chain) else "although the replicas can sign"
-        return Verdict(Outcome.UNCONFIRMED, extent, tone="doubt")
-    known = chain.inclusion or Inclusion("unchecked", "inclusion is not checked by this replica's release")
-    is_good = known.state in {"included", "standby"} and all(one.code == MissesShared.code for one in found)
-    evidence = "" if known.state == "not-due" else known.text
-    tone = "bad" if chain.alarm else "good" if is_good else "doubt"
-    return Verdict(Outcome.CAN_SIGN, chain.prospects, "" if found else chain.since, tone, evidence=evidence)
+# ------------------------------------------------------------------------------------------------------- several chains
 
 
 def summary(status: NodeStatus) -> Verdict:
     """Return the only chain's verdict, or one that counts the chains and gives the advice for the worst."""
-    found = verdicts(status)
-    if len(found) <= 1:
-        return found[0][1] if found else Verdict(Outcome.CANNOT_SIGN, reasons=tuple(obstacles(status)))
-    able = [chain for chain, one in found if one.outcome is Outcome.CAN_SIGN]
-    total = len(found)
-    leading = next(one for _, one in found if not able or one.outcome in {*_OVERRIDING, Outcome.CAN_SIGN})
-    alike = [one for _, one in found if one.outcome is leading.outcome]
-    extent = "" if leading.outcome is Outcome.MISSING_BLOCKS else leading.extent
-    if leading.outcome is Outcome.CAN_SIGN:
-        weakest = min(able, key=lambda chain: chain.spare or 0)
-        names = [chain.chain_id for chain in able if chain.spare == weakest.spare]
-        whose = f" for {name_some(names)}" if not weakest.spare and len(names) < len(able) else ""
-        extent = replace(weakest, next=NEVER).prospects + whose
-    worst = found[0][1]
-    said = {reason for _, one in found for reason in one.reasons}
-    others = ((chain.chain_id, other) for chain, one in found for other in one.others if other not in said)
-    advice, advised = next(iter(group_by_message((chain.chain_id, one.advice) for chain, one in found).items()))
+    ranked = verdicts(status)
+    if not ranked:
+        return Verdict(Outcome.CANNOT_SIGN, reasons=tuple(obstacles(status)))
+    _, worst = ranked[0]
+    if len(ranked) == 1:
+        return worst
+    return _with_all_problems(_with_joint_headline(worst, ranked), ranked)
+
+
+def _with_joint_headline(worst: Verdict, ranked: Sequence[tuple[ChainStatus, Verdict]]) -> Verdict:
+    able = [chain for chain, verdict in ranked if verdict.outcome is Outcome.CAN_SIGN]
+    leading = worst
+    if able:
+        leading = next(verdict for _, verdict in ranked if verdict.outcome in {*_OVERRIDING, Outcome.CAN_SIGN})
+    match leading.outcome:
+        case Outcome.CAN_SIGN:
+            extent = _weakest_prospects(able)
+        case Outcome.MISSING_BLOCKS:
+            extent = ""  # Each chain's line has its own count.
+        case _:
+            extent = leading.extent
+    alike = [verdict for _, verdict in ranked if verdict.outcome is leading.outcome]
+    preposition = "on" if leading.outcome in _OVERRIDING else "for"
     return replace(
         worst,
         outcome=leading.outcome,
         extent=extent,
-        count=f"{'on' if leading.outcome in _OVERRIDING else 'for'} {len(alike)} of {total} chains",
-        tone=min((one.tone for _, one in found), key=_TONES.index),
-        since=max(one.since for one in alike) if leading is worst else "",
-        reasons=tuple(summarize_problems(((chain.chain_id, one.why) for chain, one in found if one.why), total)),
-        others=tuple(summarize_problems(others, total)),
-        advice=advice if len(advised) > 1 else worst.advice,
-        advice_for="" if len(advised) == total else name_some(advised),
+        count=f"{preposition} {len(alike)} of {len(ranked)} chains",
+        tone=min((verdict.tone for _, verdict in ranked), key=_TONES.index),
+        since=max(verdict.since for verdict in alike) if leading is worst else "",
         evidence=_evidence(able),
     )
 
 
-def _evidence(chains: list[ChainStatus]) -> str:
-    known = {chain.chain_id: chain.inclusion for chain in chains if chain.inclusion}
-    blocks = name_some([f"block {one.height} of {name}" for name, one in known.items() if one.state == "included"])
-    unchecked = name_some([name for name, one in known.items() if one.state == "unchecked"])
-    clauses = (blocks and f"precommits found in {blocks}", unchecked and f"inclusion is not checked for {unchecked}")
-    standby = (f"{name} is {one.text}" for name, one in known.items() if one.state == "standby")
-    return "; ".join(filter(None, (*clauses, *standby)))
+def _weakest_prospects(able: Sequence[ChainStatus]) -> str:
+    """Describe the lowest fault tolerance, and name the chains if only some of them have none left."""
+    weakest = min(able, key=lambda chain: chain.spare or 0)
+    prospects = replace(weakest, next=NEVER).prospects  # The starting height applies to that chain alone.
+    names = [chain.chain_id for chain in able if chain.spare == weakest.spare]
+    if weakest.spare or len(names) == len(able):
+        return prospects
+    return f"{prospects} for {name_some(names)}"
 
 
-def one_line_each(found: Iterable[tuple[ChainStatus, Verdict]]) -> list[str]:
+def _with_all_problems(worst: Verdict, ranked: Sequence[tuple[ChainStatus, Verdict]]) -> Verdict:
+    by_chain = {chain.chain_id: verdict for chain, verdict in ranked}
+    main_problems = [(chain_id, verdict.why) for chain_id, verdict in by_chain.items() if verdict.why]
+    shown = {reason for verdict in by_chain.values() for reason in verdict.reasons}
+    others: list[tuple[str, str]] = []
+    for chain_id, verdict in by_chain.items():
+        others += ((chain_id, other) for other in verdict.others if other not in shown)
+    # The first group has the worst chain, and any others that need the same advice.
+    chains_by_advice = group_by_message((chain_id, verdict.advice) for chain_id, verdict in by_chain.items())
+    joint_advice, advised = next(iter(chains_by_advice.items()))
+    return replace(
+        worst,
+        reasons=tuple(summarize_problems(main_problems, len(ranked))),
+        others=tuple(summarize_problems(others, len(ranked))),
+        advice=joint_advice if len(advised) > 1 else worst.advice,
+        advice_for="" if len(advised) == len(ranked) else name_some(advised),
+    )
+
+
+def _evidence(chains: Sequence[ChainStatus]) -> str:
+    inclusions = [(chain.chain_id, chain.inclusion) for chain in chains if chain.inclusion]
+    blocks = [f"block {inclusion.height} of {name}" for name, inclusion in inclusions if inclusion.state == "included"]
+    unchecked = [name for name, inclusion in inclusions if inclusion.state == "unchecked"]
+    clauses = []
+    if blocks:
+        clauses.append(f"precommits found in {name_some(blocks)}")
+    if unchecked:
+        clauses.append(f"inclusion is not checked for {name_some(unchecked)}")
+    clauses += [f"{name} is {inclusion.text}" for name, inclusion in inclusions if inclusion.state == "standby"]
+    return "; ".join(clauses)
+
+
+def one_line_each(ranked: Iterable[tuple[ChainStatus, Verdict]]) -> list[str]:
     """Return a line for each distinct verdict, which starts with its chains."""
-    return [*summarize_problems((chain.chain_id, verdict.explanation) for chain, verdict in found)]
+    return [*summarize_problems((chain.chain_id, verdict.explanation) for chain, verdict in ranked)]
 
 
 def obstacles(status: NodeStatus) -> list[str]:
     """Return the reasons why the cluster cannot sign or is in danger of double-signing, if any."""
-    unready = verdicts(status.restricted_to({chain.chain_id for chain in status.chains if not chain.is_ready}))
-    return one_line_each(unready) if status.chains else ["no chains are configured"]
+    if not status.chains:
+        return ["no chains are configured"]
+    unready = {chain.chain_id for chain in status.chains if not chain.is_ready}
+    return one_line_each(verdicts(status.restricted_to(unready)))

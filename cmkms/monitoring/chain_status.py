@@ -5,9 +5,8 @@ Values are already in their JSON form, with times in RFC 3339 UTC and signatures
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from typing import Final, Literal
+from typing import Literal
 
 from msgspec import Struct, field
 
@@ -15,15 +14,13 @@ from cmkms.common.reports import KeyState, ProofReason, Stage
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import Step
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.health import ChainHealth, Code
+from cmkms.monitoring.chain_health import ChainHealth, Code
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.summaries import merge_subjects
 from cmkms.monitoring.times import short_duration
-from cmkms.problems import Problem
+from cmkms.problems import Problem, Verbatim
 from cmkms.problems.keys import RelayListsFormerMembers
-
-_ENDPOINT: Final = re.compile(r"(\w+://\S+): (.*)")
+from cmkms.problems.network import EndpointFails
 
 
 class LastSigned(Struct, frozen=True):
@@ -97,6 +94,7 @@ class ConnectionStatus(Struct, frozen=True):
         relay: The replica that the node's relay prefers. Empty if there is no relay.
         relay_quorum: The number of replicas that must agree before the relay accepts a new key, or 0 if unknown.
         reason: While dialing, why the last attempt ended, as in `cmkms_privval_reconnects_total`.
+        diagnosis: While dialing, `detail` without the hints on what to check. Empty in earlier releases.
     """
 
     address: str
@@ -108,6 +106,7 @@ class ConnectionStatus(Struct, frozen=True):
     relay: str = ""
     relay_quorum: int = 0
     reason: str = ""
+    diagnosis: str = ""
 
 
 class PubKey(Struct, frozen=True):
@@ -145,6 +144,30 @@ class RpcStatus(Struct, frozen=True):
 
     name: str
     is_up: bool
+
+
+class RpcFailure(Struct, frozen=True):
+    """A problem with an endpoint in `rpc`.
+
+    Attributes:
+        endpoint: Its name, or empty if that is part of the text.
+        diagnosis: What is wrong.
+        text: The same, followed by what to check.
+    """
+
+    endpoint: str
+    diagnosis: str
+    text: str
+
+    @classmethod
+    def of(cls, problem: Problem) -> RpcFailure:
+        if isinstance(problem, EndpointFails):
+            return cls(problem.endpoint, problem.cause.diagnosis, str(problem.cause))
+        return cls("", problem.diagnosis, str(problem))
+
+    @property
+    def subject(self) -> str:
+        return f"rpc {self.endpoint}".rstrip()
 
 
 class Inclusion(Struct, frozen=True):
@@ -269,6 +292,10 @@ class ChainStatus(ChainHealth, frozen=True):
     """Why the validator should not keep running several nodes. Empty if it may, or has only one."""
     restart_risks: tuple[str, ...] | None = None
     """Why restarting a replica could stop or delay signing. None if an earlier release reports the status."""
+    rpc_failures: tuple[RpcFailure, ...] = ()
+    """The parts of each entry in `rpc_problems`."""
+    steady_since: str = ""
+    """Since when the headline has been "can sign". Empty if it is not, or if an earlier release reports the status."""
 
     @property
     def operator_task(self) -> str:
@@ -324,11 +351,14 @@ class ChainStatus(ChainHealth, frozen=True):
         return tuple(f"{address}: {complaint}" for address, complaint in found.items())
 
     @property
-    def rpc_lines(self) -> tuple[str, ...]:
-        """The problems with the `rpc` endpoints. Earlier releases report a problem only if all endpoints fail."""
-        problems = self.rpc_problems or (self.on_chain.trouble if self.on_chain else "",)
-        found = ((_ENDPOINT.match(problem), problem) for problem in problems if problem)
-        return merge_subjects((named[2], f"rpc {named[1]}") if named else (text, "rpc") for named, text in found)
+    def failing_endpoints(self) -> tuple[RpcFailure, ...]:
+        """Like `rpc_failures`, but also for earlier releases, which report only text."""
+        if self.rpc_failures:
+            return self.rpc_failures
+        texts = self.rpc_problems
+        if not texts and self.on_chain and self.on_chain.trouble:
+            texts = (self.on_chain.trouble,)  # The earliest ones report a problem only if all endpoints fail.
+        return tuple(RpcFailure.of(Verbatim(text)) for text in texts)
 
     @property
     def jail(self) -> Literal["", "Jailed", "Tombstoned"]:

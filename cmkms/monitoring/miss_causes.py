@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from cmkms.common.reports import OTHER_NODE, Stage
-from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, describe_stages
+from cmkms.monitoring.timeline import STALL_SECONDS, CompletedRequest, Evidence, Timeline, describe_stages
 from cmkms.monitoring.times import short_duration
 
 
@@ -75,6 +75,8 @@ _LEAD_SECONDS: Final = 1.0
 """How long before the other validators' precommits a delay can still hold up ours."""
 _CATCH_UP_SECONDS: Final = 2.0
 """How long a node still misses blocks after a stall of at least this length, while it catches up with the chain."""
+_LOOK_BACK_SECONDS: Final = 2 * _CATCH_UP_SECONDS
+"""The period that covers such a stall and the catching up."""
 _QUICK_SECONDS: Final = 0.1
 """The signer is never blamed for less than this, however fast the chain is."""
 _UNRECORDED: Final = MissCause.UNKNOWN, "this replica has no record of the requests at that time"
@@ -145,21 +147,43 @@ def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[M
 def _find_delay(commit: Commit, signed: CompletedRequest | None, evidence: Evidence) -> tuple[MissCause, str] | None:
     """Return the cause for the slowest stage, if the stages account for most of a precommit's delay."""
     start = commit.time - min(_LEAD_SECONDS, commit.block_seconds)
-    end = min(
-        signed.received_at if signed else evidence.now, commit.time + max(_CATCH_UP_SECONDS, commit.block_seconds)
-    )
+    latest_end = commit.time + max(_CATCH_UP_SECONDS, commit.block_seconds)
+    end = min(signed.received_at if signed else evidence.now, latest_end)
+    lateness = end - commit.time
     quick = min(max(commit.block_seconds / 4, _QUICK_SECONDS), STALL_SECONDS)
     if signed is not None:  # The link to a more distant node delayed nothing.
-        evidence = evidence._replace(requests=[one for one in evidence.requests if one.event.who == signed.event.who])
-    seconds, details = evidence.timeline(start, end)
-    if sum(seconds.values()) < max(quick, (end - commit.time) / 2):
-        seconds, details = evidence.timeline(start - 2 * _CATCH_UP_SECONDS, start)
-        if end < commit.time + quick or max(seconds.values(), default=0.0) < _CATCH_UP_SECONDS:
-            return None
-    stage = next(iter(seconds))
-    vote = signed or next((one for one in reversed(evidence.requests) if one.asked_at < end), None)
-    stages = evidence.timeline_of(vote).seconds if vote else {}
-    return CAUSE_OF[stage], details.get(stage) or describe_stages(stages if stage in stages else seconds)
+        same_node = [request for request in evidence.requests if request.event.who == signed.event.who]
+        evidence = evidence._replace(requests=same_node)
+    # Only the spans near this commit can matter, and sifting all of them for every miss would delay votes.
+    nearby = [span for span in evidence.spans if span.start < end and span.end > start - _LOOK_BACK_SECONDS]
+    # A node that is catching up asks for many votes in a row. Their times add up, although none of them is slow, so
+    # the signer is blamed for a late node only if it costs that node a good part of each block.
+    was_asked_in_time = signed is not None and signed.asked_at < commit.time + quick
+    limit = quick if was_asked_in_time else grace_seconds(commit.block_seconds)
+    evidence = evidence._replace(spans=nearby).without_quick_heights(limit)
+    timeline = evidence.timeline(start, end)
+    if sum(timeline.seconds.values()) < max(quick, lateness / 2):
+        return _find_earlier_stall(start, evidence) if lateness >= quick else None
+    slowest = next(iter(timeline.seconds))
+    return CAUSE_OF[slowest], timeline.details.get(slowest) or _describe_delay(timeline, end, evidence)
+
+
+def _describe_delay(timeline: Timeline, end: float, evidence: Evidence) -> str:
+    """Describe the stages of the last vote before `end` if it was slow in the same way, or else the whole timeline."""
+    slowest = next(iter(timeline.seconds))
+    votes = [request for request in evidence.requests if request.asked_at < end]
+    stages = evidence.timeline_of(votes[-1]).seconds if votes else {}
+    return describe_stages(stages if stages.get(slowest, 0.0) >= STALL_SECONDS else timeline.seconds)
+
+
+def _find_earlier_stall(before: float, evidence: Evidence) -> tuple[MissCause, str] | None:
+    """Return the cause for a long stall just before this time, after which the node was still catching up."""
+    timeline = evidence.timeline(before - _LOOK_BACK_SECONDS, before)
+    if max(timeline.seconds.values(), default=0.0) < _CATCH_UP_SECONDS:
+        return None
+    slowest = next(iter(timeline.seconds))
+    catching_up = f"the node was catching up after a stall ({describe_stages(timeline.seconds)})"
+    return CAUSE_OF[slowest], timeline.details.get(slowest) or catching_up
 
 
 def _estimate_commit(height: int, own: list[CompletedRequest], evidence: Evidence) -> Commit | None:

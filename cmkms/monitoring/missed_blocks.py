@@ -156,6 +156,8 @@ class MissedBlocks:
         """Whether the blocks have shown the chain starting over, and nothing has been signed since."""
         self.advanced_at = 0.0
         """When the key last signed a new height. The requests cannot tell, because a peer could invent them."""
+        self.was_missing_at = 0.0
+        """The Unix time at which a streak of misses last grew, or 0 if there has been none."""
 
     def _forget_requests(self) -> None:
         self._in_time: dict[int, bool] = {}
@@ -326,6 +328,10 @@ class MissedBlocks:
         runs = _joined([*self._settled, *settled])
         self._forgotten = max([self._forgotten, *(run.last for run in runs[:-_MAX_RUNS])])
         self._settled = runs[-_MAX_RUNS:]
+        if settled:
+            first_run, last_height = _streaks(runs)[-1]
+            if last_height - first_run.first + 1 >= STREAK:
+                self.was_missing_at = self._wall()
         return settled
 
     def _clock_offset(self, evidence: Evidence) -> float | None:

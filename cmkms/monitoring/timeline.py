@@ -6,7 +6,7 @@ asks about. A timeline can therefore be drawn for any period, and not only for a
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -100,6 +100,11 @@ class CompletedRequest(NamedTuple):
         return self.when - self.event.seconds - self.round_trip / 2
 
     @property
+    def began_at(self) -> float:
+        """When the node began to wait. Before a prevote, it spends one more round trip to request the public key."""
+        return self.asked_at - self.round_trip if self.event.kind == "prevote" else self.asked_at
+
+    @property
     def received_at(self) -> float:
         return self.when + self.round_trip / 2
 
@@ -148,11 +153,31 @@ class Evidence(NamedTuple):
     def timeline_of(self, request: CompletedRequest) -> Timeline:
         return self._replace(requests=(request,)).timeline(request.asked_at, request.received_at)
 
+    def without_quick_heights(self, limit: float) -> Evidence:
+        """Keep only the stalls, and the heights at which the signer cost the node `limit` seconds or more in all."""
+        # Behind a relay several replicas answer the same request, and the node waits only for the first.
+        first_responses = {
+            request.event.hrs: request for request in sorted(self.requests, key=attrgetter("received_at"), reverse=True)
+        }
+        cost = defaultdict[int, float](float)
+        for request in first_responses.values():
+            cost[request.event.height] += request.received_at - request.began_at
+        slow = [
+            request
+            for request in self.requests
+            if cost[request.event.height] >= limit or request.received_at - request.asked_at >= STALL_SECONDS
+        ]
+
+        def is_kept(span: Span) -> bool:
+            if span.end - span.start >= STALL_SECONDS:
+                return True
+            return any(request.asked_at < span.end and span.start < request.received_at for request in slow)
+
+        return self._replace(requests=slow, spans=[*filter(is_kept, self.spans)])
+
 
 def _spans_of(requests: Iterable[CompletedRequest]) -> Iterator[Span]:
     for request in requests:
         yield Span(Stage.PROCESSING, request.when - request.event.seconds, request.when)
-        # A node spends one more round trip at each height, to request the public key.
-        start = request.asked_at - request.round_trip * (request.event.kind == "prevote")
         if request.round_trip:
-            yield Span(Stage.NODE_LINK, start, request.received_at)
+            yield Span(Stage.NODE_LINK, request.began_at, request.received_at)

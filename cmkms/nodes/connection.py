@@ -268,7 +268,7 @@ class NodeConnection(asyncio.Protocol):
                 self._check_remote_id(remote_id)
             case NotListedByRelay():
                 rejection = RelayRejects(self._caller.relay_entry)
-                self._end(ConnectionProblem(ConnectionProblemKind.NOT_LISTED, str(rejection)))
+                self._end(ConnectionProblem.of(ConnectionProblemKind.NOT_LISTED, rejection))
             case PingRequest(chain_state=state) if state and state != self._last_chain_state:
                 # Handle this immediately, because the pending vote may be waiting for it.
                 self._last_chain_state = state
@@ -359,8 +359,8 @@ class NodeConnection(asyncio.Protocol):
         if self.address.scheme is Scheme.NOISE and own is not None and self.remote_id and not self.requests:
             # A node rejects an unknown signer only after the handshake.
             named = f"noise://{peer_id(own.public_key)}@"
-            why = f"closed right after the handshake; check that the node's priv_validator_laddr starts with {named}"
-            return ConnectionProblem(ConnectionProblemKind.WRONG_ID, why)
+            hint = f"; check that the node's priv_validator_laddr starts with {named}"
+            return ConnectionProblem(ConnectionProblemKind.WRONG_ID, "closed right after the handshake", hint)
         return from_lost_connection(error, has_sent=self._received_at > 0)
 
     def _stop_timer(self) -> None:

@@ -14,6 +14,7 @@ from cmkms.config.model import HostPort, ValidatorAddress
 from cmkms.core.files import user_name
 from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_in_container, is_service
 from cmkms.nodes.stale_socket import is_stale
+from cmkms.problems import Problem
 from cmkms.problems.container import adapt_advice
 
 
@@ -39,10 +40,19 @@ class ConnectionProblemKind(Enum):
 
 
 class ConnectionProblem(Struct, frozen=True):
-    """The reason a node is not connected."""
+    """The reason a node is not connected. `hint` says what to check, and starts with the punctuation that joins it."""
 
     kind: ConnectionProblemKind
-    detail: str
+    diagnosis: str
+    hint: str = ""
+
+    @classmethod
+    def of(cls, kind: ConnectionProblemKind, problem: Problem) -> ConnectionProblem:
+        return cls(kind, problem.diagnosis, str(problem).removeprefix(problem.diagnosis))
+
+    @property
+    def detail(self) -> str:
+        return self.diagnosis + self.hint
 
 
 _WHAT_TO_CHECK: Final = {
@@ -69,15 +79,15 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
             "no response: the address is wrong, a firewall is blocking it, or the host is down",
         )
     if isinstance(error, ConnectionRefusedError):
-        return ConnectionProblem(ConnectionProblemKind.REFUSED, _why_refused(address, check))
+        return _refused(address, check)
     if isinstance(error, FileNotFoundError):
         return ConnectionProblem(
-            ConnectionProblemKind.ABSENT, f"no such socket. {check}{hint_if_hidden(address.path or '')}"
+            ConnectionProblemKind.ABSENT, "no such socket", f". {check}{hint_if_hidden(address.path or '')}"
         )
     if isinstance(error, PermissionError):
         hidden = hint_if_hidden(address.path) if is_service() else ""
         if hidden or not unix:
-            return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}{hidden}")
+            return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}", hidden)
         group = (
             (", or add it to a group that has that permission (SupplementaryGroups= in the unit)")
             if is_service()
@@ -93,27 +103,31 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
         return ConnectionProblem(ConnectionProblemKind.RESET, "the connection was reset before it was established")
     if error.errno in _NO_ROUTE:
         return ConnectionProblem(
-            ConnectionProblemKind.UNREACHABLE, f"{error.strerror}. Check the route, tunnel or interface"
+            ConnectionProblemKind.UNREACHABLE, str(error.strerror), ". Check the route, tunnel or interface"
         )
     if isinstance(error, ResolveError):
-        return ConnectionProblem(ConnectionProblemKind.UNRESOLVED, str(error))
-    return ConnectionProblem(ConnectionProblemKind.UNREACHABLE, (error.strerror or str(error)) + explain_limit(error))
+        return ConnectionProblem.of(ConnectionProblemKind.UNRESOLVED, error.problem)
+    return ConnectionProblem(ConnectionProblemKind.UNREACHABLE, error.strerror or str(error), explain_limit(error))
 
 
-def _why_refused(address: ValidatorAddress, check: str) -> str:
+def _refused(address: ValidatorAddress, check: str) -> ConnectionProblem:
     if address.scheme == "unix":
         if is_stale(address.path):
             check = (
                 'This stale socket makes the node exit with "address already in use". Remove '
                 f"{address.path} before the node starts, or give cmkms write access to its directory"
             )
-        return f"the socket exists, but nothing is listening on it. {check}"
+        return ConnectionProblem(
+            ConnectionProblemKind.REFUSED, "the socket exists, but nothing is listening on it", f". {check}"
+        )
     if HostPort(address.host, address.port).is_loopback and is_in_container():
         check += (
             f". If it runs outside this container, use its external address, because {address.host} is the "
             "container itself"
         )
-    return f"the host is up, but nothing is listening on that port. {check}"
+    return ConnectionProblem(
+        ConnectionProblemKind.REFUSED, "the host is up, but nothing is listening on that port", f". {check}"
+    )
 
 
 def from_lost_connection(error: Exception | None, *, has_sent: bool) -> ConnectionProblem:

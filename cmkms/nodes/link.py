@@ -14,6 +14,8 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from cmkms.common.dns import PROMPT_SECONDS, ResolveError, host_named
 from cmkms.common.reports import LinkReport, ListedNode, NodeSeen, NodeState
 from cmkms.common.tcp import connect, connect_unix, dial
@@ -25,7 +27,6 @@ from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Connector, Moment, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_os_error
 from cmkms.nodes.stale_socket import remove_if_stale, watch_for_exit
-from cmkms.problems import text_of
 from cmkms.problems.network import RelayRejects
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
@@ -184,15 +185,23 @@ class NodeLink:
         connection = self.connection
         since = rfc3339((connection.since if connection else self._dialling_since).unix)
         if connection is None:
-            detail = (self._former.complaint if self._former else "") or (self._trouble.detail if self._trouble else "")
-            detail = detail or text_of(self._host.delay)
-            reason = self._trouble.kind.value if self._trouble else ""
-            return ConnectionStatus(self._name, "dialling", since, detail, requests=self._requests, reason=reason)
+            return self._dialing_status(since)
         requests = self._requests + connection.requests
         relay = connection.relay, connection.relay_quorum
         return ConnectionStatus(
             self._name, self._state, since, connection.complaint, connection.remote_id, requests, *relay
         )
+
+    def _dialing_status(self, since: str) -> ConnectionStatus:
+        reason = self._trouble.kind.value if self._trouble else ""
+        status = ConnectionStatus(self._name, "dialling", since, requests=self._requests, reason=reason)
+        if self._former and self._former.complaint:
+            return replace(status, detail=self._former.complaint, diagnosis=self._former.complaint)
+        if self._trouble:
+            return replace(status, detail=self._trouble.detail, diagnosis=self._trouble.diagnosis)
+        if delay := self._host.delay:
+            return replace(status, detail=str(delay), diagnosis=delay.diagnosis)
+        return status
 
     @property
     def _state(self) -> str:

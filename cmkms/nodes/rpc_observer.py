@@ -33,7 +33,8 @@ from cmkms.nodes.rpc.commit_dates import CommitDates
 from cmkms.nodes.rpc.endpoint import RpcError, RpcTimeoutError
 from cmkms.nodes.rpc.node_rpc import HANGING_VERSIONS, TIMEOUT_SECONDS, MalformedError, NodeRpc
 from cmkms.nodes.rpc.replies import ConsensusState, RoundState, SignedHeader
-from cmkms.problems import Problem, Verbatim
+from cmkms.problems import Problem, Verbatim, problem_of
+from cmkms.problems.network import EndpointFails
 
 _SETTLED_SECONDS: Final = 0.3
 """How long a node must be at a round before we trust its votes. Peers send it earlier votes within 0.1 s."""
@@ -97,6 +98,7 @@ class Standstill(Struct, frozen=True):
         needs_key: Whether the chain cannot advance without this key.
         is_own: Whether the node is the validator's own.
         is_idle: Whether it is waiting for transactions, and has a peer for each of the other validators.
+        is_busy: Whether it responds, but not with its consensus state, which it locks while it executes a block.
     """
 
     tip: int
@@ -109,6 +111,7 @@ class Standstill(Struct, frozen=True):
     needs_key: bool = False
     is_own: bool = False
     is_idle: bool = False
+    is_busy: bool = False
 
 
 class PowerReport(NamedTuple):
@@ -137,8 +140,8 @@ class _Power(NamedTuple):
 class _UnknownFormatError(RpcError):
     """A node's votes cannot all be read. `voted` is the last one by this key that was recognized among them."""
 
-    def __init__(self, message: str, voted: HRS | None) -> None:
-        super().__init__(message)
+    def __init__(self, problem: Problem, voted: HRS | None) -> None:
+        super().__init__(problem)
         self.voted: Final = voted
 
 
@@ -195,7 +198,7 @@ class RpcObserver:
             if not blocks.is_own:
                 yield from self._show_sentry(blocks)
         except RpcError as error:
-            self.problem = Verbatim(str(error))
+            self.problem = problem_of(error)
             self._position = None
             if isinstance(error, _MisroutedError):
                 yield self._locate_sentry()
@@ -211,14 +214,14 @@ class RpcObserver:
     def _classify(self, observed: ChainObservation) -> ChainObservation:
         """Add whose node this is, and whether the chain needs the key. Raises `RpcError` if it is another chain."""
         if not signs_for(self._key_id, observed.chain_id):
-            raise RpcError(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}")
+            raise RpcError(Verbatim(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}"))
         self.backends.classify()
         is_open = observed.newest < observed.height
         return replace(self._with_power(observed) if is_open else observed, is_own=self.backends.is_own_node)
 
     def _show_sentry(self, blocks: ChainObservation) -> Iterator[VoteObservation]:
         if blocks.is_lagging:
-            raise RpcError(f"{self._node.name}: it is still catching up; wait until it is in sync")
+            raise RpcError(EndpointFails.of(self._node.name, "it is still catching up", "wait until it is in sync"))
         if blocks.newest < blocks.height:
             yield from self._show_votes(blocks.height)
 
@@ -251,10 +254,15 @@ class RpcObserver:
         try:
             status = self._node.status()
             self._check_versions({status.node_info.version, *self.backends.versions})
-            dump = self._read_state(tip + 1)
+            is_own = status.validator_address in self._addresses
+            try:
+                dump = self._read_state(tip + 1)
+            except RpcTimeoutError as error:
+                # A load balancer may have sent this query to the validator's own node.
+                return Standstill(tip, problem_of(error), is_own=is_own or self.backends.has_own_node, is_busy=True)
             power = self._read_power()
         except RpcError as error:
-            return Standstill(tip, Verbatim(str(error)))
+            return Standstill(tip, problem_of(error))
         state = dump.round_state
         heights = sorted(peer.peer_state.round_state.height for peer in dump.peers or ())
         # At an upgrade, a node stores the last block but stays at its height. Upgraded nodes wait at the next one.
@@ -275,7 +283,7 @@ class RpcObserver:
             voted=voted,
             awaits_vote=holds_up_peers or (state.height > tip and voted < max(due, default=NEVER)),
             needs_key=power.is_needed,
-            is_own=status.validator_address in self._addresses,
+            is_own=is_own,
             is_idle=state.step == _NEW_ROUND_STEP and level >= power.validators - 1,
         )
 
@@ -348,19 +356,23 @@ class RpcObserver:
 
     def _check_versions(self, versions: set[str]) -> None:
         if hanging := versions & HANGING_VERSIONS:
-            raise RpcError(f"{self._node.name}: CometBFT {min(hanging)} hangs when asked for its votes; upgrade it")
+            raise RpcError(
+                EndpointFails.of(
+                    self._node.name, f"CometBFT {min(hanging)} hangs when asked for its votes", "upgrade it"
+                )
+            )
 
     def _show_votes(self, height: int) -> Iterator[VoteObservation]:
         """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
         self._check_versions(self.backends.versions)
-        # Keep only the messages, because an exception's traceback would keep the response alive.
+        # Keep only the problems, because an exception's traceback would keep the response alive.
         backends = self.backends.ids[:SAMPLES]
-        problems = list[str]()
+        problems = list[Problem]()
         for _ in backends:
             try:
                 yield from self._read_votes(height)
             except RpcError as error:
-                problems.append(str(error))
+                problems.append(problem_of(error))
                 self._timeouts = self._timeouts + 1 if isinstance(error, RpcTimeoutError) else 0
             else:
                 self._timeouts = 0
@@ -409,7 +421,9 @@ class RpcObserver:
                 if query.done():
                     break
                 if self.backends.has_own_node:
-                    raise RpcTimeoutError(f"{self._node.name}: it also leads to the validator's node; list a sentry")
+                    raise RpcTimeoutError(
+                        EndpointFails.of(self._node.name, "it also leads to the validator's node", "list a sentry")
+                    )
         return query.result()
 
     def _read_state(self, height: int, idle_seconds: float = TIMEOUT_SECONDS) -> ConsensusState:
@@ -426,12 +440,12 @@ class RpcObserver:
                 self.unreadable = None
                 return dump
             voted = self._last_vote(dump.round_state, height)
-        message = (
-            f"{self._node.name}: it reports votes in an unknown format, so it cannot be used as a sentry; report the "
-            "chain to the cmkms maintainers"
+        self.unreadable = problem = EndpointFails.of(
+            self._node.name,
+            "it reports votes in an unknown format, so it cannot be used as a sentry",
+            "report the chain to the cmkms maintainers",
         )
-        self.unreadable = Verbatim(message)
-        raise _UnknownFormatError(message, voted)
+        raise _UnknownFormatError(problem, voted)
 
     def _last_vote(self, state: RoundState, height: int) -> HRS | None:
         return max(self._own_votes(state), default=None) if state.height <= height else None

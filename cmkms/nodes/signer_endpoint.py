@@ -235,7 +235,8 @@ class SignerEndpoint(NodeConnection):
         self._end(
             ConnectionProblem(
                 ConnectionProblemKind.CUT_OFF,
-                "partitioned from the other replicas; disconnecting so that one of them can serve the node",
+                "partitioned from the other replicas",
+                "; disconnecting so that one of them can serve the node",
             )
         )
 

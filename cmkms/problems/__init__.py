@@ -5,6 +5,6 @@ message, so any sentence here can be reworded without changing behavior. Command
 `Problem` as the argument if the status may also show it. `manual.toml` explains each code.
 """
 
-from cmkms.problems.problem import Problem, Remedy, Verbatim, all_of, problem_of, text_of
+from cmkms.problems.problem import Hinted, Problem, Remedy, Verbatim, all_of, problem_of, text_of
 
-__all__ = ["Problem", "Remedy", "Verbatim", "all_of", "problem_of", "text_of"]
+__all__ = ["Hinted", "Problem", "Remedy", "Verbatim", "all_of", "problem_of", "text_of"]

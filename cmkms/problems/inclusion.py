@@ -81,6 +81,21 @@ class ChainHalted(Problem, frozen=True):
     tip: int
 
 
+class LongBlock(Problem, frozen=True):
+    code = "long-block"
+    message = "block {tip} is taking unusually long on both the node and the sentry, so no vote is due yet"
+
+    tip: int
+
+
+class BlockStuck(Problem, frozen=True):
+    code = "block-stuck"
+    message = "the sentry has been executing block {tip} for over {minutes:.0f} minutes, so it may be hung"
+
+    tip: int
+    minutes: float
+
+
 class SpareNodeDown(Problem, frozen=True):
     code = "spare-node"
     message = "no replica can reach the node at {address}, so it could not take over from another node"
@@ -134,7 +149,7 @@ class VotesSlow(Problem, frozen=True):
 
 class MissesShared(Problem, frozen=True):
     code = "misses-shared"
-    message = "this validator missed {extent}, but the other validators miss about as many blocks"
+    message = "this validator missed blocks ({extent}), but the other validators miss about as many"
 
     extent: str
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cmkms.problems.problem import Problem
+from cmkms.problems.problem import Hinted, Problem
 
 
 class ListensOnLoopback(Problem, frozen=True):
@@ -25,7 +25,8 @@ class PeerPortUnusable(Problem, frozen=True):
 
 class DnsSlow(Problem, frozen=True):
     code = "dns"
-    message = "still waiting for DNS to resolve {host}; check the DNS servers in /etc/resolv.conf"
+    message = "still waiting for DNS to resolve {host}"
+    advice = "check the DNS servers in /etc/resolv.conf"
 
     host: str
 
@@ -49,13 +50,21 @@ class _RpcFails(Problem, frozen=True):
     code = "rpc-fails"
 
 
-class RpcRateLimited(_RpcFails, frozen=True):
-    message = (
-        "{endpoint}: {call} was rate-limited (HTTP {status}); exempt the replicas from the limit, or use your own "
-        "sentry"
-    )
+class EndpointFails(_RpcFails, frozen=True):
+    message = "{endpoint}: {cause}"
 
     endpoint: str
+    cause: Problem
+
+    @classmethod
+    def of(cls, endpoint: str, text: str, hint: str) -> EndpointFails:
+        return cls(endpoint, Hinted(text, hint))
+
+
+class RpcRateLimited(_RpcFails, frozen=True):
+    message = "{call} was rate-limited (HTTP {status})"
+    advice = "exempt the replicas from the limit, or use your own sentry"
+
     call: str
     status: int
 
@@ -73,16 +82,16 @@ class NodeHasNoRecentBlock(_RpcFails, frozen=True):
 
 
 class NodeStuck(_RpcFails, frozen=True):
-    message = (
-        "{endpoint} is stuck at height {height} while this validator keeps voting; check that node's log and peers"
-    )
+    message = "{endpoint} is stuck at height {height} while this validator keeps voting"
+    advice = "check that node's log and peers"
 
     endpoint: str
     height: int
 
 
 class NodeContradicted(_RpcFails, frozen=True):
-    message = "{endpoint} shows blocks that {other} contradicts; check which chain each of them is following"
+    message = "{endpoint} shows blocks that {other} contradicts"
+    advice = "check which chain each of them is following"
 
     endpoint: str
     other: str
@@ -90,10 +99,8 @@ class NodeContradicted(_RpcFails, frozen=True):
 
 class ClockAheadOfChain(Problem, frozen=True):
     code = "clock-ahead"
-    message = (
-        "{endpoint} keeps receiving blocks, but they are at least {age} old by this host's clock. Synchronize the "
-        "clock; if it is correct, the node is lagging"
-    )
+    message = "{endpoint} keeps receiving blocks, but they are at least {age} old by this host's clock"
+    advice = "Synchronize the clock; if it is correct, the node is lagging"
 
     endpoint: str
     age: str

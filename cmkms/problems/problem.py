@@ -129,6 +129,14 @@ class Verbatim(Problem, frozen=True):
     text: str
 
 
+class Hinted(Verbatim, frozen=True):
+    """Such text, with a hint on what to check that a brief display can leave out."""
+
+    advice = "{hint}"
+
+    hint: str
+
+
 class Several(Problem, frozen=True):
     code = "verbatim"
     message = "{problems}"

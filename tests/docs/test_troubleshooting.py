@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from cmkms.cluster.peers.journal import LinkState
-from cmkms.monitoring.health import Code
+from cmkms.monitoring.chain_health import Code
 from cmkms.nodes.connection_errors import ConnectionProblemKind
 from cmkms.problems.manual import entries, outline, pattern, problem_types, search
 from tests.support.markdown import repository

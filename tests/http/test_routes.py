@@ -52,7 +52,7 @@ async def test_status_describes_replica_and_chains(served):
         "pub_key": {"type": "ed25519", "value": ""},
         "guard": guard | empty("reason") | {"verification": None},
         "connections": [
-            node | empty("since", "detail", "remote_id", "relay", "reason") | {"relay_quorum": 0},
+            node | empty("since", "detail", "remote_id", "relay", "reason", "diagnosis") | {"relay_quorum": 0},
             chain["connections"][1],
         ],
         "last_signed": body["last_sign_state"],
@@ -61,6 +61,8 @@ async def test_status_describes_replica_and_chains(served):
         "can_sign": True,
         "on_chain": None,
         "rpc_problems": [],
+        "rpc_failures": [],
+        "in_shares": False,
         "inclusion": {
             "state": "included",
             "text": "block 19 has this validator's precommit",
@@ -93,7 +95,7 @@ async def test_status_describes_replica_and_chains(served):
         "parts": [part | {"replica": replica} for replica in "abc"],
         **dict.fromkeys(("nil_heights", "heights_missed", "heights_counted"), 0),
         **troubles,
-        **empty("since", "signed_at", "rotation", "diagnosis", "instruction"),
+        **empty("since", "steady_since", "signed_at", "rotation", "diagnosis", "instruction"),
         **{name: [] for name in ("keys", "misses", "rpc")},
         **dict.fromkeys(("missing", "held")),
         "awaits_block": False,

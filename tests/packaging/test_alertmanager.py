@@ -28,6 +28,7 @@ slow = [pytest.mark.slow, pytest.mark.timeout(BUILD_LIMIT_SECONDS)]
 SUMMARY = "Signing has stopped for a_b_c. <!channel> & *run* `cmkms status`."
 CRITICAL = {"alertname": "CmkmsCannotSign", "severity": "critical", "job": "<main>_net", "chain_id": "a_b_c"}
 WARNING = {"alertname": "KmsNoSpareLeft", "severity": "warning"}
+AFTERMATH = ("CmkmsVotesLate", "CmkmsVotesLost", "CmkmsSlow", "CmkmsLeaseMoves", "CmkmsHeightsMissed")
 
 
 def alerts(*files):
@@ -139,7 +140,9 @@ def running(text, folder):
         config = yaml.safe_load(text.replace(SECRETS, str(folder)))
         config["global"] = {"pagerduty_url": f"{url}/pagerduty", "telegram_api_url": f"{url}/telegram"}
         for route in (config["route"], *config["route"]["routes"]):
-            route |= {"group_wait": "0s", "group_interval": "200ms"}
+            route["group_wait"] = "0s"
+            if route.get("group_by") != ["job"]:  # That route's interval is what keeps it to one message.
+                route["group_interval"] = "200ms"
             if route.get("receiver") == "heartbeat":
                 route["repeat_interval"] = "200ms"
         (folder / CONFIG.name).write_text(yaml.safe_dump(config))
@@ -183,6 +186,22 @@ class TestDelivery:
         outage = alertmanager.request("pagerduty")
         alertmanager.fire(CRITICAL | {"alertname": "CmkmsAnotherSigner"})
         assert alertmanager.request("pagerduty", 2)["dedup_key"] != outage["dedup_key"]
+
+    @pytest.mark.parametrize("first", AFTERMATH)
+    def test_warnings_after_one_fault_send_one_notification(self, alertmanager, first):
+        labels = {name: WARNING | {"alertname": name, "job": "main"} for name in AFTERMATH}
+        labels["CmkmsVotesLost"]["chain_id"] = "c-1"
+        alertmanager.fire(labels.pop(first))
+        assert f"Help: cmkms explain {first}" in alertmanager.request("telegram")["text"]
+        for later in labels.values():
+            alertmanager.fire(later)
+        # An unrelated alert still gets through, and its round trip gives the others time to be sent.
+        alertmanager.fire(WARNING)
+        alertmanager.request("telegram", 2)
+        alertmanager.resolve(WARNING)
+        alertmanager.request("telegram", 3)
+        titles = [message["text"].splitlines()[0] for message in alertmanager.received["telegram"]]
+        assert titles == [f"[warning] {first}", "[warning] KmsNoSpareLeft", "[resolved] KmsNoSpareLeft"]
 
     def test_telegram_message_is_plain_text(self, alertmanager):
         alertmanager.fire(CRITICAL)

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 from contextlib import redirect_stdout
 from pathlib import Path
 from unittest.mock import patch
@@ -17,6 +18,9 @@ This page shows `cmkms status` on `kms-0` in every state, with sample data. It i
 
 The first line says what is happening, the lines with a dash say why, and `What to do` gives the next step.
 `Also` introduces an unrelated, less urgent problem. [TROUBLESHOOTING](TROUBLESHOOTING.md) explains each message.
+
+The healthy screen is shown in full. Every other entry has its headline, and only the lines that differ from that
+screen.
 """
 
 
@@ -31,13 +35,28 @@ def screen(status, user="", home=""):
     return printed.getvalue()
 
 
+def _entries(text):
+    """Split a screen into lines, each together with the indented lines that continue it."""
+    return re.findall(r"(?m)^.*\n(?: .*\n)*", text)
+
+
+def differences(text, healthy):
+    """Return a screen's headline, and whatever else the healthy one lacks. The width of a column does not count."""
+    usual = [entry.split() for entry in _entries(healthy) if entry.strip()]
+    usual.append(["replica", "role", "node", "guard"])  # The header has no last column if there is no round trip.
+    headline, *rest = _entries(text)
+    kept = headline + "".join(entry for entry in rest if entry.split() not in usual)
+    return re.sub(r"\n{3,}", "\n\n", kept).rstrip() + "\n"
+
+
 def gallery():
+    healthy = screen(Cluster().status())
     parts = [_INTRODUCTION]
     for heading, states in STATES.items():
         parts.append(f"## {heading}\n")
-        parts += (
-            f"### {title}\n\n```text\n{screen(apply(Cluster()).status())}```\n" for title, apply in states.items()
-        )
+        for title, apply in states.items():
+            text = screen(apply(Cluster()).status())
+            parts.append(f"### {title}\n\n```text\n{text if text == healthy else differences(text, healthy)}```\n")
     return "\n".join(parts)
 
 

@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from cmkms.common.reports import Stage
+from cmkms.monitoring.chain_health import ReplicaHealth
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     ConnectionStatus,
@@ -14,7 +15,6 @@ from cmkms.monitoring.chain_status import (
     RpcStatus,
     ValidatorNode,
 )
-from cmkms.monitoring.health import ReplicaHealth
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain

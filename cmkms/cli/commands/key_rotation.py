@@ -22,10 +22,10 @@ from cmkms.common.reports import KeyState
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import chain_of
+from cmkms.diagnosis.status.obstacles import exclusion
 from cmkms.keys.file import sdk_pub_key
 from cmkms.keys.types import address_of
 from cmkms.monitoring.chain_status import ChainStatus
-from cmkms.monitoring.health import exclusion
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc

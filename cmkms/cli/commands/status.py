@@ -16,7 +16,8 @@ from cmkms.cli.replica_client import ask_status, fetch_status, home_at
 from cmkms.cli.status_screen import COLORS, print_status
 from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
 from cmkms.core.errors import OperatorError, UnavailableError
-from cmkms.diagnosis.verdict import Outcome, one_line_each, summary, verdicts
+from cmkms.diagnosis.rows import Outcome
+from cmkms.diagnosis.verdict import one_line_each, summary, verdicts
 from cmkms.monitoring.compat import search_terms
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.status import NodeStatus, status_json

@@ -11,9 +11,12 @@ from msgspec.structs import replace
 from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.core.votes.names import signs_for
 from cmkms.diagnosis.doctor import Finding
-from cmkms.diagnosis.verdict import summary, verdicts
+from cmkms.diagnosis.doctor.compat import general_code
+from cmkms.diagnosis.status.obstacles import exclusion
+from cmkms.diagnosis.verdict import Verdict, summary, verdicts
 from cmkms.diagnosis.views.tables import replica_rows
-from cmkms.monitoring.health import Code, exclusion
+from cmkms.monitoring.chain_health import Code
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.status import NodeStatus, PeerStatus
 from cmkms.monitoring.times import to_minute
 from cmkms.nodes.rpc.agreement import combine
@@ -43,26 +46,38 @@ _SURVEY_SECONDS: Final = 3.0
 
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
     overall = summary(status)
+    ranked = verdicts(status)
+    code = overall.code
+    if ranked:
+        worst_chain, _ = ranked[0]
+        code = general_code(status, worst_chain, code)
     headline = overall.headline.replace(overall.outcome.upper(), overall.outcome.lower(), 1)
-    yield Finding(overall.tone, "signing", "; ".join(filter(None, (headline, overall.evidence))), overall.code)
+    yield Finding(overall.tone, "signing", f"{headline}; {overall.evidence}" if overall.evidence else headline, code)
     if status.maintenance:
         yield Finding("doubt", "signing", f"maintenance until {to_minute(status.maintenance)} UTC")
-    for chain, verdict in verdicts(status):
-        if verdict.reasons and verdict.code != Code.NO_SPARE:  # Each replica has a finding of its own below.
-            yield Finding(verdict.tone, "signing", f"{chain.chain_id}: {verdict.explanation}", verdict.code)
-        yield from (Finding("doubt", "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
-        for member in chain.participants if chain.is_ready or chain.code == Code.TOO_FEW else ():
-            # The advice for a replica without a node is to run doctor there. Here, its connections follow instead.
-            no_node = member.diagnosis if member.replica == status.id else member.node
-            if (why := member.trouble or no_node) and not member.is_offline:
-                yield Finding("bad", "signing", f"{member.replica}: {why}")
-        if chain.lock_notice:
-            yield Finding("doubt", "nodes", f"{chain.chain_id}: {chain.lock_notice}", LockNotKept.code)
-        for node in chain.connections:
-            tone, text = status.describe(node, chain)
-            yield Finding(tone, node.address, text)
+    for chain, verdict in ranked:
+        yield from _diagnose_chain(status, chain, verdict)
     notes = {row.id: "; ".join(row.notes) for row in replica_rows(status)}
     yield from (_diagnose_peer(peer, notes[peer.id], status.version) for peer in status.peers)
+
+
+def _diagnose_chain(status: NodeStatus, chain: ChainStatus, verdict: Verdict) -> Iterator[Finding]:
+    if verdict.why and verdict.code != Code.NO_SPARE:  # Each replica has a finding of its own below.
+        yield Finding(verdict.tone, "signing", f"{chain.chain_id}: {verdict.explanation}", verdict.code)
+    yield from (Finding("doubt", "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
+    # Under any other obstacle, the members' problems would only repeat it.
+    if chain.is_ready or chain.code == Code.TOO_FEW:
+        for member in chain.participants:
+            # The advice for a replica without a node is to run doctor there. Here, its connections follow instead.
+            no_node = member.diagnosis if member.replica == status.id else member.node
+            problem = member.trouble or no_node
+            if problem and not member.is_offline:
+                yield Finding("bad", "signing", f"{member.replica}: {problem}")
+    if chain.lock_notice:
+        yield Finding("doubt", "nodes", f"{chain.chain_id}: {chain.lock_notice}", LockNotKept.code)
+    for node in chain.connections:
+        tone, text = status.describe(node, chain)
+        yield Finding(tone, node.address, text)
 
 
 def diagnose_guard(loaded: LoadedKey) -> Finding:

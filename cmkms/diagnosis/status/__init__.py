@@ -1,1 +1,1 @@
-"""Collect chain and peer status from a running replica. `cmkms.monitoring` evaluates and displays it."""
+"""Observe a running replica, and record its state and problems in the status snapshot."""

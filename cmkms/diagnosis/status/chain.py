@@ -3,26 +3,37 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from msgspec.structs import asdict, replace
 
+from cmkms.common.reports import Stage
 from cmkms.core.guard.status import GuardPhase
+from cmkms.diagnosis.status.health import evaluate_chain, render_health
 from cmkms.diagnosis.status.inclusion import Observations, evaluate_inclusion, unchecked
 from cmkms.diagnosis.status.nodes import lock_problem, node_statuses, spare_node_problems, without_lost_races
-from cmkms.diagnosis.status.patterns import is_shared, persistent_refusal, typical_timeline
+from cmkms.diagnosis.status.obstacles import ChainView, find_obstacles
+from cmkms.diagnosis.status.patterns import do_others_miss_too, persistent_refusal, typical_timeline
 from cmkms.diagnosis.status.peers import explain_absence
 from cmkms.diagnosis.status.proof import operator_task, proof_evidence
 from cmkms.diagnosis.status.restart import restart_risks
-from cmkms.monitoring.chain_status import ChainStatus, Inclusion, LastSigned, PubKey, RpcStatus
-from cmkms.monitoring.health import ChainHealth, Code, evaluate_chain, explained_by
+from cmkms.monitoring.chain_health import ChainHealth, Code
+from cmkms.monitoring.chain_status import (
+    ChainStatus,
+    Inclusion,
+    LastSigned,
+    PubKey,
+    RpcFailure,
+    RpcStatus,
+    ValidatorNode,
+)
 from cmkms.monitoring.miss_causes import grace_seconds
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.summaries import group_by_text
-from cmkms.monitoring.timeline import LATE_SECONDS, describe_stages
+from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest, describe_stages
 from cmkms.monitoring.times import rfc3339, short_duration
 from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
@@ -55,90 +66,60 @@ class ChainStatuses:
         self._excused_at = WeakKeyDictionary[OpenKey, float]()
         """When each chain was last known to need no vote from this cluster."""
 
-    def evaluate(self, key: OpenKey, on_chain: OnChain | None, *, is_slow: bool = False) -> ChainHealth:
+    def evaluate(self, key: OpenKey, on_chain: OnChain | None) -> ChainHealth:
         """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
-        recent = self._recent
-        name = key.chain_id
-        seen = key.nodes
-        blocks = recent.blocks[name]
-        refused = persistent_refusal(without_lost_races(recent.requests.of(name), seen), self._clock())
-        view = key.situation
-        missing = blocks.missing(self._clock())
-        verdict = evaluate_chain(
-            replace(
-                view,
-                participants=tuple(explain_absence(member, recent) for member in view.participants),
-                nodes=seen,
-                on_chain=on_chain and on_chain.newest_signed,
-                signed_elsewhere=key.on_chain.signed_elsewhere,
-                rivals=key.rivals.names,
-                chain_id=name,
-                skipped=key.skipped_heights.blocking_height,
-                refused=refused,
-                unanswered_seconds=recent.requests.unanswered_seconds(name),
-                nil_heights=0 if is_slow else blocks.nil_heights,  # A slow signer makes a healthy node vote nil.
-                standing=on_chain or OnChain(),
-                awaits_cut_over=_awaits_cut_over(key),
-                quiet=recent.requests.quiet_seconds(name),
-                stall=recent.stall(name),
-                missing=None if missing and is_shared(blocks, missing, on_chain) else missing,
-                was_reset=blocks.was_reset,
-            )
-        )
-        now = self._wall()
-        could_sign, since = self._since.get(key) or (False, now - (self._clock() - key.opened_at))
-        self._since[key] = verdict.can_sign, (since := since if verdict.can_sign == could_sign else now)
-        return replace(verdict, since=rfc3339(since))
+        return evaluate_chain(self._view(key, on_chain))
 
-    def status(self, key: OpenKey, on_chain: OnChain | None) -> ChainStatus:
-        issued = key.signatures.last
-        last = None
-        if issued is not None and issued.sign_bytes is not None and issued.signature is not None:
-            hrs = issued.hrs
-            signature = b64encode(issued.signature).decode()
-            last = LastSigned(hrs.height, hrs.round, int(hrs.step), signature, issued.sign_bytes.hex().upper())
-        blocks = self._recent.blocks[key.chain_id]
-        signed = self._recent.requests.last_signed(key.chain_id)
-        missed, counted = blocks.tally(on_chain)
-        seen = key.nodes
-        inclusion = self._inclusion(key, on_chain)
-        timeline = typical_timeline(self._recent.evidence(key.chain_id))
-        is_slow = sum(timeline.values()) >= min(grace_seconds(blocks.block_seconds), LATE_SECONDS)
-        health = self.evaluate(key, on_chain, is_slow=is_slow)
-        links = self._recent.nodes.links[key.chain_id]
-        heights = self._recent.nodes.heights[key.chain_id]
-        voting = self._recent.requests.voting_nodes(key.chain_id)
-        nodes = node_statuses(seen, links, heights, voting, self._recent.directory.ids(key.chain_id))
-        lock_notice = lock_problem(nodes, is_key_needed=key.power.is_needed) if key.has_several_nodes else None
-        signed_at = self._recent.nodes.signed_at[key.chain_id]
-        problems = [*spare_node_problems(seen, nodes, signed_at), *self._block_problems(key, health)]
-        if is_slow:
-            problems.append(VotesSlow(short_duration(sum(timeline.values())), describe_stages(timeline)))
-        if key.rpc.are_all_own:
-            problems.append(OnlyOwnNodes())
-        if task := operator_task(key, health, on_chain, self._recent.requests.abandoned(key.chain_id), self._clock()):
-            problems.insert(0, task)
-            kept = {"code": health.code, "cause": health.cause} if health.missing else {}
-            health = health if health.alarm else replace(explained_by(health, task), **kept)
+    def status(
+        self,
+        key: OpenKey,
+        on_chain: OnChain | None,
+        *,
+        unloaded_key: Problem | None = None,
+        is_on_standby: bool = False,
+    ) -> ChainStatus:
+        """Return a key's status. `ChainView` explains the keyword arguments."""
+        recent = self._recent
+        blocks = recent.blocks[key.chain_id]
+        view = replace(self._view(key, on_chain), unloaded_key=unloaded_key, is_on_standby=is_on_standby)
+        timeline = typical_timeline(recent.evidence(key.chain_id))
+        if slow_votes := _slow_votes(timeline, blocks.block_seconds):
+            view = replace(view, nil_heights=0)  # A slow signer makes a healthy node vote nil.
+        if is_on_standby:
+            view = replace(view, missing=None)
+            self._excused_at[key] = self._clock()
+
+        found = find_obstacles(view)
+        task = None
+        if found.obstacle is None and not is_on_standby:
+            task = operator_task(key, view, recent.requests.abandoned(key.chain_id), self._clock())
+        nodes = self._nodes(key, view)
+        problems = [task] if task else []
+        problems += self._warnings(key, view, nodes, slow_votes)
         warnings = group_by_text((problem.code, str(problem)) for problem in problems)
-        if Code.NODE_GAVE_UP in warnings or self._recent.requests.unanswered_seconds(key.chain_id) > _OVERDUE_SECONDS:
+        inclusion = self._inclusion(key, on_chain)
+        if Code.NODE_GAVE_UP in warnings or view.unanswered_seconds > _OVERDUE_SECONDS:
             inclusion = replace(inclusion, is_overdue=True)  # A signature that no node received does not count.
-        if not health.code and health.served != 0:
-            code = inclusion.code or next(iter(warnings), "")
-            health = replace(health, code=code, cause=code)
+        health = render_health(view, found, task=task, warning_code=_warning_code(view, inclusion, problems))
+
+        signed = recent.requests.last_signed(key.chain_id)
+        missed, counted = blocks.tally(on_chain)
+        lock_notice = lock_problem(nodes, is_key_needed=key.power.is_needed) if key.has_several_nodes else None
+        rpc_problems = key.rpc_problems
         return ChainStatus(
             chain_id=key.chain_id,
             address=key.address,
             pub_key=PubKey(key.consensus_key.type_name, b64encode(key.pub_key).decode()),
             guard=replace(guard_status(key.guard, key.filters), reason=text_of(key.guards.note)),
-            last_signed=last,
+            last_signed=_last_signed(key),
             signed_at="" if signed is None else rfc3339(signed.unix_time),
             heights_missed=missed,
             heights_counted=counted,
             misses=tuple(blocks.runs[-_SHOWN_RUNS:]),
             nil_heights=blocks.nil_heights,
             on_chain=on_chain,
-            rpc_problems=tuple(map(str, key.rpc_problems)),
+            rpc_problems=tuple(map(str, rpc_problems)),
+            rpc_failures=tuple(map(RpcFailure.of, rpc_problems)),
             awaits_block=key.is_guard_starting and key.is_served,
             restart_risks=restart_risks(key, nodes),
             key_notice=text_of(key.key_notice),
@@ -150,46 +131,136 @@ class ChainStatuses:
             timeline=timeline,
             warnings={code: "; ".join(texts) for code, texts in warnings.items()},
             proof=proof_evidence(key, self._environment),
-            **asdict(health),
+            **asdict(self._dated(key, health)),
         )
 
-    def excuse(self, key: OpenKey) -> None:
-        """Record that the chain needs no vote from this cluster at the moment."""
-        self._excused_at[key] = self._clock()
+    def _view(self, key: OpenKey, on_chain: OnChain | None) -> ChainView:
+        recent = self._recent
+        chain_id = key.chain_id
+        blocks = recent.blocks[chain_id]
+        nodes = key.nodes
+        cluster = key.situation
+        participants = tuple(explain_absence(member, recent) for member in cluster.participants)
+        missing = blocks.missing(self._clock())
+        if missing and do_others_miss_too(blocks, missing, on_chain):
+            missing = None  # That is only a warning.
+        return ChainView(
+            **asdict(replace(cluster, participants=participants)),
+            nodes=nodes,
+            on_chain=on_chain.newest_signed if on_chain else None,
+            signed_elsewhere=key.on_chain.signed_elsewhere,
+            rivals=key.rivals.names,
+            chain_id=chain_id,
+            skipped=key.skipped_heights.blocking_height,
+            refused=persistent_refusal(without_lost_races(recent.requests.of(chain_id), nodes), self._clock()),
+            unanswered_seconds=recent.requests.unanswered_seconds(chain_id),
+            nil_heights=blocks.nil_heights,
+            standing=on_chain or OnChain(),
+            awaits_cut_over=_awaits_cut_over(key),
+            quiet=recent.requests.quiet_seconds(chain_id),
+            stall=recent.stall(chain_id),
+            missing=missing,
+            was_reset=blocks.was_reset,
+        )
+
+    def _dated(self, key: OpenKey, health: ChainHealth) -> ChainHealth:
+        """Record any change in `can_sign`, and add the time of the last one."""
+        now = self._wall()
+        opened_at = now - (self._clock() - key.opened_at)
+        could_sign, since = self._since.get(key, (False, opened_at))
+        if health.can_sign != could_sign:
+            since = now
+        self._since[key] = health.can_sign, since
+        return replace(health, since=rfc3339(since))
+
+    def _nodes(self, key: OpenKey, view: ChainView) -> tuple[ValidatorNode, ...]:
+        recent = self._recent
+        return node_statuses(
+            view.nodes,
+            recent.nodes.links[key.chain_id],
+            recent.nodes.heights[key.chain_id],
+            recent.requests.voting_nodes(key.chain_id),
+            recent.directory.ids(key.chain_id),
+        )
 
     def _inclusion(self, key: OpenKey, report: OnChain | None) -> Inclusion:
-        recent = self._recent
-        config = key.config
         now = self._clock()
-        blocks = recent.blocks[key.chain_id]
-        signed = recent.requests.last_signed(key.chain_id)
-        if config.rpc:
-            # Of several nodes, the one that is furthest ahead counts.
-            latest = {
-                one.event.who: one.event for one in recent.requests.of(key.chain_id) if one.event.kind != "proposal"
-            }
-            seen = Observations(
-                blocks,
-                report,
-                [one for one in key.rpc.standstills.values() if report is not None and one.tip == report.height],
-                max(latest.values(), key=lambda vote: vote.hrs, default=None),
-                len(config.validator_addrs) + len(config.rpc),
-                Pace(blocks.block_seconds, len(recent.blocks)).max_age,
-            )
-            inclusion = evaluate_inclusion(seen, now)
+        blocks = self._recent.blocks[key.chain_id]
+        if key.config.rpc:
+            inclusion = evaluate_inclusion(self._observations(key, report), now)
         else:
+            signed = self._recent.requests.last_signed(key.chain_id)
             inclusion = unchecked(signed.when if signed else None, now)
         if inclusion.state == "not-due" or not key.is_active:
-            self.excuse(key)
+            self._excused_at[key] = now
         idle = now - max(self._excused_at.get(key, key.opened_at), blocks.advanced_at)
         return replace(inclusion, is_overdue=idle > max(_OVERDUE_BLOCKS * blocks.block_seconds, _OVERDUE_SECONDS))
 
-    def _block_problems(self, key: OpenKey, health: ChainHealth) -> Iterator[Problem]:
+    def _observations(self, key: OpenKey, report: OnChain | None) -> Observations:
         blocks = self._recent.blocks[key.chain_id]
-        if len(lost := blocks.lost_proposals) >= _LOST_PROPOSALS and max(lost) > blocks.maintained_through:
+        requests = self._recent.requests.of(key.chain_id)
+        votes = [request.event for request in requests if request.event.kind != "proposal"]
+        latest_by_node = {vote.who: vote for vote in votes}
+        tip = report.height if report else None
+        return Observations(
+            blocks,
+            report,
+            standstills=[standstill for standstill in key.rpc.standstills.values() if standstill.tip == tip],
+            # Of several nodes, the one that is furthest ahead counts.
+            last_vote=max(latest_by_node.values(), key=lambda vote: vote.hrs, default=None),
+            own_nodes=len(key.config.validator_addrs) + len(key.config.rpc),
+            max_age=Pace(blocks.block_seconds, len(self._recent.blocks)).max_age,
+            signed_at=_signing_times(key, requests),
+        )
+
+    def _warnings(
+        self, key: OpenKey, view: ChainView, nodes: Sequence[ValidatorNode], slow_votes: Problem | None
+    ) -> Iterator[Problem]:
+        yield from spare_node_problems(view.nodes, nodes, self._recent.nodes.signed_at[key.chain_id])
+        blocks = self._recent.blocks[key.chain_id]
+        lost = blocks.lost_proposals
+        if len(lost) >= _LOST_PROPOSALS and max(lost) > blocks.maintained_through:
             yield ProposalsLost(len(lost), max(lost))
-        if health.missing is None and (shared := blocks.missing(self._clock())):
+        # The view leaves out the misses that the other validators share.
+        if view.missing is None and (shared := blocks.missing(self._clock())):
             yield MissesShared(shared.extent(None))
+        if slow_votes:
+            yield slow_votes
+        if key.rpc.are_all_own:
+            yield OnlyOwnNodes()
+
+
+def _slow_votes(timeline: Mapping[Stage, float], block_seconds: float) -> Problem | None:
+    total = sum(timeline.values())
+    if total < min(grace_seconds(block_seconds), LATE_SECONDS):
+        return None
+    return VotesSlow(short_duration(total), describe_stages(timeline))
+
+
+def _warning_code(view: ChainView, inclusion: Inclusion, warnings: Sequence[Problem]) -> str:
+    """Return the code of a chain that has nothing worse than a warning. A chain without a node has none."""
+    has_no_node = bool(view.nodes) and not view.served
+    if has_no_node or view.is_on_standby:
+        return ""
+    if inclusion.code:
+        return inclusion.code
+    return warnings[0].code if warnings else ""
+
+
+def _signing_times(key: OpenKey, requests: Sequence[CompletedRequest]) -> dict[int, float]:
+    times = {request.event.height: request.when for request in requests if request.event.is_signed}
+    if key.signatures.last is not None:
+        times.setdefault(key.signatures.last.hrs.height, key.opened_at)  # A restarted replica has seen no request.
+    return times
+
+
+def _last_signed(key: OpenKey) -> LastSigned | None:
+    issued = key.signatures.last
+    if issued is None or issued.sign_bytes is None or issued.signature is None:
+        return None
+    hrs = issued.hrs
+    signature = b64encode(issued.signature).decode()
+    return LastSigned(hrs.height, hrs.round, int(hrs.step), signature, issued.sign_bytes.hex().upper())
 
 
 def rpc_statuses(key: OpenKey) -> tuple[RpcStatus, ...]:

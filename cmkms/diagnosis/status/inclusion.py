@@ -6,7 +6,7 @@ the precommit, or no vote is due. Everything else is unconfirmed, including a re
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from cmkms.common.reports import SignEvent
@@ -20,10 +20,12 @@ from cmkms.problems import Problem
 from cmkms.problems.inclusion import (
     AwaitsRefusedVote,
     AwaitsVote,
+    BlockStuck,
     ChainHalted,
     ChainUnseen,
     HaltUnproven,
     LeftBehind,
+    LongBlock,
     NoRecentVote,
     SentryBehindNode,
     SentryIsolated,
@@ -33,6 +35,10 @@ _MAX_OWN_PEERS: Final = 2
 """How many of a sentry's peers are assumed at most to be the operator's own nodes, which would be cut off with it."""
 _MAX_SENTRIES: Final = 4
 """The same for the validator's own node, whose sentries `rpc` need not list."""
+_PAUSE_SECONDS: Final = 10.0
+"""The extra time from which a node has paused at a block. One without peers prevotes within a few seconds."""
+LONG_BLOCK_SECONDS: Final = 600.0
+"""How long a block may take to execute. Hung nodes look the same as busy ones, so this also delays their alarm."""
 
 
 class Observations(NamedTuple):
@@ -44,6 +50,7 @@ class Observations(NamedTuple):
         last_vote: The latest request for a vote, on any replica.
         own_nodes: The number of validator nodes and endpoints in the configuration.
         max_age: For how many seconds a precommit in a block counts as recent.
+        signed_at: The monotonic time of the last signature at each recent height.
     """
 
     blocks: MissedBlocks
@@ -52,6 +59,7 @@ class Observations(NamedTuple):
     last_vote: SignEvent | None
     own_nodes: int
     max_age: float
+    signed_at: Mapping[int, float]
 
 
 def unchecked(signed_at: float | None, now: float) -> Inclusion:
@@ -70,13 +78,13 @@ def evaluate_inclusion(seen: Observations, now: float) -> Inclusion:
     lag = seen.last_vote.height - height - MAX_LAG_BLOCKS if seen.last_vote and seen.last_vote.is_signed else 0
     if time is not None and max(now - time, lag * seen.blocks.block_seconds) <= seen.max_age:
         return Inclusion("included", f"block {height} has this validator's precommit", height)
-    problem = _why_absent(seen)
+    problem = _why_absent(seen, now)
     return Inclusion(
-        "not-due" if isinstance(problem, ChainHalted) else "unconfirmed", str(problem), height, problem.code
+        "not-due" if isinstance(problem, ChainHalted | LongBlock) else "unconfirmed", str(problem), height, problem.code
     )
 
 
-def _why_absent(seen: Observations) -> Problem:
+def _why_absent(seen: Observations, now: float) -> Problem:
     report = seen.report
     vote = seen.last_vote
     if report is None or (report.trouble and not report.is_behind):
@@ -88,8 +96,24 @@ def _why_absent(seen: Observations) -> Problem:
         return SentryBehindNode(tip, vote.height)
     if shown:
         return _why_stopped(tip, shown, seen)
+    if _is_long_block(tip, seen):
+        is_stuck = now - seen.signed_at[tip] > LONG_BLOCK_SECONDS
+        return BlockStuck(tip, LONG_BLOCK_SECONDS / 60) if is_stuck else LongBlock(tip)
     failures = (HaltUnproven(report.height, one.problem) for one in seen.standstills if one.problem)
     return next(failures, NoRecentVote(report.height))
+
+
+def _is_long_block(tip: int, seen: Observations) -> bool:
+    """Return True if a sentry and the node have both paused at the block `tip`. One of them alone may just be hung."""
+    if not any(standstill.is_busy and not standstill.is_own for standstill in seen.standstills):
+        return False
+    if tip not in seen.signed_at:
+        return False
+    if seen.last_vote is not None and seen.last_vote.height > tip and not seen.last_vote.is_signed:
+        return False  # The node has finished the block, and it is the signer that holds it up.
+    # A faster node finishes first, but one that went straight on to the next height shows that the block was quick.
+    resumed_at = seen.signed_at.get(tip + 1)
+    return resumed_at is None or resumed_at - seen.signed_at[tip] > _PAUSE_SECONDS + seen.blocks.block_seconds
 
 
 def _why_stopped(tip: int, shown: Sequence[Standstill], seen: Observations) -> Problem:

@@ -53,7 +53,7 @@ def persistent_refusal(requests: Sequence[CompletedRequest], now: float) -> Sign
     return recent[-1].event if are_refused or not is_signed else None
 
 
-def is_shared(blocks: MissedBlocks, missing: Missing, report: OnChain | None) -> bool:
+def do_others_miss_too(blocks: MissedBlocks, missing: Missing, report: OnChain | None) -> bool:
     """Return True if the other validators miss about as many blocks, and jail is known to be far away."""
     recent = dict(sorted(blocks.shown.items())[-RECENT_BLOCKS:])
     read = [block for block in recent.values() if block.validators > 1]

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import NEVER
+from cmkms.diagnosis.status.obstacles import UNANSWERED_SECONDS, ChainView, exclusion
 from cmkms.monitoring.chain_status import GuardEvidence, ProofEvidence
-from cmkms.monitoring.health import ELSEWHERE_SECONDS, UNANSWERED_SECONDS, ChainHealth, exclusion
+from cmkms.monitoring.health import ELSEWHERE_SECONDS
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, unix
@@ -17,16 +18,14 @@ from cmkms.replica.key.proof_forecast import last_vote_time
 from cmkms.replica.ports import Environment
 
 
-def operator_task(
-    key: OpenKey, health: ChainHealth, report: OnChain | None, abandoned: CompletedRequest | None, now: float
-) -> Problem | None:
-    """Return what keeps running replicas from signing the next vote, if anything. `now` is a monotonic time."""
-    if not health.can_sign or (report is not None and exclusion(report)):
+def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | None, now: float) -> Problem | None:
+    """Return what keeps ready replicas from signing the next vote, if anything. `now` is a monotonic time."""
+    if exclusion(view.standing):
         return None
-    available = [member.replica for member in health.participants if not member.guard]
-    if needed := key.skipped_heights.forecast(available, health.needed):
+    available = [member.replica for member in view.participants if not member.guard]
+    if needed := key.skipped_heights.forecast(available, view.needed):
         return needed
-    if abandoned is None or (report is not None and report.height >= abandoned.event.height):
+    if abandoned is None or view.standing.height >= abandoned.event.height:
         return None
     event = abandoned.event
     confirmed = key.skipped_heights.confirmed
@@ -34,7 +33,7 @@ def operator_task(
         is_signable = event.reason == "sealed" and confirmed is not None and confirmed <= event.height
     else:
         is_signable = abandoned.waited >= UNANSWERED_SECONDS  # A node that is merely stopped leaves one behind too.
-    if not is_signable or event.height < health.next.height:
+    if not is_signable or event.height < view.next_hrs.height:
         return None
     # A node that connected later has been restarted already, and may take minutes to reach the vote.
     connected = [node.seconds for seen in key.nodes.values() for node in seen if node.state == "served"]

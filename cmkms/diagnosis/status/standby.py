@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from cmkms.config.model import NodeConfig
 from cmkms.diagnosis.status.restart import restart_risks
 from cmkms.monitoring.chain_status import ChainStatus, Inclusion
-from cmkms.monitoring.health import evaluate_chain
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.problems.inclusion import ForkHasOtherKey
 from cmkms.replica.key.open_key import OpenKey
@@ -41,24 +40,14 @@ def running_instead(key: OpenKey, siblings: Iterable[OpenKey], recent: RecentReq
 
 
 def on_standby(status: ChainStatus, key: OpenKey, running: OpenKey) -> ChainStatus:
-    """Reduce a status to whether the chain could sign, because no vote is due and no endpoint can show it."""
-    health = evaluate_chain(key.situation)
+    """Drop what a status says about votes and endpoints, because no vote is due and no endpoint shows this chain."""
     problem = None if key.address == running.address else ForkHasOtherKey(running.chain_id)
     return replace(
         status,
-        can_sign=health.can_sign,
-        waiting_for=health.waiting_for,
-        spare=health.spare,
-        code=health.code,
-        cause=health.cause,
-        remedy=health.remedy,
-        diagnosis=health.diagnosis,
-        instruction=health.instruction,
-        notice="",
-        missing=None,
         on_chain=None,
         rpc=(),
         rpc_problems=(),
+        rpc_failures=(),
         awaits_block=False,
         restart_risks=restart_risks(key, (), is_on_standby=True),
         inclusion=Inclusion("standby", f"on standby, because its node is running {running.chain_id}"),

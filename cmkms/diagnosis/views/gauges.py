@@ -12,8 +12,8 @@ from prometheus_client import (
 )
 
 from cmkms.diagnosis.verdict import verdicts
+from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.chain_status import ChainStatus
-from cmkms.monitoring.health import Code
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix

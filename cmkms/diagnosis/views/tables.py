@@ -13,7 +13,8 @@ from msgspec import Struct
 
 from cmkms.common.reports import KeyState
 from cmkms.core.votes.names import ChainId
-from cmkms.diagnosis.verdict import Outcome, Verdict, verdicts
+from cmkms.diagnosis.rows import Outcome
+from cmkms.diagnosis.verdict import Verdict, verdicts
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.status import NodeStatus, PeerGuardStatus, PeerStatus, Tone, describe_guard
 from cmkms.monitoring.timeline import describe_stages
@@ -44,7 +45,8 @@ class Fact(NamedTuple):
 
 def chain_facts(status: NodeStatus, chain: ChainStatus, now: float) -> Iterator[Fact]:
     """Yield the details of one chain. `now` is the Unix time."""
-    yield Fact("chain", f"{chain.chain_id}, validator {chain.address or 'unknown'}", Priority.ESSENTIAL)
+    shares = f", key in shares ({chain.needed} of {len(chain.participants)})" if chain.in_shares else ""
+    yield Fact("chain", f"{chain.chain_id}, validator {chain.address or 'unknown'}{shares}", Priority.ESSENTIAL)
     if len(kept := [key for key in chain.keys if key.state is not KeyState.DELETED]) > 1:
         yield Fact("keys", ", ".join(f"{key.address or 'a new key'} {key.state}" for key in kept), Priority.NORMAL)
     if chain.rotation not in {"", chain.waiting_for}:
@@ -114,17 +116,30 @@ def chain_rows(status: NodeStatus, now: float) -> list[ChainRow]:
     return [_chain_row(chain, verdict, now) for chain, verdict in verdicts(status)]
 
 
+def _chain_state(chain: ChainStatus, verdict: Verdict) -> str:
+    match verdict.outcome:
+        case Outcome.CAN_SIGN if chain.is_on_standby:
+            state = "standby"
+        case Outcome.CAN_SIGN:
+            state = "signs with shares" if chain.in_shares else "signs"
+        case Outcome.NO_NODE:
+            state = "NO NODE"
+        case outcome:
+            state = outcome.upper()
+    repeats_state = verdict.code == state.lower().replace(" ", "-")
+    if not verdict.code or repeats_state:
+        return state
+    return f"{state}, {verdict.code.removeprefix('missed-')}"
+
+
 def _chain_row(chain: ChainStatus, verdict: Verdict, now: float) -> ChainRow:
     missed = f"{chain.heights_missed}/{chain.heights_counted}" if chain.heights_missed else ""
     if (on_chain := chain.on_chain) is not None and on_chain.missed:
         missed = f"{on_chain.missed}/{on_chain.window}"
-    able = "standby" if chain.is_on_standby else "signs"
-    state = {Outcome.CAN_SIGN: able, Outcome.NO_NODE: "NO NODE"}.get(verdict.outcome, verdict.outcome.upper())
-    code = "" if verdict.code == state.lower().replace(" ", "-") else verdict.code.removeprefix("missed-")
     return ChainRow(
         chain.chain_id,
         verdict.tone,
-        f"{state}, {code}" if code else state,
+        _chain_state(chain, verdict),
         str(chain.last_signed.height) if chain.last_signed else "nothing",
         _age(chain, now),
         "?" if chain.served is None else str(chain.served),

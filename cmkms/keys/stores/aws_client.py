@@ -25,6 +25,7 @@ from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, Unavailabl
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.store import POOL_SIZE, REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
 from cmkms.keys.stores.store_client import check_url, proxy_for
+from cmkms.problems import text_of
 
 try:
     from botocore import exceptions
@@ -257,7 +258,7 @@ def _explain_failure(error: Exception) -> tuple[type[CmkmsError], str]:
         case _ if isinstance(cause := cause_of(error), ResolveError):
             why = str(cause)
         case exceptions.SSLError():
-            why = explain_tls(error, "set AWS_CA_BUNDLE to the issuer's certificate") or _TLS_FAILED
+            why = text_of(explain_tls(error, "set AWS_CA_BUNDLE to the issuer's certificate")) or _TLS_FAILED
         case exceptions.ConnectionError() | exceptions.HTTPClientError():
             why = f"cannot connect: {type(error).__name__}; check the region, the endpoint and the network"
         case _:

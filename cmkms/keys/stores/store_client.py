@@ -35,6 +35,7 @@ from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.rejections import Rejections
 from cmkms.keys.stores.store import POOL_SIZE, BusyError, StoreTable
+from cmkms.problems import text_of
 
 Login = Issued[Mapping[str, str]]
 """The headers that authenticate requests, and their lifetime."""
@@ -296,7 +297,7 @@ def _explain(error: Exception, url: str) -> str:
     if isinstance(cause := http.cause_of(error), ResolveError):
         return str(cause)
     remedy = f"check the address and the network{http.suggest_https(url, cause)}"
-    return explain_tls(cause, _TO_TRUST, _TO_IDENTIFY) or f"cannot connect: {http.describe(cause)}; {remedy}"
+    return text_of(explain_tls(cause, _TO_TRUST, _TO_IDENTIFY)) or f"cannot connect: {http.describe(cause)}; {remedy}"
 
 
 class _SocketConnection(HTTPConnection):

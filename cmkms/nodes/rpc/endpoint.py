@@ -31,8 +31,8 @@ from cmkms.common.binary import quoted
 from cmkms.common.dns import ResolveError, host_named
 from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import UnavailableError
-from cmkms.problems import Problem
-from cmkms.problems.network import RpcRateLimited
+from cmkms.problems import Hinted, Problem, Verbatim
+from cmkms.problems.network import EndpointFails, RpcRateLimited
 
 MAX_PAUSE_SECONDS: Final = 60.0
 """Upper bound on `Retry-After`, so that an endpoint cannot suspend our requests for a whole day."""
@@ -52,7 +52,7 @@ _TO_IDENTIFY: Final = "cmkms does not present one to nodes, so use a password in
 
 
 class RpcError(UnavailableError):
-    """An RPC call failed. The message names the endpoint, the cause and the fix."""
+    """An RPC call failed. Its argument is a `Problem` that names the endpoint, the cause and the fix."""
 
 
 class RpcTimeoutError(RpcError):
@@ -176,7 +176,9 @@ class Endpoint:
         while True:
             while (pause := self._throttle.until - time.monotonic()) > 0:
                 if self._throttle.until > give_up_at:
-                    raise RpcError(str(self._throttle.reason or f"{self.name}: it is rate limiting requests"))
+                    raise RpcError(
+                        self._throttle.reason or EndpointFails(self.name, Verbatim("it is rate limiting requests"))
+                    )
                 time.sleep(pause)
             try:
                 response = self._attempt(target, limits)
@@ -218,7 +220,9 @@ class Endpoint:
                     cleanup.pop_all()
                 return HttpResponse(response.status, body)
         except http.LimitError as error:
-            raise RpcError(f"{self.name}: {call}: {error}; check the node's load, and {CHECK_ADDRESS}") from None
+            raise RpcError(
+                EndpointFails.of(self.name, f"{call}: {error}", f"check the node's load, and {CHECK_ADDRESS}")
+            ) from None
         except (HTTPError, HTTPException, OSError, ValueError) as error:
             raise self._connection_error(call, http.cause_of(error), deadline) from None
 
@@ -239,15 +243,15 @@ class Endpoint:
     def _connection_error(self, call: str, cause: Exception, deadline: float) -> RpcError:
         if reason := explain_tls(cause, _TO_TRUST, _TO_IDENTIFY):
             _tls_context.cache_clear()  # the operator may be about to add the issuer
-            return RpcError(f"{self.name}: {reason}")
+            return RpcError(EndpointFails(self.name, reason))
         if isinstance(cause, ResolveError):
-            return RpcError(f"{self.name}: {cause}")
+            return RpcError(EndpointFails(self.name, cause.problem))
         if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
             remedy = "check the node's load, and that no firewall blocks this host"
-            return RpcTimeoutError(f"{self.name}: {call} timed out; {remedy}")
+            return RpcTimeoutError(EndpointFails.of(self.name, f"{call} timed out", remedy))
         kind = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
         remedy = CHECK_ADDRESS + http.suggest_https(self.name, cause)
-        return kind(f"{self.name}: no response: {http.describe(cause)}; {remedy}")
+        return kind(EndpointFails.of(self.name, f"no response: {http.describe(cause)}", remedy))
 
     def _check_status(self, call: str, response: urllib3.BaseHTTPResponse) -> None:
         """Raise `RpcError` unless the response, whether a result or an error, came from the node itself."""
@@ -255,29 +259,42 @@ class Endpoint:
         retry_after = response.headers.get("Retry-After")
         if status in {HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR}:
             return
-        failed = f"{self.name}: {call} failed with HTTP {status}"
+        failed = f"{call} failed with HTTP {status}"
         if status == HTTPStatus.TOO_MANY_REQUESTS or (status == HTTPStatus.SERVICE_UNAVAILABLE and retry_after):
-            reason = RpcRateLimited(self.name, call, status)
+            reason = EndpointFails(self.name, RpcRateLimited(call, status))
             self._throttle.pause(reason, _seconds_in(retry_after))
-            raise _ThrottledError(str(reason))
+            raise _ThrottledError(reason)
         if status in _GATEWAY_ERRORS:
-            raise _TransientError(f"{failed}: a proxy cannot reach the node; check that the node is running")
-        raise RpcError(f"{failed}: {self._remedy(status, response.headers.get('Location', ''))}")
+            raise _TransientError(
+                EndpointFails.of(
+                    self.name, f"{failed}: a proxy cannot reach the node", "check that the node is running"
+                )
+            )
+        raise RpcError(
+            EndpointFails(self.name, self._explain_status(failed, status, response.headers.get("Location", "")))
+        )
 
-    def _remedy(self, status: int, location: str) -> str:
+    def _explain_status(self, failed: str, status: int, location: str) -> Problem:
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
             scheme, is_absolute, rest = location.partition("://")
             origin = f"{scheme}://{rest.partition('/')[0].partition('?')[0].rpartition('@')[2]}"
-            return f"it redirects to {self.quote(origin) if is_absolute else 'another path'}; use the final URL instead"
+            target = self.quote(origin) if is_absolute else "another path"
+            return Hinted(f"{failed}: it redirects to {target}", "use the final URL instead")
         match status:
             case HTTPStatus.UNAUTHORIZED:
-                return "it requires valid credentials; add them to the URL, as in https://USER:PASSWORD@HOST"
+                return Hinted(
+                    f"{failed}: it requires valid credentials", "add them to the URL, as in https://USER:PASSWORD@HOST"
+                )
             case HTTPStatus.FORBIDDEN:
-                return "access was denied; allow this host and this path in the proxy, or check the provider's API key"
+                return Hinted(
+                    f"{failed}: access was denied",
+                    "allow this host and this path in the proxy, or check the provider's API key",
+                )
             case HTTPStatus.EXPECTATION_FAILED:  # sent by Sei
-                return "the node is lagging; wait until it has caught up"
+                return Hinted(f"{failed}: the node is lagging", "wait until it has caught up")
         hint = http.suggest_https(self.name, status)
-        return f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}{hint}"
+        checks = f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}"
+        return Hinted(failed, checks + hint)
 
 
 def _read_body(response: urllib3.BaseHTTPResponse, limits: Limits, deadline: float) -> bytearray:

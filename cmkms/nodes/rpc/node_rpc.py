@@ -13,6 +13,8 @@ from msgspec.json import decode
 
 from cmkms.nodes.rpc import replies
 from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS, Endpoint, Limits, RpcError
+from cmkms.problems import Problem
+from cmkms.problems.network import EndpointFails
 
 TIMEOUT_SECONDS: Final = 5.0
 _CONSENSUS_STATE_SECONDS: Final = 20.0
@@ -76,8 +78,8 @@ class _InvalidParamsError(_CallFailedError):
 class MalformedError(RpcError):
     """cmkms cannot interpret a response. Its `body` may take megabytes, so the error should not be kept."""
 
-    def __init__(self, message: str, body: bytes | bytearray) -> None:
-        super().__init__(message)
+    def __init__(self, problem: Problem, body: bytes | bytearray) -> None:
+        super().__init__(problem)
         self.body: Final = body
 
 
@@ -133,7 +135,9 @@ class NodeRpc:
     def _complete_set(self, height: int) -> dict[str, replies.Validator]:
         found, total = self._pages(TIMEOUT_SECONDS, height)
         if not found or len(found) < total:
-            raise RpcError(f"{self.name}: /validators returned {len(found)} of {total} validators; {CHECK_ADDRESS}")
+            raise RpcError(
+                EndpointFails.of(self.name, f"/validators returned {len(found)} of {total} validators", CHECK_ADDRESS)
+            )
         return found
 
     def _pages(self, seconds: float, height: int) -> tuple[dict[str, replies.Validator], int]:
@@ -195,7 +199,9 @@ class NodeRpc:
             return None
         if response.code or _MISSING_VERSION in response.log:
             reason = self.endpoint.quote(response.log or f"code {response.code}")
-            raise RpcError(f"{self.name}: /abci_query for {path} failed with {reason}; see the node's log")
+            raise RpcError(
+                EndpointFails.of(self.name, f"/abci_query for {path} failed with {reason}", "see the node's log")
+            )
         self._known_paths.add(path)
         return response.value or b""
 
@@ -205,7 +211,9 @@ class NodeRpc:
 
     def malformed(self, call: str, body: bytes | bytearray = b"") -> MalformedError:
         """Return the error for a response that cmkms cannot interpret."""
-        return MalformedError(f"{self.name}: the response to {call} has an unexpected format; {CHECK_ADDRESS}", body)
+        return MalformedError(
+            EndpointFails.of(self.name, f"the response to {call} has an unexpected format", CHECK_ADDRESS), body
+        )
 
     def _call(self, target: str, result: type[_Result], limits: Limits, *, retry: bool = True) -> _Result:
         call = target.partition("?")[0]
@@ -217,7 +225,7 @@ class NodeRpc:
                     error = _decode_error(envelope.error or Raw(body))
                     kind = _InvalidParamsError if error.code == _INVALID_PARAMS else _CallFailedError
                     reason = self.endpoint.quote(error.data or error.message)
-                    raise kind(f"{self.name}: {call} failed with {reason}; see the node's log")
+                    raise kind(EndpointFails.of(self.name, f"{call} failed with {reason}", "see the node's log"))
                 if status == HTTPStatus.OK:
                     try:
                         return decode(envelope.result or body, type=result, strict=False)
@@ -226,7 +234,7 @@ class NodeRpc:
                             renamed = replies.with_cometbft_names(bytes(envelope.result or body))
                             return decode(renamed, type=result, strict=False)
         if status != HTTPStatus.OK:
-            raise RpcError(f"{self.name}: {call} failed with HTTP {status}; see the node's log")
+            raise RpcError(EndpointFails.of(self.name, f"{call} failed with HTTP {status}", "see the node's log"))
         raise self.malformed(call, body)
 
 

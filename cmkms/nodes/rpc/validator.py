@@ -17,7 +17,7 @@ from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.replies import SyncInfo
 from cmkms.nodes.rpc.schedule import Poll
-from cmkms.problems import Problem
+from cmkms.problems import Hinted, Problem, problem_of
 from cmkms.problems.network import NodeCatchingUp, NodeHasNoRecentBlock
 
 MAX_LAG_BLOCKS: Final = 5
@@ -72,6 +72,8 @@ class ValidatorReader:
         self.blocks: Final = BlockReader(node, self._address)
         self.node_address: str | None = None
         """The validator address that the node last reported as its own."""
+        self.failure: Problem | None = None
+        """Why the last poll got no usable response. Its report has the same as text."""
         self._last = OnChain()
         self._statistics_at = -math.inf
         self._params = slashing.Params(0, 0)
@@ -86,6 +88,9 @@ class ValidatorReader:
             reading = self._read(poll, voted)
         except RpcError as error:
             reading = Reading(OnChain(trouble=str(error)))
+            self.failure = problem_of(error)
+        else:
+            self.failure = None
         if reading.report.trouble or reading.report.height <= self._last.height:
             self._node.endpoint.disconnect()  # A load balancer may have a better backend.
         self._last = reading.report
@@ -104,7 +109,7 @@ class ValidatorReader:
         observed_at = rfc3339(time.time())
         if not signs_for(self._key_id, network):
             other = node.endpoint.quote(network)
-            raise RpcError(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}; correct `rpc`")
+            raise RpcError(Hinted(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}", "correct `rpc`"))
         self.node_address = status.validator_address
         height = sync.latest_block_height
         clock_ahead = self._clock_check.measure(sync, asked_at)

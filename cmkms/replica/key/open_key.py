@@ -42,7 +42,7 @@ from cmkms.core.votes.names import ChainId, KeyId, signs_for
 from cmkms.keys.consensus import KeyInShares, is_async, key_problem
 from cmkms.keys.guard_files import GuardFiles, home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
-from cmkms.monitoring.health import ChainView, evaluate
+from cmkms.monitoring.health import ClusterView, why_unable
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import unix
 from cmkms.problems import Problem, Verbatim
@@ -368,10 +368,10 @@ class OpenKey:
         return self.signer.asked if self.signer.waiting else NEVER
 
     @property
-    def situation(self) -> ChainView:
+    def situation(self) -> ClusterView:
         """This replica's view of whether the cluster can sign for the chain, regardless of node requests."""
         availability = self.availability
-        now = ChainView(
+        now = ClusterView(
             availability.shown,
             availability.needed,
             shared=self.sharing is not None,
@@ -462,7 +462,7 @@ class OpenKey:
     @property
     def waiting_for(self) -> Problem | None:
         """Why the cluster cannot sign with this key, as far as this replica can tell."""
-        return evaluate(self.situation).obstacle
+        return why_unable(self.situation)
 
     @property
     def is_able(self) -> bool:

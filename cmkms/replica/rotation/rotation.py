@@ -25,7 +25,7 @@ from cmkms.core.votes.hrs import chain_and_hrs_of
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, number_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
-from cmkms.monitoring.health import evaluate
+from cmkms.monitoring.health import absences, why_unable
 from cmkms.problems import Problem, Verbatim, all_of
 from cmkms.problems.keys import (
     AwaitingKeyReports,
@@ -338,8 +338,8 @@ def _confirms_key(other: OtherReplica, key: OpenKey) -> bool:
 
 def _why_degraded(key: OpenKey) -> Obstacle | None:
     """Return an obstacle unless the key passes the CAN SIGN check with every member taking part."""
-    health = evaluate(key.situation)
-    problem = health.obstacle or all_of(health.lacking)
+    view = key.situation
+    problem = why_unable(view) or all_of(absences(view.participants))
     return None if problem is None else Obstacle(problem)
 
 

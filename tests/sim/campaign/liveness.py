@@ -9,7 +9,6 @@ from math import inf
 
 from cmkms.cluster.peers.session import SILENCE_SECONDS
 from cmkms.cluster.timing import Timing
-from cmkms.monitoring import health
 from tests.sim.cluster.hosts import TTL_SECONDS
 
 _TIMES = Timing.of(TTL_SECONDS)
@@ -100,7 +99,7 @@ class LivenessChecker:
         if says is None or id(asked) in self._judged or since > asked.tried_at - 1.0:
             return
         name = asked.of.host.name
-        verdict = health.evaluate_chain(asked.of.open_key.situation)
+        health = asked.of.health()
         if asked.answer is not None:
             others = asked.of.open_key.guards.others
             is_heard = others.leader()[0] in {name, *others.names}
@@ -114,13 +113,13 @@ class LivenessChecker:
                 for other in asked.of.open_key.availability._seen.values()
             )
             if asked.signed and not says and not asked.answer.replayed and not is_lonelier:
-                judge.condemn(f"{name} signs, and says that it cannot: {verdict.waiting_for}")
+                judge.condemn(f"{name} signs, and says that it cannot: {health.waiting_for}")
         elif asked is sentry.waiting and now > max(asked.tried_at, self._slow_at) + self._budget(asked, (asked.of,)):
             # The leader counts only directly connected peers, and two of three may not be able to decide an old vote.
             reported = asked.of.open_key.situation
             leader = reported.leader or name
             heard = {leader, *reported.hears.get(leader, ())}
-            answering = [part.replica for part in verdict.participants if not part.guard and part.replica in heard]
+            answering = [part.replica for part in health.participants if not part.guard and part.replica in heard]
             if says and judge.decidable(asked.sign_bytes, answering):
                 judge.condemn(f"{name} says that it can sign, and {sentry.name} has waited for too long")
 

@@ -12,6 +12,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import msgspec
+from msgspec.structs import asdict
 
 from cmkms.cluster.peers.messages import Goodbye, NodeInfo
 from cmkms.cluster.peers.network import PeerNetwork
@@ -19,6 +20,8 @@ from cmkms.cluster.peers.session import Session
 from cmkms.common.reports import NodeSeen
 from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
+from cmkms.diagnosis.status.health import evaluate_chain
+from cmkms.diagnosis.status.obstacles import ChainView
 from cmkms.keys.stores.deferred_key import PROBE_SECONDS, DeferredKey
 from cmkms.keys.stores.store import PROBE
 from cmkms.monitoring.recent_activity import RecentActivity
@@ -247,6 +250,10 @@ class Process:
         self.effects = EffectChecker(self)
         self.certificate = self.network.credentials
         self._every(RELEASED_SECONDS, self._save_signatures)
+
+    def health(self, **observed):
+        """Evaluate the cluster, given what the nodes and the chain are supposed to show."""
+        return evaluate_chain(ChainView(**asdict(self.open_key.situation), **observed))
 
     @property
     def open_key(self):

@@ -2,11 +2,9 @@
 
 from shutil import copytree
 
-from msgspec.structs import replace
-
 from cmkms.common.reports import SignEvent
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.monitoring.health import ELSEWHERE_SECONDS, evaluate_chain
+from cmkms.monitoring.health import ELSEWHERE_SECONDS
 from cmkms.problems.keys import KeyStoreFails
 from cmkms.signing.shares.store import ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
@@ -18,7 +16,7 @@ SOON = 1.0
 
 
 def verdicts(cluster):
-    return {process.host.name: evaluate_chain(process.open_key.situation) for process in cluster.running}
+    return {process.host.name: process.health() for process in cluster.running}
 
 
 def lacking(verdict):
@@ -118,9 +116,9 @@ def test_status_shows_starting_height_while_node_is_below_it(tmp_path):
     cluster.run(SOON)
     answer = cluster.ask(prevote(30)).answer
     reported = SignEvent(CHAIN, "prevote", 30, 0, 2, b"", "node", "refused", answer.because.value)
-    assert {
-        evaluate_chain(replace(process.open_key.situation, refused=reported)).waiting_for for process in cluster.running
-    } == {"signing starts at height 45, as set by `--above`; the node is at 30"}
+    assert {process.health(refused=reported).waiting_for for process in cluster.running} == {
+        "signing starts at height 45, as set by `--above`; the node is at 30"
+    }
     assert {verdict.next for verdict in verdicts(cluster).values()} == {HRS(45, 0, Step.PROPOSE)}
     assert not cluster.ask(prevote(45)).signed
     assert cluster.ask(prevote(46)).signed

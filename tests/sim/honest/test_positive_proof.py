@@ -7,7 +7,6 @@ import pytest
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.votes.hrs import end_of
-from cmkms.monitoring.health import evaluate_chain
 from tests.sim.cluster.operators import lower
 from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import restart, stop_node
@@ -16,7 +15,7 @@ from tests.support.votes import CHAIN, prevote
 
 
 def healths(life):
-    return [evaluate_chain(process.open_key.situation) for process in life.cluster.running]
+    return [process.health() for process in life.cluster.running]
 
 
 def advice(life):

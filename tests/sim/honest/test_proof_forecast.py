@@ -7,10 +7,11 @@ from cmkms.common.reports import ProofReason, SignEvent
 from cmkms.core.votes.hrs import chain_and_hrs_of, end_of
 from cmkms.core.votes.signbytes import encode_sign_bytes, parse_sign_bytes
 from cmkms.core.votes.values import Timestamp
+from cmkms.diagnosis.rows import Outcome
 from cmkms.diagnosis.status.chain import ChainStatuses
-from cmkms.diagnosis.verdict import Outcome, summary
+from cmkms.diagnosis.verdict import summary
 from cmkms.diagnosis.views.tables import replica_rows
-from cmkms.monitoring.health import Code
+from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix
 from tests.sim.cluster.operators import change, renew_guard

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms import alive
-from cmkms.monitoring.health import Code
+from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.signing import NoValidator
 from tests.support.screens import unwrapped

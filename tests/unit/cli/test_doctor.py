@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
+from cmkms.monitoring.chain_health import ReplicaHealth
 from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
-from cmkms.monitoring.health import ReplicaHealth
 from tests.support.guard_homes import open_alone
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.operator import CHAIN

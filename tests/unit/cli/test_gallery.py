@@ -4,8 +4,12 @@ import re
 import shlex
 
 import pytest
+from msgspec.structs import replace
 
-from cmkms.diagnosis.verdict import Outcome, summary
+from cmkms.diagnosis.facts import gather_facts
+from cmkms.diagnosis.rows import Outcome
+from cmkms.diagnosis.rules import RULES
+from cmkms.diagnosis.verdict import headline_row, matching_rows, summary, verdict_of
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.problems import Verbatim, host
 from cmkms.problems.manual import problem_types
@@ -47,6 +51,51 @@ def test_gallery_has_every_outcome_and_every_cause_of_a_miss():
     assert {chain.missing.cause for status in statuses for chain in status.chains if chain.missing} == {*MissCause}
 
 
+def test_gallery_has_a_state_for_every_row_of_the_diagnosis_table():
+    used = []
+    for state in ALL_STATES.values():
+        [facts] = gather_facts(state(Cluster()).status())
+        used += [row for row, _ in matching_rows(facts)]
+        used.append(headline_row(facts, verdict_of(facts).code))
+    assert [row for row in RULES if row not in used] == []
+
+
+def test_gallery_shows_the_healthy_screen_only_once():
+    _headline, *lines = filter(None, screen(Cluster().status()).splitlines())
+    shown = gallery().splitlines()
+    assert [line for line in lines if shown.count(line) != 1] == []
+
+
+@pytest.mark.parametrize(
+    ("reason", "table"),
+    [
+        (r"kms-0.* took 3\.0 s", r"latency +disk 3\.0 s"),
+        ("may have lost votes|guard verification|is being skipped", "unverified at"),
+        ("signed in time", r"last signed .*, 1\.2 s ago"),
+        ("nothing arrived from", "not served"),
+        ("slow to respond", r"kms-2 .* 900 ms"),
+        (r"node link 1\.9 s", r"round trip 1\.9 s"),
+    ],
+)
+def test_tables_agree_with_the_reasons_above_them(reason, table):
+    statuses = {title: state(Cluster()).status() for title, state in ALL_STATES.items()}
+    screens = {title: screen(status) for title, status in statuses.items() if re.search(reason, summary(status).why)}
+    assert screens
+    assert [title for title, text in screens.items() if not re.search(table, text)] == []
+
+
+def test_shares_are_shown_however_crowded_the_screen_and_with_a_second_chain():
+    assert "key in shares (3 of 5)" in screen(crowded(5).view(shared=True).status())
+    whole = Cluster().status()
+    [shared] = Cluster().view(shared=True).chain(chain_id="other-1").status().chains
+    lines = screen(replace(whole, chains=(*whole.chains, shared))).splitlines()
+    assert [line.split()[0] for line in lines if "shares" in line] == ["other-1"]
+
+
+def test_durations_are_not_wrapped():
+    assert re.findall(r"\d\n +(?:ms|s|min)\b", gallery()) == []
+
+
 @every_state
 def test_status_fits_24_lines_of_100_columns(state):
     for cluster in (Cluster(), Cluster(5), crowded(3), crowded(5), crowded(9)):
@@ -83,7 +132,13 @@ def test_only_the_advice_has_commands_and_they_exist(state):
 
 def test_no_consequence_appears_beside_its_cause():
     with_others = {title for title, state in ALL_STATES.items() if summary(state(Cluster()).status()).others}
-    assert with_others == {"Several unrelated problems", "Jailed, and the outage continues"}
+    assert with_others == {
+        "Several unrelated problems",
+        "Jailed, and the outage continues",
+        "Not a validator, and no quorum",
+        "A reboot on an idle chain",
+        "A stopped node, and a state file to apply",
+    }
 
 
 def test_relay_ids_are_left_out():

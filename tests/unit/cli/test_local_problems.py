@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cmkms.config.home import Home
 from cmkms.diagnosis.verdict import summary
-from cmkms.monitoring.health import Code
+from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.status import ProblemStatus
 from tests.support.ports import free_port
 from tests.support.screens import unwrapped

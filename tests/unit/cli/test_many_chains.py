@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cmkms.cli.status_screen import print_status
 from cmkms.diagnosis.verdict import summary
 from cmkms.diagnosis.views.tables import replica_rows
-from cmkms.monitoring.health import Code
+from cmkms.monitoring.chain_health import Code
 from cmkms.problems.signing import NoValidator
 from tests.support.statuses import CHAIN, STATUS, peer
 from tests.unit.cli.displays import page, terminal

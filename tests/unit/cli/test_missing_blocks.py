@@ -5,10 +5,13 @@ from msgspec.structs import replace
 
 from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.diagnosis.status.health import evaluate_chain
+from cmkms.diagnosis.status.obstacles import ChainView
 from cmkms.diagnosis.verdict import summary
 from cmkms.diagnosis.views.tables import replica_rows
+from cmkms.monitoring.chain_health import Code, ReplicaHealth
 from cmkms.monitoring.chain_status import Inclusion
-from cmkms.monitoring.health import ChainView, Code, Participant, ReplicaHealth, evaluate_chain
+from cmkms.monitoring.health import Participant
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import PeerGuardStatus, ProblemStatus

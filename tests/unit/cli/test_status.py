@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from cmkms.cli.replica_client import read_status
 from cmkms.diagnosis.verdict import summary
 from cmkms.diagnosis.views.tables import replica_rows
+from cmkms.monitoring.chain_health import ChainHealth, Code, ReplicaHealth
 from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
-from cmkms.monitoring.health import ChainHealth, Code, ReplicaHealth
 from cmkms.monitoring.status import status_json
 from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, STATUS, peer

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.terminal import CommandPrefix, printable
 from cmkms.diagnosis.verdict import summary
-from cmkms.monitoring.health import Code, ReplicaHealth
+from cmkms.monitoring.chain_health import Code, ReplicaHealth
 from cmkms.monitoring.status import ProblemStatus
 from cmkms.problems import Verbatim
 from cmkms.problems.guards import PeerGuardDisabled

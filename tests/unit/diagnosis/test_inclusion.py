@@ -1,12 +1,17 @@
 """The status is green only on evidence, and `--check` passes without it only if no vote is due."""
 
+import threading
+
 import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.diagnosis.status.inclusion import Observations, evaluate_inclusion
+from cmkms.diagnosis.status.inclusion import LONG_BLOCK_SECONDS, Observations, evaluate_inclusion
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
+from cmkms.nodes.rpc_observer import Standstill
+from cmkms.problems import Verbatim
+from tests.support.timeouts import within
 from tests.unit.nodes.vote_rpc import OTHERS, OURS, node
 
 NOW = 1e9
@@ -22,11 +27,11 @@ def signed(first, last, newest_at=NOW):
     return {height: Block(Presence.SIGNED, 0, newest_at - (last - height)) for height in range(first, last + 1)}
 
 
-def evaluate(*polls, report=AT_TIP, standstills=(), vote=None, after=0.0):
+def evaluate(*polls, report=AT_TIP, standstills=(), vote=None, after=0.0, signed_at=()):
     blocks = MissedBlocks(lambda: NOW)
     for shown in polls:
         blocks.observe(shown, NOW, MAX_AGE)
-    return evaluate_inclusion(Observations(blocks, report, standstills, vote, 2, MAX_AGE), NOW + after)
+    return evaluate_inclusion(Observations(blocks, report, standstills, vote, 2, MAX_AGE, dict(signed_at)), NOW + after)
 
 
 @pytest.mark.parametrize("skew", [0, 90, -90])
@@ -102,3 +107,44 @@ def test_chain_without_blocks_waits_at_its_initial_height(height, code):
     with node(newest=0, peers=(100, 100, 100), votes=[(1, 1)]) as observer:
         shown = [observer.explain_standstill(0)]
     assert evaluate(report=OnChain(), standstills=shown, vote=replace(PREVOTE, height=height)).code == code
+
+
+BUSY = Standstill(99, Verbatim("timed out"), is_busy=True)
+
+
+@pytest.mark.parametrize(
+    ("changed", "code"),
+    [
+        pytest.param({}, "long-block", id="both are executing"),
+        pytest.param({"after": LONG_BLOCK_SECONDS}, "long-block", id="at the limit"),
+        pytest.param({"after": LONG_BLOCK_SECONDS + 1}, "block-stuck", id="over the limit"),
+        pytest.param({"signed_at": {99: NOW, 100: NOW + 12}, "vote": PREVOTE}, "long-block", id="node finished first"),
+        pytest.param({"signed_at": {99: NOW, 100: NOW + 11}, "vote": PREVOTE}, "chain-unseen", id="only sentry hangs"),
+        pytest.param({"signed_at": {98: NOW}}, "chain-unseen", id="node stopped earlier"),
+        pytest.param({"vote": REFUSED}, "chain-unseen", id="next vote was refused"),
+        pytest.param({"standstills": [replace(BUSY, is_own=True)]}, "chain-unseen", id="only own node"),
+        pytest.param({"standstills": [replace(BUSY, is_busy=False)]}, "chain-unseen", id="call is blocked"),
+        pytest.param({"standstills": [BUSY, Standstill(99, peers_height=105)]}, "left-behind", id="chain moved on"),
+        pytest.param({"report": OnChain(trouble="down")}, "chain-unseen", id="sentry went down"),
+        pytest.param({"report": OnChain(99, trouble="old", is_behind=True)}, "long-block", id="block looks old"),
+    ],
+)
+def test_long_block_is_excused_only_on_two_nodes_and_for_a_bounded_time(changed, code):
+    inclusion = evaluate(**{"standstills": [BUSY], "signed_at": {99: NOW}, "after": 60} | changed)
+    assert (inclusion.code, inclusion.state) == (code, "not-due" if code == "long-block" else "unconfirmed")
+
+
+def test_sentry_is_busy_if_only_its_consensus_state_times_out():
+    finished = threading.Event()
+
+    def execute_block(body):
+        if "round_state" in body:
+            finished.wait(within(30))
+        return body
+
+    with node(rewrite=execute_block) as observer:
+        standstill = observer.explain_standstill(99)
+        finished.set()
+    assert (standstill.is_busy, standstill.is_own) == (True, False)
+    with node(shows=False) as observer:
+        assert not observer.explain_standstill(99).is_busy

@@ -3,7 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from cmkms.diagnosis.verdict import Outcome, obstacles, summary
+from cmkms.diagnosis.doctor.cluster import diagnose_cluster
+from cmkms.diagnosis.rows import Outcome
+from cmkms.diagnosis.verdict import obstacles, summary
 from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.chain_status import OwnGuardStatus
 from cmkms.monitoring.metrics import Metrics
@@ -70,7 +72,7 @@ def test_unrelated_local_problem_does_not_displace_the_advice(state, problem):
     assert (verdict.advice, verdict.others) == (verdict_in(state).advice, (problem.diagnosis,))
 
 
-@pytest.mark.parametrize("state", ["A halted chain", "Every validator misses blocks"])
+@pytest.mark.parametrize("state", ["A halted chain", "A long block", "Every validator misses blocks"])
 def test_news_that_needs_no_action_does_not_hide_a_task(state):
     assert verdict_in(state, lambda cluster: cluster.local(host.DiskFull(HOME, "space"))).code == "disk-full"
 
@@ -93,3 +95,30 @@ def test_starting_the_node_is_not_advised_before_a_state_file_is_applied():
 def test_command_that_changes_the_cluster_is_advised_on_one_replica():
     cluster = Cluster(5).view(shared=True).part("kms-3", "kms-4", key=guards.NoShare())
     assert summary(cluster.status()).advice == "Run `cmkms shares renew` on kms-3."
+
+
+@pytest.mark.parametrize(
+    ("state", "codes"),
+    [
+        ("A stopped node", ["no-node", "no-relay"]),
+        ("An unreachable node host", ["no-node", "no-relay"]),
+        ("No node", ["missed-no-node", "no-relay"]),
+        ("A full disk", ["this-machine", "disk-full"]),
+        ("An exported key", ["not-ready", "key-exported"]),
+        ("This replica was removed", ["not-ready", "removed"]),
+        ("This replica is partitioned", ["too-few", "cut-off"]),
+        ("The node has lost its sentries", ["chain-unseen", "votes-stopped"]),
+        ("Unverified guards", ["missed-verification", "verification-pending"]),
+        ("A vote waits while the sentries work", ["not-ready", "verification-pending"]),
+        ("A hung node", ["missed-node-silent", "missed-node-silent"]),
+        ("Healthy", []),
+    ],
+)
+def test_doctor_keeps_both_released_codes_for_a_problem(state, codes):
+    findings = diagnose_cluster(ALL_STATES[state](Cluster()).status())
+    assert [finding.code for finding in findings if finding.code] == codes
+
+
+def test_long_block_warns_but_passes_the_check():
+    verdict = verdict_in("A long block")
+    assert (verdict.tone, verdict.passes_check, "sentries" in verdict.advice) == ("doubt", True, False)

@@ -4,7 +4,7 @@ import pytest
 
 from cmkms.cluster.peers.messages import DelayReport, TimingReport, decode, encode
 from cmkms.common.reports import MAX_REPORTED, LinkReport, Reach, SignEvent, Stage, Stall
-from cmkms.diagnosis.status.patterns import is_shared
+from cmkms.diagnosis.status.patterns import do_others_miss_too
 from cmkms.monitoring.link_watch import LinkWatch, Pulse
 from cmkms.monitoring.miss_causes import CAUSE_OF, CAUSES, MissCause, code_of, describe
 from cmkms.monitoring.missed_blocks import BlockState
@@ -352,7 +352,7 @@ def test_misses_are_excused_only_if_healthy_validators_share_them(absent, asks, 
     for mask in map(absent, range(FIRST, FIRST + 40)):
         ask = world.ask if asks or not mask & 1 else lambda: None
         world.block(Presence.MISSED if mask & 1 else Presence.SIGNED, ask, absent=mask, validators=10)
-    assert is_shared(world.votes, world.missing, report) is is_excused
+    assert do_others_miss_too(world.votes, world.missing, report) is is_excused
 
 
 def test_lost_proposals_are_remembered_until_one_is_committed():
@@ -485,3 +485,9 @@ def test_report_that_waited_behind_a_write_does_not_vouch_for_the_link(write_sec
     now += 1
     recent.receive_vitals("node-1", 0.0, [Reach("test-1", 61.0, 0.0)])
     assert any(start < 99 and end == now for start, end in recent.evidence("test-1").reached)
+
+
+@pytest.mark.parametrize(("misses", "is_recorded"), [(2, False), (3, True)])
+def test_time_of_a_streak_is_recorded(misses, is_recorded):
+    world = World().sign(5).miss(misses).sign(5)
+    assert (world.votes.was_missing_at > 0) is is_recorded

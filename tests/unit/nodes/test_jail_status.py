@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.votes.wire import varint_field
+from cmkms.diagnosis.status.obstacles import exclusion
 from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.keys.types import address_of
-from cmkms.monitoring.health import exclusion
 from cmkms.monitoring.history import History
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.on_chain import OnChain

@@ -5,7 +5,10 @@ from msgspec import structs
 
 from cmkms.common.reports import NodeSeen, SignEvent
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.monitoring.health import NIL_HEIGHTS, ChainView, Code, Participant, evaluate, evaluate_chain
+from cmkms.diagnosis.status.health import evaluate_chain
+from cmkms.diagnosis.status.obstacles import NIL_HEIGHTS, ChainView, find_obstacles
+from cmkms.monitoring.chain_health import Code
+from cmkms.monitoring.health import Participant
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import Remedy
 from cmkms.problems.guards import NoShare, Offline
@@ -115,7 +118,7 @@ NODES = [
 
 @pytest.mark.parametrize(("nodes", "can_sign", "alarm"), [row[1:] for row in NODES], ids=[row[0] for row in NODES])
 def test_node_that_accepts_no_replica_is_assumed_to_use_another_signer(nodes, can_sign, alarm):
-    health = evaluate(ChainView(parts, 2, nodes=nodes))
+    health = find_obstacles(ChainView(parts, 2, nodes=nodes))
     assert (health.obstacle, health.alarm) == (None if can_sign else alarm, alarm)
     assert not evaluate_chain(ChainView(parts, 2, nodes=nodes, precondition=Inactive())).alarm
 
@@ -135,11 +138,11 @@ def test_replica_that_reaches_no_node_adds_no_fault_tolerance():
 def test_disconnected_replicas_are_not_mistaken_for_another_signer():
     """Otherwise every partition would page someone, and every restart would briefly raise the alarm."""
     waited = dict.fromkeys("ab", (WAITED,))
-    cut_off = evaluate(ChainView(BOTH_GONE, 2, is_able=False, nodes=waited))
+    cut_off = find_obstacles(ChainView(BOTH_GONE, 2, is_able=False, nodes=waited))
     assert (cut_off.obstacle, cut_off.alarm) == (TOO_FEW, None)
     left = evaluate_chain(ChainView((A, B, structs.replace(GONE, just_disconnected=True)), 2, nodes=waited))
     assert (left.can_sign, left.alarm) == (True, "")
-    assert evaluate(ChainView((A, B, GONE), 2, nodes=waited)).alarm == NodePerhapsTaken("tcp://n", ("c",))
+    assert find_obstacles(ChainView((A, B, GONE), 2, nodes=waited)).alarm == NodePerhapsTaken("tcp://n", ("c",))
 
 
 @pytest.mark.parametrize(
@@ -185,20 +188,20 @@ ASKED = [
 @pytest.mark.parametrize(("passed", "height", "reason", "why"), ASKED)
 def test_reason_for_refusal_is_shown(passed, height, reason, why):
     refused = SignEvent("c-1", "prevote", height, 0, 2, b"", "node", "refused", reason)
-    assert evaluate(ChainView(parts, 2, passed=passed, refused=refused)).obstacle == why
+    assert find_obstacles(ChainView(parts, 2, passed=passed, refused=refused)).obstacle == why
 
 
 def test_silent_node_without_new_on_chain_signatures_is_reported_as_hung():
     waited = dict.fromkeys("abc", (structs.replace(WAITED, seconds=300),))
     view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), nodes=waited)
-    assert evaluate(view).alarm == HAS_ANOTHER
+    assert find_obstacles(view).alarm == HAS_ANOTHER
     assert evaluate_chain(structs.replace(view, on_chain=20)).code == Code.NODE_HANGS
 
 
 def test_cannot_sign_if_requests_go_unanswered():
     """With two disagreeing nodes and one guard offline, the remaining guards may hold different votes."""
     assert evaluate_chain(ChainView((A, B, GONE), 2, unanswered_seconds=5.0)).can_sign
-    health = evaluate(ChainView((A, B, GONE), 2, unanswered_seconds=15.2))
+    health = find_obstacles(ChainView((A, B, GONE), 2, unanswered_seconds=15.2))
     assert health.obstacle == UnansweredWithoutReplica(15.2, (AtReplica("c", Offline()),))
 
 
