@@ -16,7 +16,7 @@ from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import printable
 from cmkms.config.shortening import excerpt
 from cmkms.diagnosis.verdict import summary
-from cmkms.diagnosis.views.tables import Priority, chain_facts, chain_rows, replica_rows, without_node_ids
+from cmkms.diagnosis.views.tables import Priority, chain_details, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.summaries import merge_subjects
 from cmkms.monitoring.times import duration, to_minute, to_second, unix
@@ -49,16 +49,25 @@ def print_status(status: NodeStatus) -> None:
     lines = [*_verdict(status), _Line(), *_replicas(status, columns), _Line(), *_chains(status)]
     version = f"{status.id}, cmkms {status.version}, up {duration(status.uptime_seconds)}"
     lines.append(_Line(version, priority=Priority.DETAIL, label="this replica "))
-    shown = {index: _wrapped(line, columns) for index, line in enumerate(lines)}
-    commands = "`cmkms chain list`" if has_many else "`cmkms doctor`"
-    for index in sorted(shown, key=lambda index: (lines[index].priority, -index)):
-        fits = sum(map(len, shown.values())) <= (height - 1 if has_many else _ROWS)
+    if has_many:
+        rows = _fit(lines, columns, height - 1, "`cmkms chain list`")  # The last row is for the shell's prompt.
+    else:
+        rows = _fit(lines, columns, _ROWS, "`cmkms doctor`")
+    typer.echo("\n".join(rows))
+
+
+def _fit(lines: list[_Line], columns: int, max_rows: int, command_for_more: str) -> list[str]:
+    """Wrap the lines, and drop the least important ones from the bottom up until the rest fit."""
+    kept = {index: _wrapped(line, columns) for index, line in enumerate(lines)}
+    notice: list[str] = []
+    for index in sorted(kept, key=lambda index: (lines[index].priority, -index)):
+        fits = sum(map(len, kept.values())) + len(notice) <= max_rows
         if fits or lines[index].priority is Priority.ESSENTIAL:
             break
-        del shown[index]
+        del kept[index]
         if lines[index].priority > Priority.DETAIL:
-            shown[len(lines)] = _wrapped(_Line(f"Some lines do not fit; {commands} shows more."), columns)
-    typer.echo("\n".join(row for rows in shown.values() for row in rows))
+            notice = _wrapped(_Line(f"Some lines do not fit; {command_for_more} shows more."), columns)
+    return [row for rows in kept.values() for row in rows] + notice
 
 
 def _wrapped(line: _Line, columns: int) -> list[str]:
@@ -79,7 +88,8 @@ def _verdict(status: NodeStatus) -> Iterator[_Line]:
         priority = Priority.HIGH if index else Priority.ESSENTIAL
         yield _Line(excerpt(reason, _MAX_PROBLEM_CHARS), verdict.tone, priority, "- ")
     if verdict.advice:
-        yield _Line(f"What to do{verdict.advice_for and ' for '}{verdict.advice_for}: {verdict.advice}")
+        scope = f" for {verdict.advice_for}" if verdict.advice_for else ""
+        yield _Line(f"What to do{scope}: {verdict.advice}")
     for other in verdict.others:
         yield _Line(f"Also: {excerpt(other, _MAX_PROBLEM_CHARS)}", "doubt", Priority.NORMAL)
     if verdict.evidence:
@@ -95,19 +105,22 @@ def _replicas(status: NodeStatus, columns: int) -> Iterator[_Line]:
     rows = replica_rows(status)
     names = ("replica", "role", "node", "guard", "round trip")
     cells = [(row.id, leader if row.is_leader else "", row.node, row.guard, row.round_trip) for row in rows]
-    if len(next(aligned(names, cells))) > columns or not any(row.round_trip for row in rows):
+    is_too_wide = len(next(aligned(names, cells))) > columns
+    if is_too_wide or not any(row.round_trip for row in rows):  # Blank out the last column.
         names = (*names[:-1], "")
         cells = [(*row[:-1], "") for row in cells]
-    for text, row in zip(aligned(names, cells), (None, *rows), strict=True):
-        yield _Line(text, row.tone if row else "", Priority.HIGH)
+    header, *texts = aligned(names, cells)
+    yield _Line(header, priority=Priority.HIGH)
+    for text, row in zip(texts, rows, strict=True):
+        yield _Line(text, row.tone, Priority.HIGH)
     for note in merge_subjects((note, row.id) for row in rows for note in row.notes):
         yield _Line(note, priority=Priority.LOW, label="  ")
 
 
 def _chains(status: NodeStatus) -> Iterator[_Line]:
     if len(status.chains) == 1:
-        for fact in chain_facts(status, status.chains[0], time.time()):
-            yield _Line(fact.text, fact.tone, fact.priority, f"{fact.label:13}")
+        for detail in chain_details(status, status.chains[0], time.time()):
+            yield _Line(detail.text, detail.tone, detail.priority, f"{detail.label:13}")
         return
     rows = chain_rows(status, time.time())
     header, *cells = aligned(

@@ -128,9 +128,9 @@ class StatusReporter:
 
     def _local_problems(self) -> list[Problem]:
         """Return the problems on this host, which the peers cannot see."""
-        deaf = self._network.trouble
+        listen_problem = self._network.trouble
         return [
-            *([Unreachable(self._config.started.id, deaf)] if deaf else []),
+            *([Unreachable(self._config.started.id, listen_problem)] if listen_problem else []),
             *self._machine_problems(),
             *filter(None, (nodes.why_no_noise for nodes in self._nodes.values())),
             *filter(None, (nodes.why_former for nodes in self._nodes.values())),
@@ -143,9 +143,9 @@ class StatusReporter:
         leader, term = self._replica.others.leader()
         if not leader:
             return None
-        known = self._replica.leadership.lease
+        lease = self._replica.leadership.lease
         now = self._ports.environment.clock()
-        remaining = known.until - now if known is not None and known.leader == leader else 0.0
+        remaining = lease.until - now if lease is not None and lease.leader == leader else 0.0
         return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
 
     def _chain_statuses(self) -> tuple[ChainStatus, ...]:
@@ -211,12 +211,14 @@ class StatusReporter:
 
         The name of a chain that is not configured here is untrusted input from the peer, so it is quoted.
         """
-        names = {key.key_id: key.chain_id for key in self._chains.in_use}
-        known = {key_id: self._shown_name(key_id) for key_id in self._errors.refused} | names
-        served = {*names.values()}
-        guards = (
-            replace(guard, chain_id=known.get(key_id) or quoted(key_id))
-            for guard in peer.guards
-            if (key_id := KeyId(guard.chain_id)) in names or chain_of(key_id) not in served
-        )
+        current = {key.key_id: key.chain_id for key in self._chains.in_use}
+        served_chains = {*current.values()}
+        unopened = {key_id: self._shown_name(key_id) for key_id in self._errors.refused}
+        guards = []
+        for guard in peer.guards:
+            key_id = KeyId(guard.chain_id)
+            if key_id in current:
+                guards.append(replace(guard, chain_id=current[key_id]))
+            elif chain_of(key_id) not in served_chains:
+                guards.append(replace(guard, chain_id=unopened.get(key_id) or quoted(key_id)))
         return replace(peer, guards=tuple(guards))

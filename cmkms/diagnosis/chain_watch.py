@@ -56,61 +56,78 @@ class ChainWatch:
         self._on_miss = on_miss
         self._schedule = RefreshSchedule()
         self._link_watch = LinkWatch(chain_id, recent)
-        self._seen: tuple[object, int] | None = None
-        self._followed: str | None = None
-        self._measured_at = -math.inf
-        self._was_unserved = self._is_waiting = self._is_ignored = self._has_blocks = False
+        self._polls: object = None
+        """The endpoints' reports at the last tick, which serve only to detect a change."""
+        self._signed: int | None = None
+        """The last signed height at the last tick, or None before the first tick."""
         self._signed_at_start = 0
+        self._followed: str | None = None
+        """The endpoint whose blocks were last recorded."""
+        self._has_blocks = False
+        self._measured_at = -math.inf
+        self._was_unserved = False
+        self._is_waiting = False
+        """Whether a node accepts connections, but serves no replica."""
+        self._is_ignored = False
+        """Whether it has done so for a while, with every replica online."""
 
     def tick(
         self, now: float, in_use: OpenKey, keys: Sequence[OpenKey], links: Sequence[NodeLink], chains: int
     ) -> None:
         """Do whatever is due at the monotonic time `now`. The replica is watching `chains` chains in all."""
         report = validator_report(in_use, keys, self._retirement) if in_use.config.rpc else None
-        height = max((last.hrs.height for key in keys if (last := key.signatures.last)), default=0)
-        if self._seen is None:
-            self._signed_at_start = height
-        elif height != self._seen[1]:
+        signed = max((key.signatures.last.hrs.height for key in keys if key.signatures.last), default=0)
+        if self._signed is None:
+            self._signed_at_start = signed
+        elif signed != self._signed:
             self._blocks.advanced_at = now
         # Nothing changes on most ticks, and there may be a hundred chains.
-        polls = report and (report, in_use.rpc.reports)
-        if polls and (self._seen is None or polls != self._seen[0]):
+        polls = None if report is None else (report, in_use.rpc.reports)
+        if polls is not None and polls != self._polls:
             self._note_blocks([in_use, *_other_keys(in_use, keys, self._retirement)], chains)
-        has_changed = self._seen != (polls, height)
-        self._seen = (polls, height)
+        has_changed = polls != self._polls or signed != self._signed
+        self._polls = polls
+        self._signed = signed
+
         self._note_stages(keys)
         if now >= self._measured_at + _LINK_SECONDS:
-            self._note_links(now, in_use, links)
+            self._measure_links(in_use, links)
+            self._note_unserved(now, in_use)
         pulses = [pulse for link in links if link.connection and (pulse := link.connection.pulse)]
         self._link_watch.tick(pulses, is_waiting=self._is_waiting, is_ignored=self._is_ignored)
-        blocks = self._blocks
-        if (
-            has_changed
-            or not blocks.is_settled
-            or self._recent.requests.quiet_seconds(self._chain_id) < 2 * _LINK_SECONDS
-        ):
+
+        has_recent_request = self._recent.requests.quiet_seconds(self._chain_id) < 2 * _LINK_SECONDS
+        if has_changed or has_recent_request or not self._blocks.is_settled:
             self._note_misses(report)
-        is_urgent = not blocks.is_settled and blocks.missing(now) is None
-        if report is not None and (has_changed or is_urgent or now >= self._schedule.quiet_until):
-            missed, _ = blocks.tally(None)
-            me = in_use.guards.others.me
-            peers = in_use.guards.others.names
-            pace = Pace(blocks.block_seconds, chains, sum(peer < me for peer in peers), len(peers) + 1)
-            activity = Activity(
-                in_use.address,
-                in_use.is_active,
-                in_use.is_served,
-                height,
-                missed,
-                is_urgent,
-                in_use.on_chain.read_by_peer,
-                is_unconfirmed=blocks.included.time is None or now - blocks.included.time > pace.max_age,
-            )
-            if poll := self._schedule.take_poll(now, activity, report, pace):
-                in_use.rpc.poll(poll, height)
-            if Poll.STATISTICS in poll and len(keys) > 1:  # A rotation compares the keys' latest blocks.
-                for key in keys:
-                    key.rpc.ask(0)
+        may_poll = has_changed or self._is_urgent(now) or now >= self._schedule.quiet_until
+        if report is not None and may_poll:
+            self._poll_if_due(now, in_use, keys, report, chains)
+
+    def _is_urgent(self, now: float) -> bool:
+        """Return True if a fresh miss may be the start of a streak, which should be reported quickly."""
+        return not self._blocks.is_settled and self._blocks.missing(now) is None
+
+    def _poll_if_due(self, now: float, in_use: OpenKey, keys: Sequence[OpenKey], report: OnChain, chains: int) -> None:
+        blocks = self._blocks
+        others = in_use.guards.others
+        rank = sum(peer < others.me for peer in others.names)  # The replicas take turns in the order of their IDs.
+        pace = Pace(blocks.block_seconds, chains, rank, replicas=len(others.names) + 1)
+        missed, _ = blocks.tally(None)
+        activity = Activity(
+            in_use.address,
+            is_active=in_use.is_active,
+            is_served=in_use.is_served,
+            height=self._signed or 0,
+            missed=missed,
+            is_urgent=self._is_urgent(now),
+            read_by_peer=in_use.on_chain.read_by_peer,
+            is_unconfirmed=blocks.included.time is None or now - blocks.included.time > pace.max_age,
+        )
+        if poll := self._schedule.take_poll(now, activity, report, pace):
+            in_use.rpc.poll(poll, activity.height)
+        if Poll.STATISTICS in poll and len(keys) > 1:  # A rotation compares the keys' latest blocks.
+            for key in keys:
+                key.rpc.ask(0)
 
     def _note_stages(self, keys: Sequence[OpenKey]) -> None:
         recent = self._recent
@@ -125,10 +142,9 @@ class ChainWatch:
                     self._chain_id, why_held(key, pending, recent.writes.failed_disks), min(seconds, _LINK_SECONDS)
                 )
 
-    def _note_links(self, now: float, in_use: OpenKey, links: Sequence[NodeLink]) -> None:
+    def _measure_links(self, in_use: OpenKey, links: Sequence[NodeLink]) -> None:
         recent = self._recent
         chain_id = self._chain_id
-        stall = None
         for report in filter(None, (link.measure(chain_id) for link in links)):
             before = recent.nodes.links[chain_id].get((in_use.guards.others.me, report.address))
             if before is not None and before.round_trip < STALL_SECONDS <= report.round_trip:
@@ -138,19 +154,29 @@ class ChainWatch:
                     chain_id, Stall(Stage.NODE_LINK, detail), (PAUSES + 1) * report.round_trip + _LINK_SECONDS
                 )
             recent.record_link(report)
+
+    def _note_unserved(self, now: float, in_use: OpenKey) -> None:
+        """Record why no replica is serving a node, so that the blocks that are missed meanwhile get a cause."""
+        recent = self._recent
+        chain_id = self._chain_id
+        has_seen_activity = bool(self._blocks.shown) or recent.requests.quiet_seconds(chain_id) < math.inf
+        stall = None
         self._is_waiting = False
-        if (self._blocks.shown or recent.requests.quiet_seconds(chain_id) < math.inf) and not in_use.is_served:
+        self._is_ignored = False
+        if has_seen_activity and not in_use.is_served:
             stall = why_unserved(in_use, recent.writes.failed_disks, recent.nodes.links[chain_id].values())
             self._is_waiting = stall is None
-        is_complete = self._is_waiting and not any(member.is_offline for member in in_use.availability.participants)
-        self._is_ignored = is_complete and node_served_elsewhere(in_use.nodes) is not None
+        if self._is_waiting and not any(member.is_offline for member in in_use.availability.participants):
+            self._is_ignored = node_served_elsewhere(in_use.nodes) is not None
         if stall is not None:
+            # A new outage began at some point since the last check, so assume the middle.
             seconds = now - self._measured_at if self._was_unserved else _LINK_SECONDS / 2
             recent.record_span(chain_id, stall, seconds, share=False)
         self._measured_at = now
         self._was_unserved = stall is not None
 
     def _note_blocks(self, keys: Sequence[OpenKey], chains: int) -> None:
+        """Record the blocks of each key's highest endpoint, unless another endpoint contradicts it."""
         node_height = max(self._recent.nodes.heights[self._chain_id].values(), default=self._signed_at_start)
         followed = []
         for key in keys:

@@ -55,7 +55,9 @@ class HistoryWriter:
             full, error = await asyncio.to_thread(self._write)
             if error is not None and reported.should_log(str(error), time.monotonic()):
                 self._log.warning("cannot write the history to disk", reason=str(error))
-            problem = full or (error and DiskUnwritable(history.path.parent, str(error.strerror)))
+            problem: Problem | None = full
+            if problem is None and error is not None:
+                problem = DiskUnwritable(history.path.parent, str(error.strerror))
             self.problems = (problem,) if problem else ()
             await asyncio.sleep(HISTORY_SECONDS * self._replica.slowdown)
 
@@ -100,6 +102,6 @@ def _check_space(directory: Path) -> DiskFull | None:
     usage = os.statvfs(directory)
     if usage.f_files and not usage.f_favail:  # Some file systems do not count inodes.
         return DiskFull(directory, "inodes")
-    return (
-        DiskFull(directory, "space") if usage.f_blocks and usage.f_bavail * usage.f_frsize < _MIN_FREE_BYTES else None
-    )
+    if usage.f_blocks and usage.f_bavail * usage.f_frsize < _MIN_FREE_BYTES:
+        return DiskFull(directory, "space")
+    return None

@@ -367,7 +367,6 @@ RULES: Final[tuple[Headline | Cause | Reported, ...]] = (
         when=lambda facts: facts.chain.jail == "Jailed", code=Code.JAILED, reasons=lambda facts: [facts.chain.notice]
     ),
     # ------------------------------------------------------------------------------ problems that do not stop the votes
-    Headline(Outcome.CAN_SIGN, when=lambda facts: facts.chain.alarm, extent=wording.prospects),
     # Only the next two rows are green. They need evidence from the chain, and nothing to repair.
     Headline(
         Outcome.CAN_SIGN,

@@ -10,7 +10,7 @@ from collections.abc import Collection, Container, Mapping
 
 from cmkms.common.reports import LinkReport, NodeSeen, Stage, Stall
 from cmkms.monitoring.health import ClusterView, why_unable
-from cmkms.problems import all_of, text_of
+from cmkms.problems import text_of
 from cmkms.problems.guards import Silent
 from cmkms.problems.signing import QuorumAwaitsBlock
 from cmkms.replica.key.open_key import OpenKey
@@ -20,14 +20,18 @@ from cmkms.signing.pending_votes import PendingRequest
 def why_held(key: OpenKey, pending: PendingRequest, failed_disks: Container[str]) -> Stall:
     """Return why a request is still pending. `failed_disks` names the replicas on which a guard's write has failed."""
     view = key.situation
-    vote = pending.vote
-    if (stopped := key.custody.problem or key.rivals.why_stopped) or key.on_chain.is_confirming:
-        return Stall(Stage.CUSTODY, stopped.diagnosis if stopped else "another signer may be using this key")
+    vote = pending.vote  # None unless this replica leads, and has asked the guards.
+    if stopped := key.custody.problem or key.rivals.why_stopped:
+        return Stall(Stage.CUSTODY, stopped.diagnosis)
+    if key.on_chain.is_confirming:
+        return Stall(Stage.CUSTODY, "another signer may be using this key")
     if key.guards.is_closed:
         return Stall(Stage.MEMBERSHIP, text_of(view.precondition))
     if pending.stage is Stage.KEY_STORE:
         return Stall(Stage.KEY_STORE, text_of(key.key_notice))
-    if stall := (vote is not None and _held_by_guards(key)) or _stall_of_cluster(view, failed_disks):
+    if vote is not None and (stall := _held_by_guards(key)):
+        return stall
+    if stall := _stall_of_cluster(view, failed_disks):
         return stall
     if vote is not None:
         silent = ", ".join(member.replica for member in view.participants if member.replica not in vote.accepted)
@@ -65,8 +69,9 @@ def _held_by_guards(key: OpenKey) -> Stall | None:
     holding = quorum.not_ready
     if (silent := key.skipped_heights.waiting) is not None:
         return Stall(Stage.VERIFICATION, f"the guards were waiting for {', '.join(silent.nodes)}")
-    guards = f"{', '.join(sorted(holding))} {next(iter(holding.values()))}"
-    return Stall(Stage.VERIFICATION, "; ".join(filter(None, (guards, text_of(all_of(key.rpc_problems))))))
+    first_reason = next(iter(holding.values()))
+    guards = f"{', '.join(sorted(holding))} {first_reason}"
+    return Stall(Stage.VERIFICATION, "; ".join([guards, *map(str, key.rpc_problems)]))
 
 
 def _stall_of_cluster(view: ClusterView, failed_disks: Container[str]) -> Stall | None:
@@ -79,5 +84,5 @@ def _stall_of_cluster(view: ClusterView, failed_disks: Container[str]) -> Stall 
         return Stall(Stage.KEY_STORE, obstacle.diagnosis)
     if isinstance(view.precondition, QuorumAwaitsBlock):
         return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")
-    is_disk = sum(member.replica not in failed_disks for member in view.participants) < view.needed
-    return Stall(Stage.FAILED_DISK if is_disk else Stage.QUORUM, obstacle.diagnosis)
+    working_disks = sum(member.replica not in failed_disks for member in view.participants)
+    return Stall(Stage.FAILED_DISK if working_disks < view.needed else Stage.QUORUM, obstacle.diagnosis)

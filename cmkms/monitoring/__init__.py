@@ -1,4 +1,4 @@
-"""Observability: status, health checks, logging, Prometheus metrics and event history.
+"""Observability: the status format, and the recorders behind the log, the metrics and the event history.
 
 Nothing in this package may delay or prevent a signature.
 """

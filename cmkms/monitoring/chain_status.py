@@ -305,8 +305,10 @@ class ChainStatus(ChainHealth, frozen=True):
     @property
     def signed_height(self) -> int:
         """The height of the last signature or, if that is unknown, of the last vote that a quorum has recorded."""
-        is_unused = (self.next.round, self.next.step) == (0, Step.PROPOSE)
-        return self.last_signed.height if self.last_signed else max(self.next.height - is_unused, 0)
+        if self.last_signed:
+            return self.last_signed.height
+        is_new_height = (self.next.round, self.next.step) == (0, Step.PROPOSE)
+        return max(self.next.height - 1, 0) if is_new_height else self.next.height
 
     def needs_proof(self, replica: str) -> bool:
         return self.proof is not None and any(one.replica == replica and one.needs_proof for one in self.proof.guards)

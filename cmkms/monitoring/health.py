@@ -90,13 +90,11 @@ def fault_tolerance(
     participants: tuple[Participant, ...], needed: int, shared: bool, hears: tuple[tuple[str, frozenset[str]], ...]
 ) -> int:
     """Return how many replicas can fail, in any combination, without stopping signing."""
-    lost = 0
-    while lost < len(participants) and all(
-        _signs(tuple(member for member in participants if member not in failed), needed, shared, dict(hears))
-        for failed in combinations(participants, lost + 1)
-    ):
-        lost += 1
-    return lost
+    for tolerance in range(len(participants)):
+        survivors = combinations(participants, len(participants) - tolerance - 1)  # One more replica has failed.
+        if not all(_signs(group, needed, shared, dict(hears)) for group in survivors):
+            return tolerance
+    return len(participants)
 
 
 def _signs(
@@ -113,7 +111,8 @@ def _signs(
             for member in participants
             if not member.is_offline and (member is leader or member.replica in reached)
         ]
-        if _count_available(reachable, shared) >= needed and any(not member.node for member in reachable):
+        reaches_node = any(member.node is None for member in reachable)
+        if reaches_node and _count_available(reachable, shared) >= needed:
             return True
     return False
 

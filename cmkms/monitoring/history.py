@@ -41,7 +41,7 @@ from cmkms.monitoring.history_log import (
 from cmkms.monitoring.missed_blocks import STREAK, MissRun
 from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
 from cmkms.monitoring.repeat_filter import RepeatFilter
-from cmkms.monitoring.status import NodeStatus, describe_guard
+from cmkms.monitoring.status import NodeStatus, PeerStatus, describe_guard
 from cmkms.monitoring.summaries import mask_chain_id, mask_variable_parts, name_some
 from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
@@ -98,7 +98,7 @@ class _MergedEntry(Struct):
     position: int
     entry: HistoryEntry
     subjects: dict[str, str]
-    after: str
+    suffix: str
 
 
 class _Misses(NamedTuple):
@@ -108,6 +108,11 @@ class _Misses(NamedTuple):
     blocks: int
     run: MissRun
     position: int
+
+    def is_continued_by(self, miss: MissRun, now: float) -> bool:
+        if miss.cause is not self.run.cause or miss.first <= self.run.last:
+            return False
+        return miss.first == self.run.last + 1 or now - self.when < _MISSES_MERGE_SECONDS
 
 
 class History:
@@ -166,33 +171,36 @@ class History:
         return is_kept
 
     def _note_chain(
-        self, topic: Topic, chain_id: str, kind: Kind, before: str, after: str = "", *, what: str = ""
+        self, topic: Topic, chain_id: str, kind: Kind, prefix: str, suffix: str = "", *, subject: str = ""
     ) -> None:
-        """Add an entry about one chain, or merge the chain into a recent entry for the same event."""
-        what = what or chain_id
+        """Add an entry about one chain, or merge the chain into a recent entry for the same event.
+
+        The text is the `subject`, which defaults to the chain ID, between `prefix` and `suffix`.
+        """
+        subject = subject or chain_id
         now = self._clock()
         recent = self._merged[topic]
-        of_any_chain = mask_chain_id(chain_id, after)
-        key = kind, before, mask_variable_parts(of_any_chain)
-        merged = recent.get(key)
+        general_suffix = mask_chain_id(chain_id, suffix)
+        event = kind, prefix, mask_variable_parts(general_suffix)
+        merged = recent.get(event)
         if merged is not None and now - merged.when <= _MERGE_SECONDS and chain_id not in merged.subjects:
-            merged.subjects[chain_id] = what
-            if merged.after != of_any_chain:
-                merged.after = mask_variable_parts(of_any_chain)
-            text = f"{before}{name_some([*merged.subjects.values()])}{merged.after}"
+            merged.subjects[chain_id] = subject
+            if merged.suffix != general_suffix:  # The chains differ in a height or an address.
+                merged.suffix = mask_variable_parts(general_suffix)
+            text = f"{prefix}{name_some([*merged.subjects.values()])}{merged.suffix}"
             if self._revise(merged.position, replace(merged.entry, text=text[:_MAX_CHARS])):
                 return
-        entry = HistoryEntry(rfc3339(now), kind, (before + what + after)[:_MAX_CHARS], topic=topic)
-        recent.pop(key, None)
-        recent[key] = _MergedEntry(now, self._add(entry), entry, {chain_id: what}, of_any_chain)
+        entry = HistoryEntry(rfc3339(now), kind, (prefix + subject + suffix)[:_MAX_CHARS], topic=topic)
+        position = self._add(entry)
+        recent.pop(event, None)  # Reinserting it keeps the oldest event first.
+        recent[event] = _MergedEntry(now, position, entry, {chain_id: subject}, general_suffix)
         if len(recent) > _MAX_MERGED:  # Peers can report any number of events.
             del recent[next(iter(recent))]
 
     def _topic_of(self, member: str, if_local: Topic) -> Topic:
         """Return the topic of an event that we know about only from the replica on which it happened."""
-        return (
-            if_local if self._previous_status is not None and member == self._previous_status.id else reports_of(member)
-        )
+        is_local = self._previous_status is not None and member == self._previous_status.id
+        return if_local if is_local else reports_of(member)
 
     def announce(self, seconds: int) -> None:
         """Announce a maintenance window that starts now, or end the current window if `seconds` is 0."""
@@ -201,7 +209,9 @@ class History:
 
     def maintain(self, window: Maintenance, topic: Topic = MAINTENANCE) -> None:
         """Apply a maintenance announcement from any replica, if it is the newest one."""
-        if window <= self.maintenance or self._is_future(window) or window.until > window.said + MAINTENANCE_SECONDS:
+        if window <= self.maintenance or self._is_future(window):
+            return
+        if window.until > window.said + MAINTENANCE_SECONDS:
             return
         self._announced = window
         ends = f"until {to_minute(rfc3339(window.until))} UTC" if window.until > window.said else "ended"
@@ -215,10 +225,11 @@ class History:
     @property
     def is_steady(self) -> bool:
         """Whether every chain could sign at the last check, and either had a node or was recorded as having none."""
-        return self._previous_status is not None and all(
-            chain.can_sign and not 0 < self._no_node[chain.chain_id] < _NO_NODE_CHECKS
-            for chain in self._previous_status.chains
-        )
+        if self._previous_status is None:
+            return False
+        chains = self._previous_status.chains
+        is_losing_node = any(0 < self._no_node[chain.chain_id] < _NO_NODE_CHECKS for chain in chains)
+        return not is_losing_node and all(chain.can_sign for chain in chains)
 
     def check_disks(self, disks: Mapping[str, float]) -> None:
         """Add an entry when a disk becomes slow or recovers. `disks` maps replicas to write latency in seconds."""
@@ -250,7 +261,9 @@ class History:
     def _check_jail(self, chain: ChainStatus) -> None:
         """Add an entry when the validator is jailed, tombstoned or unjailed, including a jailing before startup."""
         name = chain.chain_id
-        if chain.on_chain is None or not chain.on_chain.shows_jail or chain.jail == self._jails.get(name, ""):
+        if chain.on_chain is None or not chain.on_chain.shows_jail:
+            return
+        if chain.jail == self._jails.get(name, ""):
             return
         self._jails[name] = chain.jail
         if chain.jail:
@@ -261,12 +274,14 @@ class History:
     def _check_chain(self, chain: ChainStatus, *, served: int) -> None:
         """Add an entry when a signing outage or the lack of a node persists for several checks, and when it ends."""
         name = chain.chain_id
-        checks = 0 if chain.can_sign else self._failed_checks.get(name, 0) + 1
-        if chain.operator_task and self._failed_checks.get(name, 0) >= _UNABLE_CHECKS:
-            checks = self._failed_checks[name] + 1  # The outage lasts until the operator has acted.
+        checks_before = self._failed_checks.get(name, 0)
+        was_recorded = checks_before >= _UNABLE_CHECKS
+        # A recorded outage lasts until the operator has acted.
+        is_outage = not chain.can_sign or (was_recorded and chain.operator_task)
+        checks = checks_before + 1 if is_outage else 0
         if checks == _UNABLE_CHECKS:
             self._note_chain(HEALTH, name, "bad", "Cannot sign for ", f": {chain.waiting_for}")
-        elif not checks and self._failed_checks.get(name, 0) >= _UNABLE_CHECKS:
+        elif was_recorded and not is_outage:
             self._note_chain(HEALTH, name, "good", "Signing resumed for ")
         self._failed_checks[name] = checks
         # A partitioned replica cannot sign or see its peers' nodes, so do not report a missing node as well.
@@ -279,20 +294,25 @@ class History:
 
     def _compare_chains(self, before: NodeStatus, after: NodeStatus) -> None:
         replicas = {replica.id: replica for replica in before.replicas}
-        configured = {chain.chain_id for chain in after.chains}
         for replica in after.replicas:
-            states = {guard.chain_id: guard.state for guard in replicas.get(replica.id, replica).guards}
-            for guard in replica.guards if replica.connected else ():
-                if guard.chain_id in configured and guard.state != states.get(guard.chain_id, guard.state):
-                    why = f": {guard.reason}" if guard.reason else ""
-                    state = describe_guard(guard.state)
-                    kind = _KINDS.get(guard.state, "doubt")
-                    # A peer cannot disable the local guard, but its membership changes cause the other states.
-                    topic = self._topic_of(replica.id, LOCAL if guard.state == "fused" else MEMBERSHIP)
-                    self._note_chain(topic, guard.chain_id, kind, f"Guard on {replica.id} for ", f": {state}{why}")
+            if replica.connected and replica.id in replicas:
+                self._compare_guards(replicas[replica.id], replica, {*after.chain_ids})
         chains = {chain.chain_id: chain for chain in before.chains}
         for chain in after.chains:
-            self._compare_chain(chains.get(chain.chain_id, chain), chain)
+            if chain.chain_id in chains:
+                self._compare_chain(chains[chain.chain_id], chain)
+
+    def _compare_guards(self, before: PeerStatus, after: PeerStatus, configured: set[str]) -> None:
+        states = {guard.chain_id: guard.state for guard in before.guards if guard.chain_id in configured}
+        for guard in after.guards:
+            if guard.chain_id not in states or guard.state == states[guard.chain_id]:
+                continue
+            reason = f": {guard.reason}" if guard.reason else ""
+            state = describe_guard(guard.state)
+            kind = _KINDS.get(guard.state, "doubt")
+            # A peer cannot disable the local guard, but its membership changes cause the other states.
+            topic = self._topic_of(after.id, LOCAL if guard.state == "fused" else MEMBERSHIP)
+            self._note_chain(topic, guard.chain_id, kind, f"Guard on {after.id} for ", f": {state}{reason}")
 
     def _compare_chain(self, before: ChainStatus, after: ChainStatus) -> None:
         name = after.chain_id
@@ -305,10 +325,10 @@ class History:
         old = _warnings(before)
         new = _warnings(after)
         for code in sorted(old.keys() ^ new.keys()):
-            kind: Kind = "doubt" if code in new else "note"
-            self._note_chain(
-                HEALTH, name, kind, "", f": {new[code]}" if code in new else f": no longer reported: {old[code]}"
-            )
+            if code in new:
+                self._note_chain(HEALTH, name, "doubt", "", f": {new[code]}")
+            else:
+                self._note_chain(HEALTH, name, "note", "", f": no longer reported: {old[code]}")
         if after.guard.generation > before.guard.generation:
             signers = f"{', '.join(after.guard.members)} (membership version {after.guard.generation})"
             self._note_chain(MEMBERSHIP, name, "note", "", f": the members are now {signers}")
@@ -318,54 +338,48 @@ class History:
         event = request.event
         if event.is_routine_refusal or (event.is_signed and request.waited < LATE_SECONDS):
             return
-        name = event.chain_id
-        what = f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
+        chain_id = event.chain_id
+        subject = f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
         topic = self._topic_of(request.at, REQUESTS)
         kind: Kind = "bad"
         if event.result == "refused" and event.reason == "sealed":
             # The operator has blocked these heights.
             kind = "note"
-            what = name
-            before = "Refused for "
-            after = f": {event.detail}"
+            subject = chain_id
+            prefix = "Refused for "
+            suffix = f": {event.detail}"
         elif event.result == "refused":
-            before = "Refused: "
-            after = f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
+            prefix = "Refused: "
+            suffix = f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
             if event.reason == "regression":
                 # One of two nodes may lag permanently, which is harmless.
-                last = self._last_regression.get((topic, name), -_LAG_REPEAT_SECONDS)
-                self._last_regression[topic, name] = request.when
+                last = self._last_regression.get((topic, chain_id), -_LAG_REPEAT_SECONDS)
+                self._last_regression[topic, chain_id] = request.when
                 if request.when - last < _LAG_REPEAT_SECONDS:
                     return
                 kind = "doubt"
         elif event.result == "gone":
-            before = "No signature: "
-            after = f": {event.detail or 'the node hung up'}"
-            what += f" within {event.seconds:.1f} s"
+            prefix = "No signature: "
+            suffix = f": {event.detail or 'the node hung up'}"
+            subject += f" within {event.seconds:.1f} s"
         else:
             kind = "doubt"
-            before = "Late: "
-            after = ""
-            what += f" was signed after {duration(request.waited)}"
+            prefix = "Late: "
+            suffix = ""
+            subject += f" was signed after {duration(request.waited)}"
         # A node retries unanswered requests, so record each one only once.
-        place = None if event.reason == "sealed" else (event.kind, event.height, event.round)
-        if self._requests[topic, name].should_log((event.result, event.reason, place), request.when) == 1:
-            self._note_chain(topic, name, kind, before, after, what=what)
+        vote = None if event.reason == "sealed" else (event.kind, event.height, event.round)
+        if self._requests[topic, chain_id].should_log((event.result, event.reason, vote), request.when) == 1:
+            self._note_chain(topic, chain_id, kind, prefix, suffix, subject=subject)
 
     def missed(self, chain_id: str, miss: MissRun) -> None:
         """Add a missed block to the chain's latest entry if that is recent and has the same cause, or start one."""
         now = self._clock()
         before = self._misses.get(chain_id)
-        is_continued = (
-            before is not None
-            and before.run.cause is miss.cause
-            and before.run.last < miss.first
-            and (before.run.last + 1 == miss.first or now - before.when < _MISSES_MERGE_SECONDS)
-        )
         count = 1
         run = miss
         position = None
-        if before is not None and is_continued:
+        if before is not None and before.is_continued_by(miss, now):
             count = before.blocks + 1
             run = replace(before.run, last=miss.last, detail=miss.detail or before.run.detail)
             position = before.position
@@ -383,6 +397,7 @@ class History:
         with suppress(OperatorError):
             kept = read_history(self.path)
         self._log.prepend(kept)
+        # Resume the latest maintenance window. Only an entry about one has `until`.
         windows = (Maintenance(int(unix(entry.time) or 0), entry.until) for entry in kept if entry.until)
         self._announced = max([self.maintenance, *(window for window in windows if not self._is_future(window))])
 
@@ -433,14 +448,20 @@ def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str,
 
 
 def _warnings(chain: ChainStatus) -> Mapping[str, str]:
-    known = chain.inclusion
-    is_news = known and known.code and known.is_overdue and chain.can_sign and not chain.missing
-    return {**chain.warnings, known.code: known.text} if known and is_news else chain.warnings
+    """Return a chain's warnings by code, together with the reason that votes are overdue."""
+    if not chain.can_sign or chain.missing:
+        return chain.warnings  # The outage has an entry of its own.
+    inclusion = chain.inclusion
+    if inclusion and inclusion.code and inclusion.is_overdue:
+        return {**chain.warnings, inclusion.code: inclusion.text}
+    return chain.warnings
 
 
 def _lost_sight_of_set(before: ChainStatus, after: ChainStatus) -> bool:
     """Return True if the key was outside the validator set, and RPC no longer shows whether it still is."""
-    return bool(before.on_chain and before.on_chain.is_outside and not (after.on_chain and after.on_chain.shows_set))
+    was_outside = before.on_chain is not None and before.on_chain.is_outside
+    shows_set = after.on_chain is not None and after.on_chain.shows_set
+    return was_outside and not shows_set
 
 
 def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:

@@ -86,17 +86,19 @@ class HistoryLog:
 
     def latest(self, count: int, since: str) -> tuple[HistoryEntry, ...]:
         """Return the newest entries first. If more than `count` are from `since` or later, the topics take turns."""
-        ranked = [
-            (turn if entry.time >= since else count, -position, entry)
-            for entries in tuple(self._topics.values())
-            for turn, (position, entry) in enumerate(islice(reversed(entries.items()), count))
-        ]
-        return tuple(entry for _, _, entry in sorted(sorted(ranked)[:count], key=lambda one: one[1]))
+        candidates: dict[int, HistoryEntry] = {}
+        turns: dict[int, int] = {}
+        for entries in tuple(self._topics.values()):
+            for turn, (position, entry) in enumerate(islice(reversed(entries.items()), count)):
+                candidates[position] = entry
+                turns[position] = turn if entry.time >= since else count  # An older entry waits until last.
+        chosen = sorted(candidates, key=lambda position: (turns[position], -position))[:count]
+        return tuple(candidates[position] for position in sorted(chosen, reverse=True))
 
     def add(self, entry: HistoryEntry) -> int:
         """Append an entry and return its position."""
         position = self._next
-        self._next = self._next + 1
+        self._next += 1
         self._topics[entry.topic][position] = entry
         self._trim(entry.topic)
         return position
@@ -119,11 +121,14 @@ class HistoryLog:
             self._topics[topic] = entries | self._topics[topic]
 
     def _trim(self, topic: Topic) -> None:
-        while len(self._topics[topic]) > (_MAX_PER_FIXED_TOPIC if topic in _FIXED_TOPICS else _MAX_PER_PEER_TOPIC):
+        limit = _MAX_PER_FIXED_TOPIC if topic in _FIXED_TOPICS else _MAX_PER_PEER_TOPIC
+        while len(self._topics[topic]) > limit:
             self._evict(topic)
-        about_peers = {one: entries for one, entries in tuple(self._topics.items()) if one not in _FIXED_TOPICS}
-        for _ in range(sum(map(len, about_peers.values())) - _MAX_ABOUT_PEERS):
-            self._evict(max(about_peers, key=lambda one: len(about_peers[one])))
+        about_peers = {name: entries for name, entries in tuple(self._topics.items()) if name not in _FIXED_TOPICS}
+        excess = sum(map(len, about_peers.values())) - _MAX_ABOUT_PEERS
+        for _ in range(excess):
+            largest = max(about_peers, key=lambda name: len(about_peers[name]))
+            self._evict(largest)
 
     def _evict(self, topic: Topic) -> None:
         """Remove the last entry of the busiest day in the older half of a topic.

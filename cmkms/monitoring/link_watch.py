@@ -40,25 +40,38 @@ class LinkWatch:
 
         `is_waiting` means that a node accepts connections but uses none, and `is_ignored` that this has lasted.
         """
-        recent = self._recent
         now = self._recent.clock()
         served = [pulse for pulse in pulses if pulse.served_since is not None]
         is_unbroken = now - self._end <= REACH_LAG_SECONDS
         # A hung node leaves the replicas in its backlog, but so do a hung relay and a node that has a dead connection.
-        is_hung = is_waiting and (is_unbroken or is_ignored) and not (self._silent and self._silent.is_relay)
-        best = min(pulses if is_hung else served, key=lambda pulse: pulse.silence, default=None)
-        if best is not None and best.silence > _GAP_SECONDS:
-            self._end = -inf
-            self._silent = best
-        elif best is not None:
-            self._end = now - best.silence
-            before = self._served
-            self._served = {one.served_since for one in served}
-            if not is_unbroken or (served and before.isdisjoint(self._served)):
-                self._start = self._end
-            recent.record_reach(self._chain_id, Period(max(self._start, recent.pause.end), self._end))
-        if self._silent is None or recent.unreached_seconds(self._chain_id) < REACH_LAG_SECONDS:
+        is_relay_silent = self._silent is not None and self._silent.is_relay
+        is_node_hung = is_waiting and not is_relay_silent and (is_unbroken or is_ignored)
+        candidates = pulses if is_node_hung else served
+        if candidates:
+            liveliest = min(candidates, key=lambda pulse: pulse.silence)
+            if liveliest.silence > _GAP_SECONDS:
+                self._end = -inf
+                self._silent = liveliest
+            else:
+                self._record_alive(now - liveliest.silence, served, is_unbroken=is_unbroken)
+        self._record_silence(now)
+
+    def _record_alive(self, until: float, served: Sequence[Pulse], *, is_unbroken: bool) -> None:
+        """Extend the current period, or begin a new one after a gap or a reconnection."""
+        connections = {pulse.served_since for pulse in served}  # That time identifies a connection.
+        has_reconnected = bool(connections) and connections.isdisjoint(self._served)
+        self._served = connections
+        if has_reconnected or not is_unbroken:
+            self._start = until
+        self._end = until
+        self._recent.record_reach(self._chain_id, Period(max(self._start, self._recent.pause.end), until))
+
+    def _record_silence(self, now: float) -> None:
+        """Blame the link for as long as a connection is silent and no replica reaches a node."""
+        if self._silent is None:
+            return
+        if self._recent.unreached_seconds(self._chain_id) < REACH_LAG_SECONDS:
             self._silent = None
-        elif now - recent.pause.end > _GAP_SECONDS:  # After a pause, the pings may still be unread.
+        elif now - self._recent.pause.end > _GAP_SECONDS:  # After a pause, the pings may still be unread.
             stall = Stall(Stage.NODE_LINK, f"nothing arrived from {self._silent.address}")
-            recent.record_span(self._chain_id, stall, REACH_LAG_SECONDS)
+            self._recent.record_span(self._chain_id, stall, REACH_LAG_SECONDS)

@@ -69,7 +69,7 @@ class _Sink:
         if log_format == "auto":
             log_format = "console" if os.isatty(fd) else "json"
         self._json = log_format == "json"
-        self._colours = log_format == "console"
+        self._colors = log_format == "console"
         self._fd = fd
         self._is_journal = is_journal(fd)
         self._buffer = b""
@@ -97,7 +97,7 @@ class _Sink:
             if len(self._buffer) + len(data) > _MAX_BUFFER_BYTES:
                 self._lost += 1
             else:
-                self._buffer = self._buffer + data
+                self._buffer += data
                 self._lost = 0
             self._flush()
 
@@ -113,7 +113,8 @@ class _Sink:
         """Write as much as the reader will accept without blocking."""
         try:
             while self._buffer and self._poll.poll(0):
-                self._buffer = self._buffer[os.write(self._fd, self._buffer[:_PIECE_BYTES]) :]
+                written = os.write(self._fd, self._buffer[:_PIECE_BYTES])
+                self._buffer = self._buffer[written:]
         except (OSError, RuntimeError):
             # The reader is gone, the disk is full, the descriptor is closed, or a signal handler is polling
             # concurrently (`RuntimeError`).
@@ -138,7 +139,7 @@ class _Sink:
         shown = [f"{key}={_quoted(_escape(str(value)))}" for key, value in fields.items() if key not in hidden]
         name = f"[{level:8}]"
         event = _escape(shorten(event))
-        if self._colours:
+        if self._colors:
             name = f"\x1b[{_COLORS[level]}m{name}\x1b[0m"
             event = f"\x1b[1m{event}\x1b[0m"
         line = " ".join([self._now(), name, event, *shown])
@@ -170,9 +171,9 @@ def _redact(name: str, value: Any) -> Any:
         case bytes() | bytearray() | memoryview():
             return f"{bytes(value[:_SHOWN_BYTES]).hex().upper()}... ({len(value)} bytes)"
         case Mapping():
-            return {str(key): _redact(str(key), one) for key, one in value.items()}
+            return {str(key): _redact(str(key), item) for key, item in value.items()}
         case list() | tuple() | set() | frozenset():
-            return [_redact(name, one) for one in value]
+            return [_redact(name, item) for item in value]
         case _:
             return value
 
@@ -228,12 +229,13 @@ class ChainsLog(Log):
             return
         try:
             loop = asyncio.get_running_loop()
-        except RuntimeError:
+        except RuntimeError:  # This is a worker thread, or the loop has ended.
             super()._log(level, event, fields)
             return
         if not self._events:
             loop.call_soon(self._write)
-        self._events.setdefault((level, event, repr(others)), ([], fields))[0].append(chain)
+        chains, _ = self._events.setdefault((level, event, repr(others)), ([], fields))
+        chains.append(chain)
 
     def _write(self) -> None:
         events = self._events

@@ -108,40 +108,64 @@ class Commit(NamedTuple):
     time: float
     block_seconds: float
 
+    @property
+    def deadline(self) -> float:
+        """The time by which the node must have its precommit."""
+        return self.time + grace_seconds(self.block_seconds)
+
 
 def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[MissCause, str]:
     """Return why the block at `height` lacks our precommit. `commit` is None if no node has shown that block."""
-    own = [one for one in evidence.requests if one.event.height == height and one.event.kind != "proposal"]
-    if (commit := commit or _estimate_commit(height, own, evidence)) is None:
+    votes = [vote for vote in evidence.requests if vote.event.height == height and vote.event.kind != "proposal"]
+    commit = commit or _estimate_commit(height, votes, evidence)
+    if commit is None:
         return _UNRECORDED
-    precommits = (one for one in own if one.event.kind == "precommit" and one.event.is_signed)
-    in_round = (one for one in precommits if commit.round in {None, one.event.round})
-    signed = min(in_round, key=lambda one: one.received_at, default=None)
-    deadline = commit.time + grace_seconds(commit.block_seconds)
+    precommits = (vote for vote in votes if vote.event.kind == "precommit" and vote.event.is_signed)
+    in_round = (vote for vote in precommits if commit.round in {None, vote.event.round})
+    signed = min(in_round, key=lambda vote: vote.received_at, default=None)
     # Refusing a request that came too late anyway costs nothing.
-    refused = [one.event for one in own if one.asked_at < deadline and one.event.reason in _REFUSALS]
+    refused = [vote.event for vote in votes if vote.asked_at < commit.deadline and vote.event.reason in _REFUSALS]
     # Nor does a prevote that went to another node.
     refused = [event for event in refused if event.kind == "precommit" or not event.is_routine_refusal]
     if signed is None and refused:
         return _REFUSALS[refused[-1].reason], refused[-1].detail
     if delay := _find_delay(commit, signed, evidence):
         return delay
-    is_reached = any(start <= commit.time - _CATCH_UP_SECONDS and deadline <= end for start, end in evidence.reached)
-    if not is_reached and (signed is None or signed.received_at >= deadline):
-        return _UNRECORDED if commit.time < evidence.since else UNPROVEN
+    return _blame_node(height, commit, signed, evidence)
+
+
+def _blame_node(
+    height: int, commit: Commit, signed: CompletedRequest | None, evidence: Evidence
+) -> tuple[MissCause, str]:
+    """Return the cause of a miss for which the signer neither refused nor delayed the vote."""
+    deadline = commit.deadline
+    is_recorded = commit.time >= evidence.since
+    was_reachable = any(start <= commit.time - _CATCH_UP_SECONDS and deadline <= end for start, end in evidence.reached)
+    was_in_time = signed is not None and signed.received_at < deadline
+    if not was_in_time and not was_reachable:
+        return UNPROVEN if is_recorded else _UNRECORDED
     if signed is not None:
         stages = f"no stage of signing explains it ({describe_stages(evidence.timeline_of(signed).seconds)})"
-        late = f"it asked {short_duration(max(0.0, signed.asked_at - commit.time))} after most validators, and {stages}"
-        return (MissCause.NOT_INCLUDED, stages) if signed.received_at < deadline else (MissCause.NODE_LATE, late)
-    # A node that lags may have yet to ask for this vote, but it has recently asked for earlier ones, and late.
-    # Prevotes do not count, because a node that has lost its peers still prevotes nil after a timeout.
-    is_behind = any(
-        one.asked_at > deadline - min(height - one.event.height, _LAGGING_BLOCKS) * commit.block_seconds
-        for one in evidence.requests
-        if one.event.height <= height and one.event.kind == "precommit"
-    )
-    unasked = (MissCause.NODE_LATE, "it is behind the chain") if is_behind else (MissCause.NODE_SILENT, "")
-    return _UNRECORDED if commit.time < evidence.since else unasked
+        if was_in_time:
+            return MissCause.NOT_INCLUDED, stages
+        lateness = short_duration(max(0.0, signed.asked_at - commit.time))
+        return MissCause.NODE_LATE, f"it asked {lateness} after most validators, and {stages}"
+    if not is_recorded:
+        return _UNRECORDED
+    if _is_behind(height, commit, evidence):
+        return MissCause.NODE_LATE, "it is behind the chain"
+    return MissCause.NODE_SILENT, ""
+
+
+def _is_behind(height: int, commit: Commit, evidence: Evidence) -> bool:
+    """Return True if the node, which may have yet to ask for this vote, has recently been late for an earlier one."""
+    for request in evidence.requests:
+        # Prevotes do not count, because a node that has lost its peers still prevotes nil after a timeout.
+        if request.event.kind == "precommit" and request.event.height <= height:
+            blocks_earlier = min(height - request.event.height, _LAGGING_BLOCKS)
+            if request.asked_at > commit.deadline - blocks_earlier * commit.block_seconds:
+                return True
+    return False
 
 
 def _find_delay(commit: Commit, signed: CompletedRequest | None, evidence: Evidence) -> tuple[MissCause, str] | None:
@@ -186,15 +210,16 @@ def _find_earlier_stall(before: float, evidence: Evidence) -> tuple[MissCause, s
     return CAUSE_OF[slowest], timeline.details.get(slowest) or catching_up
 
 
-def _estimate_commit(height: int, own: list[CompletedRequest], evidence: Evidence) -> Commit | None:
+def _estimate_commit(height: int, votes: list[CompletedRequest], evidence: Evidence) -> Commit | None:
     """Date a block by the requests for its height, or else by interpolating between those around it."""
-    before = next((one for one in reversed(evidence.requests) if one.event.height < height), None)
-    after = next((one for one in evidence.requests if one.event.height > height), None)
-    if own:
-        return Commit(None, own[0].asked_at, _LEAD_SECONDS)
+    before = next((request for request in reversed(evidence.requests) if request.event.height < height), None)
+    after = next((request for request in evidence.requests if request.event.height > height), None)
+    if votes:
+        return Commit(None, votes[0].asked_at, _LEAD_SECONDS)
     if before is None:
         return None
-    end, last = (after.asked_at, after.event.height) if after else (evidence.now, height + 1)
+    # Without a later request, assume that the next block is being committed right now.
+    end, end_height = (after.asked_at, after.event.height) if after else (evidence.now, height + 1)
     start = before.when - before.waited
-    block_seconds = max(0.0, end - start) / (last - before.event.height)
+    block_seconds = max(0.0, end - start) / (end_height - before.event.height)
     return Commit(None, start + block_seconds * (height - before.event.height), block_seconds)

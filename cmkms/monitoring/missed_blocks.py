@@ -97,10 +97,13 @@ class Missing(Struct, frozen=True):
 
     def extent(self, report: OnChain | None) -> str:
         """Describe how many blocks were missed and, if the chain says so, how many more it tolerates."""
-        streak = f"{'at least ' * self.is_lower_bound}{self.blocks} in a row"
-        missed = streak if self.of_last is None else f"{self.blocks} of the last {self.of_last}"
-        is_counting = report is not None and report.window and not report.is_jailed
-        return f"{missed}, with {report.misses_left} left until jail" if report and is_counting else missed
+        if self.of_last is not None:
+            missed = f"{self.blocks} of the last {self.of_last}"
+        else:
+            missed = f"at least {self.blocks} in a row" if self.is_lower_bound else f"{self.blocks} in a row"
+        if report is None or not report.window or report.is_jailed:
+            return missed
+        return f"{missed}, with {report.misses_left} left until jail"
 
     @property
     def why(self) -> str:
@@ -135,6 +138,18 @@ class StripBlock(NamedTuple):
     state: BlockState
     run: MissRun | None = None
     is_confirmed: bool = False
+
+
+class _Streak(NamedTuple):
+    """An unbroken series of misses, whatever their causes."""
+
+    first: int
+    last: int
+    since: str
+
+    @property
+    def length(self) -> int:
+        return self.last - self.first + 1
 
 
 class _Provisional(NamedTuple):
@@ -205,11 +220,12 @@ class MissedBlocks:
         self.nil_heights = 0
 
     def requested(self, height: int) -> None:
+        """Record a request at `height`. That height counts as missed until it gets a timely precommit."""
         if height <= self._newest:
             return
-        if self._has_no_gap:
+        if self._has_no_gap:  # We have seen every request, so the node never asked for the heights in between.
             self._in_time |= dict.fromkeys(range(max(self._newest + 1, height - HEIGHTS), height), False)
-        if self._newest:
+        if self._newest:  # The very first height may have been signed before we were watching.
             self._in_time[height] = False
         for old in [*self._in_time][: -HEIGHTS - 1]:
             del self._in_time[old]
@@ -232,18 +248,21 @@ class MissedBlocks:
         if waited < grace_seconds(None) and event.height in self._in_time:
             self._in_time[event.height] = True
             self._precommitted = max(self._precommitted, event.height)
-        if event.height == self._newest and event.block_hash:
+        if event.height != self._newest:
+            return
+        if event.block_hash:
             self.nil_heights = 0
-        elif event.height == self._newest > self._nil_height:
+        elif event.height > self._nil_height:  # Several nil rounds at one height count once.
             self._nil_height = event.height
-            self.nil_heights = self.nil_heights + 1
+            self.nil_heights += 1
 
     def observe(self, blocks: Mapping[int, Block], now: float, max_age: float) -> None:
         """Take note of the blocks from a poll. If the last one was within `max_age` seconds, a higher block is new."""
         if not blocks:
             return
         times = {height: block.time for height, block in blocks.items() if block.time is not None}
-        tip = Tip(newest := max(times or blocks), times.get(newest))
+        newest = max(times or blocks)  # Prefer a block whose time is known.
+        tip = Tip(newest, times.get(newest))
         if is_reset(self._tip, tip):
             self._forget_requests()
             self.forget_blocks()
@@ -252,12 +271,13 @@ class MissedBlocks:
             self._delays.append(now - tip.time)
         self.block_seconds = estimate_block_seconds(times)
         signed = {height: block for height, block in blocks.items() if block.presence is Presence.SIGNED}
-        own = max((height for height, block in signed.items() if not block.is_hearsay), default=0)
-        if own > self.included.height:
+        included = max((height for height, block in signed.items() if not block.is_hearsay), default=0)
+        if included > self.included.height:
             # Seeing a block appear dates it however wrong this host's clock is.
-            is_new = own > self._tip.height > 0 and now - self._observed_at <= max_age
-            age = (newest - own) * self.block_seconds if is_new else abs(self._wall() - times.get(own, 0.0))
-            self.included = Tip(own, now - age)
+            was_watching = self._tip.height > 0 and now - self._observed_at <= max_age
+            is_new = was_watching and included > self._tip.height
+            age = (newest - included) * self.block_seconds if is_new else abs(self._wall() - times.get(included, 0.0))
+            self.included = Tip(included, now - age)
         self._note_proposals(signed)
         self.shown = {height: block for height, block in blocks.items() if block.presence is not Presence.UNKNOWN}
         self._tip = tip
@@ -271,17 +291,22 @@ class MissedBlocks:
                 self._provisional.pop(height, None)
 
     def _note_proposals(self, signed: Mapping[int, Block]) -> None:
-        proposed = {height: signed[height].round == round_ for height, round_ in self._proposed if height in signed}
-        turns = {height: False for height, block in signed.items() if block.lost_turn} | proposed
-        succeeded = max((height for height, is_committed in turns.items() if is_committed), default=0)
-        self.lost_proposals = {one for one in sorted({*self.lost_proposals, *turns})[-HEIGHTS:] if one > succeeded}
+        """Update `lost_proposals`. A turn to propose succeeded if the block was committed in that round."""
+        has_succeeded = {height: False for height, block in signed.items() if block.lost_turn}
+        for height, round_ in self._proposed:
+            if height in signed:
+                has_succeeded[height] = signed[height].round == round_
+        last_success = max((height for height in has_succeeded if has_succeeded[height]), default=0)
+        turns = sorted({*self.lost_proposals, *has_succeeded})[-HEIGHTS:]
+        self.lost_proposals = {height for height in turns if height > last_success}
 
     def infer(self, now: float, *, is_blind: bool) -> None:
         """Update what the requests suggest about the heights above the last block, while no node shows the chain."""
         suggested = set()
         if is_blind:
             self.block_seconds = estimate_block_seconds(dict(self._signed_at))
-            suggested = {one for one, ok in self._in_time.items() if not ok and self._tip.height < one < self._newest}
+            unsigned = (height for height, is_in_time in self._in_time.items() if not is_in_time)
+            suggested = {height for height in unsigned if self._tip.height < height < self._newest}
         for height in self._provisional.keys() - suggested - self.shown.keys():
             if height > self._confirmed:
                 del self._provisional[height]  # A peer has reported the signature, or a node is responding again.
@@ -309,17 +334,13 @@ class MissedBlocks:
             is_final = now - seen_at >= (_SETTLE_SECONDS if is_confirmed else _INFERRED_SETTLE_SECONDS)
             if not (is_confirmed or is_final):
                 continue  # Nothing shows its cause yet, and finding one on every tick would delay votes.
-            block = self.shown.get(height)
-            commit = None
-            if block is not None and block.time is not None and offset is not None:
-                commit = Commit(block.round, block.time + offset, self.block_seconds)
-            since = rfc3339(self._wall() - (now - commit.time if commit else 0.0))
-            run = MissRun(height, height, *attribute(height, commit, evidence), since)
+            run = self._attribute(height, offset, evidence)
             awaits_proof = is_confirmed and run.is_unproven and now - seen_at < REACH_LAG_SECONDS
             if is_final and not awaits_proof:
                 del self._provisional[height]
                 settled.append(run)
             else:
+                # A peer's report may still change such a cause, so until then the miss continues the previous run.
                 is_open = awaits_proof or run.cause in _NOT_ASKED
                 if is_open and previous is not None and previous.last == height - 1 and not previous.is_unproven:
                     run = replace(run, cause=previous.cause, detail=previous.detail)
@@ -328,11 +349,19 @@ class MissedBlocks:
         runs = _joined([*self._settled, *settled])
         self._forgotten = max([self._forgotten, *(run.last for run in runs[:-_MAX_RUNS])])
         self._settled = runs[-_MAX_RUNS:]
-        if settled:
-            first_run, last_height = _streaks(runs)[-1]
-            if last_height - first_run.first + 1 >= STREAK:
-                self.was_missing_at = self._wall()
+        if settled and _streaks(runs)[-1].length >= STREAK:
+            self.was_missing_at = self._wall()
         return settled
+
+    def _attribute(self, height: int, offset: float | None, evidence: Evidence) -> MissRun:
+        """Return one missed block with its cause. `offset` is the result of `_clock_offset`."""
+        block = self.shown.get(height)
+        commit = None
+        if block is not None and block.time is not None and offset is not None:
+            commit = Commit(block.round, block.time + offset, self.block_seconds)
+        age = evidence.now - commit.time if commit else 0.0
+        cause, detail = attribute(height, commit, evidence)
+        return MissRun(height, height, cause, detail, since=rfc3339(self._wall() - age))
 
     def _clock_offset(self, evidence: Evidence) -> float | None:
         """Return this host's time minus the chain's, or None if unknown.
@@ -340,16 +369,15 @@ class MissedBlocks:
         Neither a poll nor our own precommit comes much before the other validators' precommits, so the smallest recent
         difference is the best estimate. This holds however wrong the host's clock is.
         """
-        asked = (
-            request.asked_at - block.time
-            for request in evidence.requests
-            if request.event.kind == "precommit"
-            and (block := self.shown.get(request.event.height)) is not None
-            and block.time is not None
-            and block.round == request.event.round
-            and request.event.is_signed
-        )
-        return min((*self._delays, *asked), default=None)
+        offsets = [*self._delays]
+        for request in evidence.requests:
+            event = request.event
+            if event.kind != "precommit" or not event.is_signed:
+                continue
+            block = self.shown.get(event.height)
+            if block is not None and block.time is not None and block.round == event.round:
+                offsets.append(request.asked_at - block.time)
+        return min(offsets, default=None)
 
     # ---------------------------------------------------------------------------------------------------------- queries
 
@@ -385,31 +413,48 @@ class MissedBlocks:
         """
         if report is not None and 0 < report.window <= HEIGHTS:
             return report.missed, report.window
-        due = {one: not ok for one, ok in self._in_time.items() if one not in self.shown and one != self._newest}
-        due |= {one: block.presence is Presence.MISSED for one, block in self.shown.items() if block.presence.is_due}
-        missed = sum(due[height] for height in sorted(due)[-HEIGHTS:])
-        return min(missed, report.missed) if report is not None and report.window else missed, min(len(due), HEIGHTS)
+        was_missed = {
+            height: not is_in_time for height, is_in_time in self._in_time.items() if height not in self.shown
+        }
+        was_missed.pop(self._newest, None)  # Its precommit may still come.
+        for height, block in self.shown.items():
+            if block.presence.is_due:
+                was_missed[height] = block.presence is Presence.MISSED
+        counted = sorted(was_missed)[-HEIGHTS:]
+        missed = sum(was_missed[height] for height in counted)
+        if report is not None and report.window:
+            missed = min(missed, report.missed)
+        return missed, len(counted)
 
     def missing(self, now: float) -> Missing | None:
         """Return the misses that are going on, if any."""
         if not (runs := self.runs):
             return None
-        last = runs[-1]
-        streaks = _streaks(runs)
-        precommitted = self._precommitted
         is_stale = now - self._missed_at > max(_STALE_SECONDS, _STALE_BLOCKS * self.block_seconds)
-        if precommitted > last.last and is_stale:
+        if is_stale and self._precommitted > runs[-1].last:
             return None
-        first = streaks[-1][0]
-        has_ended = self._not_missed > last.last or precommitted > last.last > self._confirmed
-        if not has_ended and (count := last.last - first.first + 1) >= STREAK:
-            is_lower_bound = self._not_missed < first.first - 1 and last.last <= self._confirmed
-            return Missing(count, None, is_lower_bound, last.cause, last.detail, first.since)
-        start = max(self._not_missed, precommitted - 1, last.last) - RECENT_BLOCKS + 1
-        recent = [(first, end - max(first.first, start) + 1) for first, end in streaks if end >= start]
-        if len(recent) >= _SCATTERED_STREAKS and (count := sum(size for _, size in recent)) >= _SCATTERED_MISSES:
-            return Missing(count, RECENT_BLOCKS, False, last.cause, last.detail, recent[0][0].since)  # noqa: FBT003
-        return None
+        streaks = _streaks(runs)
+        return self._ongoing_streak(streaks[-1], runs[-1]) or self._scattered_misses(streaks, runs[-1])
+
+    def _ongoing_streak(self, streak: _Streak, latest: MissRun) -> Missing | None:
+        if streak.length < STREAK or self._not_missed > streak.last:
+            return None
+        is_confirmed = streak.last <= self._confirmed
+        if not is_confirmed and self._precommitted > streak.last:
+            return None  # Only the requests suggested this streak, so a later signature ends it.
+        is_lower_bound = is_confirmed and self._not_missed < streak.first - 1
+        return Missing(streak.length, None, is_lower_bound, latest.cause, latest.detail, streak.since)
+
+    def _scattered_misses(self, streaks: Iterable[_Streak], latest: MissRun) -> Missing | None:
+        last_block = max(self._not_missed, self._precommitted - 1, latest.last)
+        start = last_block - RECENT_BLOCKS + 1
+        recent = [streak for streak in streaks if streak.last >= start]
+        count = sum(streak.last - max(streak.first, start) + 1 for streak in recent)
+        if len(recent) < _SCATTERED_STREAKS or count < _SCATTERED_MISSES:
+            return None
+        return Missing(
+            count, RECENT_BLOCKS, is_lower_bound=False, cause=latest.cause, detail=latest.detail, since=recent[0].since
+        )
 
 
 def _joined(runs: Iterable[MissRun]) -> list[MissRun]:
@@ -423,10 +468,11 @@ def _joined(runs: Iterable[MissRun]) -> list[MissRun]:
     return joined
 
 
-def _streaks(runs: Iterable[MissRun]) -> list[tuple[MissRun, int]]:
-    """Return the first run and the last height of each unbroken series of misses, whatever their causes."""
-    streaks: list[tuple[MissRun, int]] = []
+def _streaks(runs: Iterable[MissRun]) -> list[_Streak]:
+    streaks: list[_Streak] = []
     for run in runs:
-        first = streaks.pop()[0] if streaks and streaks[-1][1] + 1 == run.first else run
-        streaks.append((first, run.last))
+        if streaks and streaks[-1].last + 1 == run.first:
+            streaks[-1] = streaks[-1]._replace(last=run.last)
+        else:
+            streaks.append(_Streak(run.first, run.last, run.since))
     return streaks

@@ -115,5 +115,8 @@ def _match(node: ListedNode, ids: Mapping[str, str], sole: ListedNode | None) ->
         return node.address
     # Every replica dials every relay, so a replica without the relay's current ID has merely yet to reach it.
     known_ids = [node_id for node_id in (ids.get(sole.address), node.node_id) if node_id]
+    if len(known_ids) == 1:
+        return sole.address
+    # The same holds if the relay has a new ID, which only one of us has seen. An unknown ID is empty.
     shared_ids = {sole.node_id, sole.previous_id} & {node.node_id, node.previous_id}
-    return sole.address if len(known_ids) == 1 or any(shared_ids) else node.address
+    return sole.address if shared_ids - {""} else node.address

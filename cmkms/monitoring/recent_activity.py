@@ -80,7 +80,8 @@ class RecentActivity:
 
     def record_request(self, event: SignEvent) -> None:
         """Record a local request that was answered, or abandoned because its node disconnected."""
-        self.unsent.requests.append((event, now := self.clock()))
+        now = self.clock()
+        self.unsent.requests.append((event, now))
         self._record(self._me, event, now, self._wall())
 
     def record_span(
@@ -88,7 +89,8 @@ class RecentActivity:
     ) -> None:
         """Record a span that ended `age` seconds ago. Unset `share` if the peers can see it for themselves."""
         end = self.clock() - age
-        self._spans[chain_id].record(span := Span(where.stage, end - seconds, end, where.detail))
+        span = Span(where.stage, end - seconds, end, where.detail)
+        self._spans[chain_id].record(span)
         if share and seconds >= _REPORTED_SECONDS:
             self.unsent.spans.append((chain_id, span))
 
@@ -111,6 +113,7 @@ class RecentActivity:
             self.nodes.add_reach(chain_id, period)
 
     def receive_vitals(self, member: str, slow_write: float, reaches: Iterable[Reach]) -> None:
+        """Handle a peer's report of a stalled disk, and of the periods in which it reached a node."""
         self.writes.record_stall(member, slow_write)
         now = self.clock()
         if now - max(self.writes.blocked_until, self.pause.end) < STALL_SECONDS:
@@ -151,7 +154,9 @@ class RecentActivity:
             for chain_id, blocks in self.blocks.items():
                 # If a node was waiting on us during the silence, it was not getting votes elsewhere, so those heights
                 # were really missed.
-                if self.requests.unanswered_since(chain_id, self._reported_at) > (before + self._reported_at) / 2:
+                midway = (before + self._reported_at) / 2
+                was_waiting = self.requests.unanswered_since(chain_id, self._reported_at) <= midway
+                if not was_waiting:
                     blocks.skip_unseen()
         # Earlier releases report no ages.
         for event, age in zip(events, chain(self._peer_ages.pop(member, ()), repeat(0.0)), strict=False):
@@ -172,8 +177,12 @@ class RecentActivity:
         requests = self.requests.of(chain_id)
         links = self.nodes.links[chain_id]
         # A relay or a second node stays connected here while the requests go to a replica that we no longer hear.
-        is_bypassed = requests and any(one.is_relay or one.address != requests[-1].event.who for one in links.values())
-        until = self._heard_at[requests[-1].at] if is_bypassed else inf
+        # A live connection then vouches only for the time until that replica's last report.
+        until = inf
+        if requests:
+            last = requests[-1]
+            if any(link.is_relay or link.address != last.event.who for link in links.values()):
+                until = self._heard_at[last.at]
         reached = [Period(start, min(end, until)) for start, end in self.nodes.reached[chain_id]]
         return Evidence(requests, spans, since, self.clock(), reached)
 
@@ -189,7 +198,10 @@ class RecentActivity:
         if not any(stall.end >= now - _ONGOING_SECONDS for stall in stalls):
             return None
         seconds, details = self.evidence(chain_id).timeline(now - _ONGOING_SECONDS - STALL_SECONDS, now)
-        return next((Stall(one, details.get(one, "")) for one in Stage if seconds.get(one, 0) >= STALL_SECONDS), None)
+        for stage in Stage:  # The most specific stages come first.
+            if seconds.get(stage, 0) >= STALL_SECONDS:
+                return Stall(stage, details.get(stage, ""))
+        return None
 
     def block_seconds(self, chain_id: ChainId) -> float:
         return (self.blocks.get(chain_id) or MissedBlocks(self._wall)).block_seconds
@@ -201,12 +213,12 @@ class RecentActivity:
         if member != self._me:
             event = replace(event, who=self.directory.address_of(event.chain_id, member, event.who))
         self.nodes.add_request(member, event, now)
-        since = min(now - event.seconds, self.requests.unanswered_since(event.chain_id, now))
+        waiting_since = min(now - event.seconds, self.requests.unanswered_since(event.chain_id, now))
         if event.result == "gone" or event.reason == "sealed":
             self.blocks[event.chain_id].requested(event.height)
         elif event.is_signed:
-            self.blocks[event.chain_id].signed(event, now - since, now, is_hearsay=member != self._me)
+            self.blocks[event.chain_id].signed(event, now - waiting_since, now, is_hearsay=member != self._me)
         link = self.nodes.links[event.chain_id].get((member, event.who))
-        request = CompletedRequest(now, member, event, now - since, link.round_trip if link else 0.0, unix_time)
-        self.requests.add(request, since)
+        request = CompletedRequest(now, member, event, now - waiting_since, link.round_trip if link else 0.0, unix_time)
+        self.requests.add(request, waiting_since)
         self._on_request(request)

@@ -35,8 +35,10 @@ class RecentNodes:
         """The periods in which any replica had a live connection to one of a chain's nodes."""
 
     def add_reach(self, chain_id: ChainId, period: Period) -> None:
+        """Record a period, merging it with those that it overlaps."""
         periods = self.reached[chain_id]
-        for other in [one for one in periods if one.start <= period.end and period.start <= one.end]:
+        overlapping = [other for other in periods if other.start <= period.end and period.start <= other.end]
+        for other in overlapping:
             periods.remove(other)
             period = Period(min(period.start, other.start), max(period.end, other.end))
         periods.append(period)
@@ -45,7 +47,7 @@ class RecentNodes:
         links = self.links[link.chain_id]
         links[member, link.address] = link
         if len(links) > _MAX_LINKS:
-            del links[to_evict(links, itemgetter(0))]
+            del links[to_evict(links, itemgetter(0))]  # The replica with the most links loses one.
 
     def add_request(self, member: str, event: SignEvent, now: float) -> None:
         heights = self.heights[event.chain_id]

@@ -80,16 +80,19 @@ class RecentRequests:
     def abandoned(self, chain_id: ChainId) -> CompletedRequest | None:
         """Return the last request if it got no signature, and its node is no longer repeating it."""
         requests = self._requests.get(chain_id)
-        if not requests or any(one.event.is_signed and one.event.hrs >= requests[-1].event.hrs for one in requests):
+        if not requests:
             return None
         last = requests[-1]
+        if any(request.event.is_signed and request.event.hrs >= last.event.hrs for request in requests):
+            return None
+        # A node repeats a request that timed out, but never one that was refused.
         return last if last.event.result == "refused" or self._clock() - last.when > _NODE_RETRY_SECONDS else None
 
     def voting_nodes(self, chain_id: ChainId) -> set[str]:
-        """Return the nodes that are at the chain's height, where alone a request can get a signature."""
-        signed = {one.event.who: one for one in self.of(chain_id) if one.event.is_signed}
-        height = max((one.event.height for one in signed.values()), default=0)
-        since = max((one.when for one in signed.values()), default=0.0) - _VOTING_SECONDS
-        current = {node for node, one in signed.items() if one.event.height >= height - 1 or one.when >= since}
+        """Return the nodes whose last signature is about as high or as recent as that of any other node."""
+        signed = {request.event.who: request for request in self.of(chain_id) if request.event.is_signed}
+        height = max((last.event.height for last in signed.values()), default=0)
+        since = max((last.when for last in signed.values()), default=0.0) - _VOTING_SECONDS
+        current = {node for node, last in signed.items() if last.event.height >= height - 1 or last.when >= since}
         # A restarted node reconnects long before it rejoins consensus, so its earlier votes prove nothing.
         return {node for node in current if signed[node].when > self._disconnected_at.get((chain_id, node), -inf)}

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from cmkms.common.allowance import Allowance
 
-REPEAT_SECONDS = 30.0
+REPEAT_SECONDS: Final = 30.0
 """Interval for logging a repeated event. We dial a dead node four times a second, so each line covers 120 tries."""
 
-BURST = 20
+BURST: Final = 20
 """Token bucket size for distinct events. A faulty node causes a few, but a malicious node can cause any number."""
 
-REFILL_SECONDS = 2.0
+REFILL_SECONDS: Final = 2.0
 """Time to refill one token. The next logged event also reports how many were suppressed."""
 
 

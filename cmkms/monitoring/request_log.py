@@ -47,7 +47,7 @@ class RequestLog:
     """Logs events and counts them in the metrics."""
 
     def __init__(self, log: Log, metrics: Metrics, *, clock: Callable[[], float] = time.monotonic) -> None:
-        """Initialize the journal. `clock` must be monotonic."""
+        """Initialize the log. `clock` must be monotonic."""
         self._log = log
         self._metrics = metrics
         self._clock = clock
@@ -55,6 +55,7 @@ class RequestLog:
         self._nodes: defaultdict[tuple[str, str], _Node] = defaultdict(_Node)
 
     def signed(self, event: SignEvent) -> None:
+        """Record a sign request, whatever its result."""
         self._metrics.sign_request(event)
         node = self._nodes[event.chain_id, event.who]
         if event.result == "gone":
@@ -78,7 +79,7 @@ class RequestLog:
             write = self._log.info
         elif event.reason in _ALARMS:
             write = self._log.error
-        why = {"reason": event.label, "times": times if times > 1 else 0, "held_back": suppressed}
+        optional = {"reason": event.label, "times": times if times > 1 else 0, "held_back": suppressed}
         write(
             event.result,
             chain=event.chain_id,
@@ -90,7 +91,7 @@ class RequestLog:
             block=event.block_hash[:_HASH_PREFIX_BYTES].hex().upper() or "nil",
             ms=float(f"{event.seconds * 1000:.3g}"),
             who=event.who,
-            **{name: value for name, value in why.items() if value},
+            **{name: value for name, value in optional.items() if value},
             **_detail(event),
         )
 
@@ -122,14 +123,18 @@ class RequestLog:
             fields["remote_id"] = event.remote_id
         if event.reason:
             repeats = node.errors if event.state == "connected" else node.outages
-            if times := repeats.should_log("in vain" if node.is_unanswered else event.reason, self._clock()):
+            # In an outage the node hangs up in several ways, which all count as one event.
+            kind = "unanswered" if node.is_unanswered else event.reason
+            if times := repeats.should_log(kind, self._clock()):
                 details = fields | _detail(event)
                 self._log.warning(f"validator connection: {event.reason}", reason=event.reason, times=times, **details)
         elif event.state != "connected":
             self._log.debug("validator connection", state=event.state, **fields)
-        elif not node.is_unanswered and (node.outages.resolve() or not node.was_connected):
-            node.was_connected = True
-            self._log.info("validator connected", **fields)
+        elif not node.is_unanswered:
+            logged_outages = node.outages.resolve()
+            if logged_outages or not node.was_connected:
+                node.was_connected = True
+                self._log.info("validator connected", **fields)
 
 
 def _detail(event: SignEvent | RawBytesEvent | ConnectionEvent) -> dict[str, object]:

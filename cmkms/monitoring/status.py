@@ -167,32 +167,22 @@ class NodeStatus(Struct, frozen=True):
 
     @property
     def replicas(self) -> tuple[PeerStatus, ...]:
-        guards = [(chain.chain_id, chain.guard) for chain in self.chains]
+        """All replicas in the same form, starting with this one."""
+        served = {link.address for chain in self.chains for link in chain.connections if link.state == "connected"}
+        guards = tuple(map(_as_peer_guard, self.chains))
         own = PeerStatus(
-            self.id,
-            address="",
-            connected=True,
-            since="",
-            release=self.version,
-            guards=tuple(
-                PeerGuardStatus(
-                    *(chain_id, guard.state, guard.generation, guard.sequence, guard.height, guard.round, guard.step),
-                    reason=guard.fuse.reason if guard.fuse else guard.reason,
-                    may_have_lost_votes=guard.verification is not None
-                    and guard.verification.trust not in {"verified", "intact"},
-                )
-                for chain_id, guard in guards
-            ),
-            nodes=len({link.address for one in self.chains for link in one.connections if link.state == "connected"}),
+            self.id, address="", connected=True, since="", release=self.version, guards=guards, nodes=len(served)
         )
         return (own, *self.peers)
 
     @property
     def nodes(self) -> int:
         """The number of node connections in use across all connected replicas."""
+        # A chain on standby shares its connections with another one.
         counts = [0 if chain.is_on_standby else chain.served for chain in self.chains if chain.served is not None]
         if counts and len(counts) == len(self.chains):
             return sum(counts)
+        # Earlier releases report only a total for each replica.
         return sum(replica.nodes for replica in self.replicas if replica.connected or replica.reported_by)
 
     def served(self, chain: ChainStatus) -> int:
@@ -222,6 +212,21 @@ class NodeStatus(Struct, frozen=True):
             for guard in replica.guards
             if guard.state == "armed" and guard.reason
         )
+
+
+def _as_peer_guard(chain: ChainStatus) -> PeerGuardStatus:
+    guard = chain.guard
+    return PeerGuardStatus(
+        chain.chain_id,
+        guard.state,
+        guard.generation,
+        guard.sequence,
+        guard.height,
+        guard.round,
+        guard.step,
+        reason=guard.fuse.reason if guard.fuse else guard.reason,
+        may_have_lost_votes=guard.verification is not None and guard.verification.trust not in {"verified", "intact"},
+    )
 
 
 def status_json(status: NodeStatus) -> str:

@@ -50,10 +50,11 @@ def summarize_problems(problems: Iterable[tuple[str, str]], total: int = 0) -> I
     for text, chains in group_by_message(problems).items():
         kinds.setdefault(mask_variable_parts(text), []).append((text, chains))
     for similar in kinds.values():
-        if len(similar) < _MAX_NAMED:
-            for text, chains in similar:
-                about = "" if len(chains) == total else f"{name_some(chains)}: "
-                yield about + (text if len(chains) > 1 else text.replace("CHAIN", chains[0]))
-        else:
+        if len(similar) >= _MAX_NAMED:  # Too many variants, so the first stands for all.
+            example, _ = similar[0]
             first, *others = (chain for _, chains in similar for chain in chains)
-            yield f"{first}: {similar[0][0].replace('CHAIN', first)}. Similar problems on {name_some(others)}"
+            yield f"{first}: {example.replace('CHAIN', first)}. Similar problems on {name_some(others)}"
+            continue
+        for masked, chains in similar:
+            text = masked if len(chains) > 1 else masked.replace("CHAIN", chains[0])
+            yield text if len(chains) == total else f"{name_some(chains)}: {text}"

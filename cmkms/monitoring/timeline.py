@@ -22,8 +22,8 @@ LATE_SECONDS: Final = 1.0
 REACH_LAG_SECONDS: Final = 3.5
 """How long it may take to learn that a node was reachable: a keepalive, a sample and a peer's report."""
 _JITTER_SECONDS: Final = 0.1
-_MAX_STALLS = 64
-_MAX_SPANS = 256
+_MAX_STALLS: Final = 64
+_MAX_SPANS: Final = 256
 _STAGES: Final = tuple(Stage)
 _AWAIT_DISK: Final = frozenset({Stage.QUORUM, Stage.GUARDS, Stage.LEADER, Stage.PROCESSING})
 """A write counts only while a vote is in one of these stages, because one slow disk need not delay anything."""
@@ -132,21 +132,22 @@ class Evidence(NamedTuple):
 
     def timeline(self, start: float, end: float) -> Timeline:
         """Divide a period among the stages. Where spans overlap, the stage that comes first in `Stage` counts."""
-        nearby = (one for one in self.requests if one.received_at > start)
+        nearby = (request for request in self.requests if request.received_at > start)
         spans = [span for span in (*self.spans, *_spans_of(nearby)) if span.start < end and span.end > start]
+        # Sweep over the spans' starts (+1) and ends (-1), counting those of each stage that are open.
         edges = [(max(span.start, start), 1, span.stage) for span in spans]
         edges += [(min(span.end, end), -1, span.stage) for span in spans]
         seconds = dict[Stage, float]()
-        depth = Counter[Stage]()
-        reached = start
+        open_spans = Counter[Stage]()
+        previous_edge = start
         for time, change, stage in sorted(edges):
-            active = [one for one in _STAGES if depth.get(one)]
+            active = [candidate for candidate in _STAGES if open_spans.get(candidate)]
             if Stage.DISK in active and _AWAIT_DISK.isdisjoint(active):
                 active.remove(Stage.DISK)
-            if active and time > reached:
-                seconds[active[0]] = seconds.get(active[0], 0.0) + time - reached
-            depth[stage] += change
-            reached = time
+            if active and time > previous_edge:
+                seconds[active[0]] = seconds.get(active[0], 0.0) + time - previous_edge
+            open_spans[stage] += change
+            previous_edge = time
         longest_first = dict(sorted(seconds.items(), key=lambda item: -item[1]))
         return Timeline(longest_first, {span.stage: span.detail for span in spans if span.detail})
 

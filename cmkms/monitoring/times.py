@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import Final
 
-_EARLIEST = -62_135_596_800.0
-_LATEST = 253_402_300_799.0
+_EARLIEST: Final = -62_135_596_800.0
+_LATEST: Final = 253_402_300_799.0
 """Timestamps are clamped to the years 1 to 9999, because a corrupt file may contain any number."""
 
 
@@ -43,5 +44,7 @@ def duration(seconds: float) -> str:
 
 def short_duration(seconds: float) -> str:
     value, unit = (seconds, "s") if seconds >= 1 else (seconds * 1000, "ms")
-    digits = 0 if value >= 10 else 1 if value >= 1 else 2  # noqa: PLR2004 - 12, 1.2, 0.12
+    if value >= 10:  # noqa: PLR2004 - two significant digits: 12, 1.2, 0.12
+        return f"{value:.0f} {unit}"
+    digits = 1 if value >= 1 else 2
     return f"{value:.{digits}f} {unit}"

@@ -67,6 +67,7 @@ OPTIONAL_STRATEGIES = {
     "cmkms/common/binary.py: put",
     "cmkms/common/binary.py: take",
     "cmkms/core/json_text.py: object_pairs_hook",
+    "cmkms/diagnosis/rows.py: briefly",
     "cmkms/secrets/client.py: attest",
 }
 """Callable parameters whose absence selects a different behavior rather than dropping an event."""
@@ -170,7 +171,7 @@ def test_no_logic_inspects_the_text_of_a_message():
 
 def test_no_untyped_value_crosses_the_control_socket():
     # The handler table erases the request type after `_route` has checked it.
-    assert find(untyped, "cmkms/replica/") | find(untyped, "cmkms/cli/replica_client.py") == {
+    assert find(untyped, ("cmkms/replica/", "cmkms/daemon/", "cmkms/cli/replica_client.py")) == {
         "cmkms/replica/commands/dispatch.py: Any"
     }
     for route in ROUTES:

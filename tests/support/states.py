@@ -42,7 +42,7 @@ CHAIN = "cosmoshub-4"
 HEIGHT = 28_104_512
 ADDRESS = "7B3A2F19C4D85E60A1B7F3920C6D4E8851AF07D3"
 RELAY, SPARE = (f"tcp://{'5e' * 20}@10.0.0.{number}:9440" for number in (20, 21))
-NOISE = "noise://10.0.0.20:26659"
+NOISE = f"noise://{'5e' * 20}@10.0.0.20:26659"
 SENTRIES = ("http://10.0.0.30:26657", "http://10.0.0.31:26657")
 HOME = PurePath("/var/lib/cmkms")
 SENTRY_DOWN = Hinted("no response: Connection refused", CHECK_ADDRESS)
@@ -255,7 +255,7 @@ class Cluster:
         tasks = [
             one for one in self._warnings if one.code in {signing.NodeGaveUp.code, signing.ConfirmationNeeded.code}
         ]
-        health = render_health(view, find_obstacles(view), task=tasks[0] if tasks else None, warning_code="")
+        health = render_health(view, find_obstacles(view), task=tasks[0] if tasks else None, warning_code=None)
         return replace(health, since=ago(86_400 if health.can_sign else 95))
 
     def _connection(self, address, state):

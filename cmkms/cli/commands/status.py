@@ -78,16 +78,16 @@ def status(
             time.sleep(watch)
 
 
-def _check(chain: str | None, home: str | None, http_addr: str | None) -> None:
-    body = ask_status(home, http_addr).only(chain)
+def _check(chain_id: str | None, home: str | None, http_addr: str | None) -> None:
+    body = ask_status(home, http_addr).only(chain_id)
     if not body.chains:
         raise UnavailableError("cannot sign: no chains are configured")
-    failing = [(one, verdict) for one, verdict in verdicts(body) if not verdict.passes_check]
-    for outcome, alike in groupby(failing, key=lambda one: one[1].outcome):
+    failing = [(chain, verdict) for chain, verdict in verdicts(body) if not verdict.passes_check]
+    for outcome, alike in groupby(failing, key=lambda pair: pair[1].outcome):
         for line in one_line_each(alike):
             typer.echo(f"{_CHECK_PREFIXES.get(outcome, outcome.upper())}: {printable(line)}", err=True)
     if failing:
-        raise typer.Exit(EXIT_DANGER if any(one.is_danger for one, _ in failing) else EXIT_FAILED)
+        raise typer.Exit(EXIT_DANGER if any(chain.is_danger for chain, _ in failing) else EXIT_FAILED)
     print_can_sign(body)
 
 
@@ -107,9 +107,13 @@ def print_can_sign(body: NodeStatus) -> None:
     """Print that the replicas are up, and list any remaining problems on standard error."""
     has_task = any(chain.operator_task for chain in body.chains)
     typer.echo(f"{'waiting for an operator' if has_task else 'can sign'}: {can_sign_sentence(body)}")
-    # A new cluster passes the check before it has a node, which is no cause for a warning.
-    worded = [one for one in verdicts(body) if one[1].why and not (one[1].passes_check and one[1].code in _NO_NODE)]
-    for warning in (*one_line_each(worded), *summary(body).others):
+    troubled = []
+    for chain, verdict in verdicts(body):
+        # A new cluster passes the check before it has a node, which is no cause for a warning.
+        awaits_first_node = verdict.passes_check and verdict.code in _NO_NODE
+        if verdict.why and not awaits_first_node:
+            troubled.append((chain, verdict))
+    for warning in (*one_line_each(troubled), *summary(body).others):
         typer.echo(printable(f"warning: {warning}"), err=True)
 
 

@@ -92,26 +92,28 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
     if report.successors:
         return Finding("doubt", chain, f"{problem}; stop it and remove its key", code)
     hint = recovery_hint(loaded.files)
-    has_hint = any(hint in one.causes for one in report.problems)
-    return Finding("bad", chain, f"guard: {problem}" + f". What to do: {hint}" * (not has_hint), code)
+    if any(hint in reported.causes for reported in report.problems):
+        return Finding("bad", chain, f"guard: {problem}", code)
+    return Finding("bad", chain, f"guard: {problem}. What to do: {hint}", code)
 
 
 def _diagnose_peer(peer: PeerStatus, notes: str, release: str) -> Finding:
     if not peer.connected:
         return Finding("bad", peer.id, peer.absence)
-    notes += "; upgrade the older one" * (peer.release not in {"", release})
+    if peer.release not in {"", release}:
+        notes += "; upgrade the older one"
     return Finding("doubt" if notes else "good", peer.id, notes or f"connected, cmkms {peer.release}")
 
 
-def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
+def diagnose_validators(rpc: str, all_keys: list[LoadedKey]) -> Iterator[Finding]:
     """Check that our key for the node's chain is in that chain's validator set."""
     node = NodeRpc(rpc)
     try:
         status = node.status()
         network = status.node_info.network
-        keys = [chain for chain in chains if signs_for(chain.config.id, network)]
+        keys = [loaded for loaded in all_keys if signs_for(loaded.config.id, network)]
         if not keys:
-            ours = ", ".join(dict.fromkeys(key.config.chain_id for key in chains))
+            ours = ", ".join(dict.fromkeys(key.config.chain_id for key in all_keys))
             ours = ours or "no chain, because none of the keys is ready"
             other = node.endpoint.quote(network)
             yield Finding.of("bad", "validator", RpcOfOtherChain(node.name, other, ours))
@@ -123,57 +125,63 @@ def diagnose_validators(rpc: str, chains: list[LoadedKey]) -> Iterator[Finding]:
         yield Finding("bad", "validator", str(error))
 
 
-def diagnose_witnesses(chain: LoadedKey) -> Iterator[Finding]:
+def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
     """Query each `rpc` endpoint as a guard does to verify its watermark, and warn about load balancers."""
     sentries = []
     problems = []
-    name = chain.config.chain_id
+    chain_id = loaded.config.chain_id
     is_needed = False
-    addresses = {chain.key.address, *retired_addresses(chain.files.home, name)}
-    for node in map(NodeRpc, chain.config.rpc):
-        witness = RpcObserver(node, chain.config.id, chain.key.address, addresses)
+    addresses = {loaded.key.address, *retired_addresses(loaded.files.home, chain_id)}
+    for node in map(NodeRpc, loaded.config.rpc):
+        observer = RpcObserver(node, loaded.config.id, loaded.key.address, addresses)
         node.endpoint.host.wait()
-        deadline = time.monotonic() + _SURVEY_SECONDS
-        for _ in witness.survey():
-            if time.monotonic() > deadline:
-                break
-        blocks, problem = witness.inspect(MAX_HEIGHT)
+        _discover_backends(observer)
+        blocks, problem = observer.inspect(MAX_HEIGHT)
         if blocks is None:
             problems.append(text_of(problem))
-        elif not signs_for(chain.config.id, blocks.chain_id):
+        elif not signs_for(loaded.config.id, blocks.chain_id):
             problems.append(f"{node.name} is on chain {node.endpoint.quote(blocks.chain_id)}")
         elif problem and not blocks.is_own:
             problems.append(f"{node.name} does not report votes: {str(problem).removeprefix(f'{node.name}: ')}")
         elif not blocks.is_own:
             sentries.append(node.name)
-        is_needed |= bool(blocks and blocks.needs_key)
-        if (count := len(witness.backends.ids)) > 1:
-            yield Finding.of("doubt", "rpc", LoadBalancer(node.name, count, witness.backends.has_own_node, name))
-    yield _summarize_sentries(name, sentries, problems)
+        if blocks and blocks.needs_key:
+            is_needed = True
+        if (count := len(observer.backends.ids)) > 1:
+            yield Finding.of("doubt", "rpc", LoadBalancer(node.name, count, observer.backends.has_own_node, chain_id))
+    yield _summarize_sentries(chain_id, sentries, problems)
     if is_needed and (sentries or problems):
-        yield Finding.of("doubt", "rpc", KeyNeeded(name))
+        yield Finding.of("doubt", "rpc", KeyNeeded(chain_id))
+
+
+def _discover_backends(observer: RpcObserver) -> None:
+    deadline = time.monotonic() + _SURVEY_SECONDS
+    for _ in observer.survey():  # Each step sends one request.
+        if time.monotonic() > deadline:
+            return
 
 
 def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> Finding:
     if problems:
         return Finding.of("doubt", "rpc", SentriesUnusable(". ".join(problems), name))
     if sentries:
-        shows = f"{' and '.join(sentries)} report{'s' * (len(sentries) == 1)}"
-        return Finding("good", "rpc", f"{shows} what the {name} key has signed")
+        verb = "reports" if len(sentries) == 1 else "report"
+        return Finding("good", "rpc", f"{' and '.join(sentries)} {verb} what the {name} key has signed")
     return Finding.of("doubt", "rpc", NoSentry(name))
 
 
 def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Finding]:
     powers = node.powers()
-    chain = next((chain for chain in keys if chain.key.address.upper() in powers), keys[0])
-    name = chain.config.chain_id
-    address = chain.key.address
-    power = powers.get(chain.key.address.upper())
-    report = combine([ValidatorReader(node, key.config.id, key.key.address).read().report for key in keys])
+    # During a rotation, only one of the keys is in the set.
+    current = next((current for current in keys if current.key.address.upper() in powers), keys[0])
+    chain_id = current.config.chain_id
+    address = current.key.address
+    power = powers.get(current.key.address.upper())
+    report = combine([ValidatorReader(node, loaded.config.id, loaded.key.address).read().report for loaded in keys])
     if excluded := exclusion(replace(report, is_outside=power is None)):
-        yield Finding("bad", "validator", f"{name}: {excluded}", excluded.code)
+        yield Finding("bad", "validator", f"{chain_id}: {excluded}", excluded.code)
     else:
-        text = f"{address} is in the validator set of {name} with voting power {power}, according to {node.name}"
+        text = f"{address} is in the validator set of {chain_id} with voting power {power}, according to {node.name}"
         yield Finding("good", "validator", text)
     if report.incomplete:
         yield Finding.of("doubt", "validator", NoSlashingFigures(report.incomplete))

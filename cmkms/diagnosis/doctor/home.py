@@ -44,7 +44,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
         lambda: None if is_missing(home.data_dir) else check_private_dir(home.data_dir),
         lambda: check_own_pin(config),
     ]
-    faults: dict[str, None] = {}
+    faults: dict[str, None] = {}  # An ordered set, since several checks can fail with the same error.
     for check in checks:
         try:
             check()
@@ -74,7 +74,8 @@ def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Fin
     """Try to load each chain's key, appending those that succeed to `loaded`."""
     for chain, loading in load_all_keys(config):
         try:
-            loaded.append(opened := loading.result())
+            opened = loading.result()
+            loaded.append(opened)
             missing = None if may_have_been_active(opened.files) else missing_state(opened.files)
         except KeyNotGeneratedError as error:
             yield Finding("doubt", chain.chain_id, str(error))
@@ -95,8 +96,9 @@ def why_not_started(files: GuardFiles) -> Problem | None:
     """Return why `cmkms start` would refuse this guard, or None if it would start (perhaps without the guard)."""
     report = inspect_guard(files)
     marker = readable_expected_guard(files.marker_file)
-    starts_without = not files.alone and marker is not None and marker.is_of(files)
-    if report.disabled is not None or starts_without or not may_have_been_active(files):
+    if not files.alone and marker is not None and marker.is_of(files):
+        return None  # A member of a cluster starts without its guard, and the others sign.
+    if report.disabled is not None or not may_have_been_active(files):
         return None
     return all_of(report.problems)
 
@@ -104,12 +106,14 @@ def why_not_started(files: GuardFiles) -> Problem | None:
 def _file_systems(config: NodeConfig) -> Iterator[Finding]:
     """Check each directory's file system, since a chain's directory may be a mount point or a symlink."""
     folders = (config.home.path, config.home.data_dir, *(config.home.chain_dir(chain.id) for chain in config.chains))
-    found = {why: folder for folder in folders if folder.exists() and (why := untrusted_file_system(folder))}
-    for why, folder in found.items():
+    unsafe = {
+        file_system: folder for folder in folders if folder.exists() and (file_system := untrusted_file_system(folder))
+    }
+    for file_system, folder in unsafe.items():
         if config.allow_unsafe_disk:
-            yield Finding.of("doubt", "disk", UnsafeDiskAllowed(why))
+            yield Finding.of("doubt", "disk", UnsafeDiskAllowed(file_system))
         else:
-            yield Finding.of("bad", "disk", UnsafeDisk(folder, why))
+            yield Finding.of("bad", "disk", UnsafeDisk(folder, file_system))
 
 
 # Magic numbers from linux/magic.h or, for those not listed there, from the file system's own header.

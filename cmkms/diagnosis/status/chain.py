@@ -46,8 +46,8 @@ from cmkms.replica.membership.history import roster_status
 from cmkms.replica.ports import Environment
 
 _SHOWN_RUNS: Final = 5
-_OVERDUE_BLOCKS = 7
-_OVERDUE_SECONDS = 35.0
+_OVERDUE_BLOCKS: Final = 7
+_OVERDUE_SECONDS: Final = 35.0
 """How long signing may pause. This leaves Prometheus time to page within ten blocks or a minute."""
 _LOST_PROPOSALS: Final = 2
 """Consecutive lost proposals that cause a warning. Any round can fail by chance."""
@@ -237,14 +237,14 @@ def _slow_votes(timeline: Mapping[Stage, float], block_seconds: float) -> Proble
     return VotesSlow(short_duration(total), describe_stages(timeline))
 
 
-def _warning_code(view: ChainView, inclusion: Inclusion, warnings: Sequence[Problem]) -> str:
+def _warning_code(view: ChainView, inclusion: Inclusion, warnings: Sequence[Problem]) -> str | None:
     """Return the code of a chain that has nothing worse than a warning. A chain without a node has none."""
     has_no_node = bool(view.nodes) and not view.served
     if has_no_node or view.is_on_standby:
-        return ""
+        return None
     if inclusion.code:
         return inclusion.code
-    return warnings[0].code if warnings else ""
+    return warnings[0].code if warnings else None
 
 
 def _signing_times(key: OpenKey, requests: Sequence[CompletedRequest]) -> dict[int, float]:
@@ -264,16 +264,16 @@ def _last_signed(key: OpenKey) -> LastSigned | None:
 
 
 def rpc_statuses(key: OpenKey) -> tuple[RpcStatus, ...]:
-    """Return the state of each endpoint that has been polled. One that shows a halted chain is not at fault."""
+    """Return the state of each endpoint that has been polled."""
+    return tuple(RpcStatus(name, _is_up(key, name, report)) for name, report in key.rpc.reports.items())
+
+
+def _is_up(key: OpenKey, name: str, report: OnChain) -> bool:
+    if not report.trouble:
+        return name not in key.on_chain.unreliable
+    # An endpoint whose last block is old is not at fault if our own votes have stopped there too.
     voted = key.signatures.last.hrs.height if key.signatures.last else 0
-
-    def is_halted(report: OnChain) -> bool:
-        return report.is_behind and 0 < voted <= report.height + MAX_LAG_BLOCKS
-
-    return tuple(
-        RpcStatus(name, is_halted(report) if report.trouble else name not in key.on_chain.unreliable)
-        for name, report in key.rpc.reports.items()
-    )
+    return report.is_behind and 0 < voted <= report.height + MAX_LAG_BLOCKS
 
 
 def _awaits_cut_over(key: OpenKey) -> bool:

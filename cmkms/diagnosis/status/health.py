@@ -19,14 +19,14 @@ from cmkms.problems.signing import (
 
 def evaluate_chain(view: ChainView) -> ChainHealth:
     """Return the health of a chain that has no operator task and no warning."""
-    return render_health(view, find_obstacles(view), task=None, warning_code="")
+    return render_health(view, find_obstacles(view), task=None, warning_code=None)
 
 
-def render_health(view: ChainView, found: Obstacles, *, task: Problem | None, warning_code: str) -> ChainHealth:
+def render_health(view: ChainView, found: Obstacles, *, task: Problem | None, warning_code: str | None) -> ChainHealth:
     """Return a chain's health. `task` is what an operator must do before the next vote, if anything."""
     spare = fault_tolerance(found.participants, view.needed, view.shared, tuple(sorted(view.hears.items())))
     blocker = _blocker(view, found)
-    # The order of these codes is part of the released JSON format. What an operator sees is ranked in `rules.py`.
+    # The order of these codes is part of the released JSON format. What an operator sees is ranked in the table.
     if isinstance(blocker, VoteHeld) and view.stall is not None:
         health = ChainHealth(code=blocker.code, cause=code_of(CAUSE_OF[view.stall.stage]))
     elif blocker is not None:
@@ -37,8 +37,10 @@ def render_health(view: ChainView, found: Obstacles, *, task: Problem | None, wa
         health = _describing(task or found.notice)
     elif spare == 0 and len(found.participants) > 1:
         health = ChainHealth(code=Code.NO_SPARE)
-    else:
+    elif warning_code:
         health = ChainHealth(code=warning_code, cause=warning_code)
+    else:
+        health = ChainHealth()
     return replace(
         health,
         can_sign=found.obstacle is None,

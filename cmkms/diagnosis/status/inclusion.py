@@ -71,17 +71,25 @@ def unchecked(signed_at: float | None, now: float) -> Inclusion:
 
 
 def evaluate_inclusion(seen: Observations, now: float) -> Inclusion:
-    height, time = seen.blocks.included
+    height = seen.blocks.included.height
     if seen.report is not None and seen.report.is_outside:
         return Inclusion("not-due", "no vote is due outside the active set", height)
-    # A lagging sentry keeps showing blocks that are new to it, so their age is also measured in the node's heights.
-    lag = seen.last_vote.height - height - MAX_LAG_BLOCKS if seen.last_vote and seen.last_vote.is_signed else 0
-    if time is not None and max(now - time, lag * seen.blocks.block_seconds) <= seen.max_age:
+    if _is_inclusion_recent(seen, now):
         return Inclusion("included", f"block {height} has this validator's precommit", height)
     problem = _why_absent(seen, now)
-    return Inclusion(
-        "not-due" if isinstance(problem, ChainHalted | LongBlock) else "unconfirmed", str(problem), height, problem.code
-    )
+    is_excused = isinstance(problem, ChainHalted | LongBlock)
+    return Inclusion("not-due" if is_excused else "unconfirmed", str(problem), height, problem.code)
+
+
+def _is_inclusion_recent(seen: Observations, now: float) -> bool:
+    height, time = seen.blocks.included
+    if time is None or now - time > seen.max_age:
+        return False
+    if seen.last_vote is None or not seen.last_vote.is_signed:
+        return True
+    # A lagging sentry keeps showing blocks that are new to it, so their age is also measured in the node's heights.
+    blocks_behind = seen.last_vote.height - height - MAX_LAG_BLOCKS
+    return blocks_behind * seen.blocks.block_seconds <= seen.max_age
 
 
 def _why_absent(seen: Observations, now: float) -> Problem:
@@ -89,17 +97,22 @@ def _why_absent(seen: Observations, now: float) -> Problem:
     vote = seen.last_vote
     if report is None or (report.trouble and not report.is_behind):
         return ChainUnseen()
-    shown = [one for one in seen.standstills if one.problem is None]
+    shown = [standstill for standstill in seen.standstills if standstill.problem is None]
     # Until its first block, a chain reports a tip of 0, whatever its initial height.
-    tip = report.height or max((one.height - 1 for one in shown), default=0)
-    if (tip or shown) and vote is not None and vote.height > tip + (1 if seen.standstills else MAX_LAG_BLOCKS):
+    tip = report.height or max((standstill.height - 1 for standstill in shown), default=0)
+    is_tip_known = tip > 0 or bool(shown)
+    # On a chain that has stopped, the node cannot be past the next height. Otherwise, the poll may be a little old.
+    max_lead = 1 if seen.standstills else MAX_LAG_BLOCKS
+    if is_tip_known and vote is not None and vote.height > tip + max_lead:
         return SentryBehindNode(tip, vote.height)
     if shown:
         return _why_stopped(tip, shown, seen)
     if _is_long_block(tip, seen):
         is_stuck = now - seen.signed_at[tip] > LONG_BLOCK_SECONDS
         return BlockStuck(tip, LONG_BLOCK_SECONDS / 60) if is_stuck else LongBlock(tip)
-    failures = (HaltUnproven(report.height, one.problem) for one in seen.standstills if one.problem)
+    failures = (
+        HaltUnproven(report.height, standstill.problem) for standstill in seen.standstills if standstill.problem
+    )
     return next(failures, NoRecentVote(report.height))
 
 
@@ -117,20 +130,24 @@ def _is_long_block(tip: int, seen: Observations) -> bool:
 
 
 def _why_stopped(tip: int, shown: Sequence[Standstill], seen: Observations) -> Problem:
-    if ahead := max(one.peers_height for one in shown):
+    if ahead := max(standstill.peers_height for standstill in shown):
         return LeftBehind(tip, ahead)
     vote = seen.last_vote
-    voted = max(one.voted for one in shown)
+    voted = max(standstill.voted for standstill in shown)
+    # A refusal matters only if it is for the open height, and the chain has no later vote by this key.
     reached = max((voted.height, voted.round, int(voted.step)), (tip + 1, 0, 0))
     if vote is not None and vote.result == "refused" and vote.hrs > reached:
         return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail)
-    # A chain that needs our votes cannot have gone on without us, however few peers a sentry has.
-    own_peers = min(seen.own_nodes - 1, _MAX_OWN_PEERS)
-    witnesses = [
-        one
-        for one in shown
-        if one.needs_key or ((one.is_idle or one.peers > _MAX_SENTRIES) if one.is_own else one.peers > own_peers)
-    ]
+    witnesses = [standstill for standstill in shown if _proves_halt(standstill, seen.own_nodes)]
     if not witnesses:
-        return SentryIsolated(tip, max(one.peers for one in shown))
-    return AwaitsVote(tip + 1) if any(one.awaits_vote for one in witnesses) else ChainHalted(tip)
+        return SentryIsolated(tip, max(standstill.peers for standstill in shown))
+    return AwaitsVote(tip + 1) if any(standstill.awaits_vote for standstill in witnesses) else ChainHalted(tip)
+
+
+def _proves_halt(standstill: Standstill, own_nodes: int) -> bool:
+    """Return True if an endpoint sees enough of the network to rule out that it is merely cut off."""
+    if standstill.needs_key:
+        return True  # A chain that needs our votes cannot have gone on without us.
+    if standstill.is_own:
+        return standstill.is_idle or standstill.peers > _MAX_SENTRIES
+    return standstill.peers > min(own_nodes - 1, _MAX_OWN_PEERS)

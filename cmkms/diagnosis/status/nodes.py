@@ -32,16 +32,17 @@ def node_statuses(
     nodes = []
     for address, views in _by_address(seen).items():
         serving = tuple(sorted(replica for replica, view in views.items() if view.state == "served"))
+        # An unserved node is described by whichever replicas last measured it.
         reports = [links[replica, address] for replica in serving or views if (replica, address) in links]
         nodes.append(
             ValidatorNode(
                 address,
                 serving,
                 # A relay uses whichever replica responds first.
-                round_trip_seconds=min((one.round_trip for one in reports if serving), default=None),
+                round_trip_seconds=min((report.round_trip for report in reports if serving), default=None),
                 last_height=heights.get(address),
-                is_relay=any(one.is_relay for one in reports),
-                complaint=max((one.complaint for one in reports), default=""),
+                is_relay=any(report.is_relay for report in reports),
+                complaint=max((report.complaint for report in reports), default=""),
                 is_voting=bool(serving) and address in voting,
                 id=ids.get(address, ""),
             )
@@ -103,10 +104,10 @@ def with_relay_rejections(status: ChainStatus, links: Iterable[NodeLink]) -> Cha
 def without_lost_races(requests: Sequence[CompletedRequest], seen: _Seen) -> Sequence[CompletedRequest]:
     """Drop the routine refusals, unless no connected node is getting signatures, as when the winner is gone."""
     served = {view.address for views in seen.values() for view in views if view.state == "served"}
-    latest = {one.event.who: one.event for one in requests if one.event.who in served}
+    latest = {request.event.who: request.event for request in requests if request.event.who in served}
     if not any(event.is_signed for event in latest.values()):
         return requests
-    return [one for one in requests if not one.event.is_routine_refusal]
+    return [request for request in requests if not request.event.is_routine_refusal]
 
 
 def _by_address(seen: _Seen) -> dict[str, dict[str, NodeSeen]]:

@@ -78,7 +78,7 @@ class ChainView(ClusterView, frozen=True):
     nodes: Mapping[str, tuple[NodeSeen, ...]] = {}
     """Each replica's view of the chain's nodes."""
     on_chain: int | None = None
-    """The latest height with an on-chain signature by this key, or None without RPC."""
+    """The latest height with an on-chain signature by this key: 0 if none is recent, and None without RPC."""
     signed_elsewhere: int = 0
     """A recent height at which the key signed outside this cluster, or 0."""
     rivals: tuple[str, ...] = ()
@@ -200,7 +200,8 @@ def _alarm(view: ChainView, address: str | None) -> Problem | None:
         return None
     # If another signer had the node, the chain would show its votes.
     is_unsigned = view.missing is not None and view.on_chain == 0
-    if is_unsigned or (view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)):
+    would_have_shown = view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)
+    if is_unsigned or would_have_shown:
         return NodeHangs(address)
     offline = tuple(member.replica for member in view.participants if member.is_offline)
     return NodePerhapsTaken(address, offline) if offline else NodeTaken(address)
@@ -214,9 +215,11 @@ def _notice(view: ChainView) -> Problem | None:
         return _old_signer(view)
     if view.nil_heights >= NIL_HEIGHTS:
         return NodeVotesNil(view.nil_heights)
+    if view.missing or view.on_chain is not None:
+        return None  # The blocks say more than the node's silence.
     connected = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
-    is_quiet = min(view.quiet, max(connected, default=0)) >= QUIET_SECONDS
-    return NodeQuiet(QUIET_SECONDS / 60) if is_quiet and not view.missing and view.on_chain is None else None
+    quiet_while_connected = min(view.quiet, max(connected, default=0))
+    return NodeQuiet(QUIET_SECONDS / 60) if quiet_while_connected >= QUIET_SECONDS else None
 
 
 def exclusion(report: OnChain) -> Problem | None:
@@ -224,11 +227,17 @@ def exclusion(report: OnChain) -> Problem | None:
     if report.is_tombstoned:
         return Tombstoned()
     if report.is_jailed:
-        jailed = Jailed() if report.is_outside else JailedInSet() if report.shows_set else JailedAtLastCheck()
+        jailed = _jailed(report)
         return UnjailableAfter(jailed, to_second(report.jailed_until)) if report.jailed_until else jailed
     if report.is_outside:
         return PerhapsJailed() if report.is_jail_unknown else NoValidator()
     return None
+
+
+def _jailed(report: OnChain) -> Problem:
+    if report.is_outside:
+        return Jailed()
+    return JailedInSet() if report.shows_set else JailedAtLastCheck()
 
 
 def _old_signer(view: ChainView) -> Problem | None:
@@ -260,6 +269,7 @@ def _why_height_refused(view: ChainView) -> Problem | None:
         return None
     if asked.reason == "ceiling":
         return NodeTooHigh(asked.chain_id, asked.height, passed.height)
+    # Only an initial watermark is at the last round of its height.
     if passed.round == MAX_ROUND and asked.height <= passed.height:
         return StartsLater(passed.height + 1, asked.height)
     if asked.reason not in {"regression", OTHER_NODE} or (asked.height, asked.round) >= (passed.height, passed.round):
@@ -270,6 +280,5 @@ def _why_height_refused(view: ChainView) -> Problem | None:
     is_below = view.on_chain is not None and is_reset(Tip(passed.height), Tip(view.standing.height or passed.height))
     if asked.height > 1 and not (is_below or view.was_reset):
         return NodeBehind(asked.height, passed.height)
-    return (StandaloneChainReset if len(view.participants) == 1 else ChainReset)(
-        asked.chain_id, asked.height, passed.height
-    )
+    reset = StandaloneChainReset if len(view.participants) == 1 else ChainReset
+    return reset(asked.chain_id, asked.height, passed.height)

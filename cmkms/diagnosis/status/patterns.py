@@ -10,7 +10,7 @@ from typing import Final
 from cmkms.common.reports import SignEvent, Stage
 from cmkms.monitoring.miss_causes import CAUSES
 from cmkms.monitoring.missed_blocks import RECENT_BLOCKS, STREAK, MissedBlocks, Missing
-from cmkms.monitoring.on_chain import OnChain, Presence
+from cmkms.monitoring.on_chain import Block, OnChain, Presence
 from cmkms.monitoring.timeline import CompletedRequest, Evidence
 
 _TYPICAL_VOTES: Final = 7
@@ -19,20 +19,23 @@ _RECENT_SECONDS: Final = 20.0
 """How far back we look for refusals. It spans a few blocks, because one of two nodes may be lagging."""
 _REFUSED_SECONDS: Final = 3.0
 """How long refusals must persist to be reported. A restarting node briefly requests old votes, which we refuse."""
-_SHARED_RATIO = 2.5
-_SHARED_STREAK = 7
+_SHARED_RATIO: Final = 2.5
+_SHARED_STREAK: Final = 7
 """Up to this multiple of the other validators' misses, and this many in a row, can be put down to chance."""
 
 
 def typical_timeline(evidence: Evidence) -> Mapping[Stage, float]:
     """Return the stages of the median recent vote, or none if there are too few votes."""
-    votes = sorted((one for one in evidence.requests if one.event.is_signed), key=lambda one: -one.received_at)
-    # Behind a relay several replicas answer, and the node gets the first response.
-    first = {one.event.hrs: one for one in votes}
-    recent = sorted([*first.values()][:_TYPICAL_VOTES], key=lambda one: one.received_at - one.asked_at)
+    signed = [request for request in evidence.requests if request.event.is_signed]
+    newest_first = sorted(signed, key=lambda vote: -vote.received_at)
+    # Behind a relay several replicas answer, and the node gets the first response, which here overwrites the others.
+    first_responses = {vote.event.hrs: vote for vote in newest_first}
+    recent = [*first_responses.values()][:_TYPICAL_VOTES]
     if len(recent) < _TYPICAL_VOTES // 2:
         return {}
-    stages = evidence.timeline_of(recent[(len(recent) - 1) // 2]).seconds
+    recent.sort(key=lambda vote: vote.received_at - vote.asked_at)
+    median_vote = recent[(len(recent) - 1) // 2]
+    stages = evidence.timeline_of(median_vote).seconds
     return {stage: rounded for stage, seconds in stages.items() if (rounded := round(seconds, 5))}
 
 
@@ -55,18 +58,33 @@ def persistent_refusal(requests: Sequence[CompletedRequest], now: float) -> Sign
 
 def do_others_miss_too(blocks: MissedBlocks, missing: Missing, report: OnChain | None) -> bool:
     """Return True if the other validators miss about as many blocks, and jail is known to be far away."""
-    recent = dict(sorted(blocks.shown.items())[-RECENT_BLOCKS:])
-    read = [block for block in recent.values() if block.validators > 1]
-    if not read or report is None or report.trouble or report.incomplete or report.missed > report.may_miss / 2:
+    if report is None or report.trouble or report.incomplete:
         return False
-    offline = reduce(and_, (block.absent for block in read))
-    others = sum(
-        ((block.absent & ~offline).bit_count() - (block.presence is Presence.MISSED)) / (block.validators - 1)
-        for block in read
-    )
-    ours = [run for run in blocks.runs for height in recent if run.first <= height <= run.last]
-    return (
-        len(ours) / len(recent) <= _SHARED_RATIO * others / len(read)
-        and sum(not (CAUSES[run.cause].may_be_shared or run.is_unproven) for run in ours) < STREAK
-        and (missing.of_last is not None or missing.blocks <= _SHARED_STREAK)
-    )
+    if report.missed > report.may_miss / 2:
+        return False
+    is_streak = missing.of_last is None
+    if is_streak and missing.blocks > _SHARED_STREAK:
+        return False
+    recent = dict(sorted(blocks.shown.items())[-RECENT_BLOCKS:])
+    comparable = [block for block in recent.values() if block.validators > 1]
+    if not comparable:
+        return False
+    # Each recent miss appears once, as the run that it belongs to.
+    our_misses = [run for run in blocks.runs for height in recent if run.first <= height <= run.last]
+    our_fault = [run for run in our_misses if not (CAUSES[run.cause].may_be_shared or run.is_unproven)]
+    if len(our_fault) >= STREAK:
+        return False
+    return len(our_misses) / len(recent) <= _SHARED_RATIO * _miss_rate_of_others(comparable)
+
+
+def _miss_rate_of_others(blocks: Sequence[Block]) -> float:
+    """Return the average share of the other validators that a block lacks."""
+    # `absent` has a bit for each validator. One that is absent from every block is offline, and says nothing.
+    offline = reduce(and_, (block.absent for block in blocks))
+    total = 0.0
+    for block in blocks:
+        absent = (block.absent & ~offline).bit_count()
+        if block.presence is Presence.MISSED:
+            absent -= 1  # That one is this validator.
+        total += absent / (block.validators - 1)
+    return total / len(blocks)

@@ -38,7 +38,9 @@ def own_stall(others: OtherReplicas, recent: RecentActivity) -> Problem | None:
 
 def explain_absence(member: Participant, recent: RecentActivity) -> Participant:
     """Put a peer's absence down to its disk, if it has just reported that to be slow."""
-    seconds = recent.writes.stall_seconds(member.replica) if isinstance(member.guard, Offline | Silent) else 0.0
+    if not isinstance(member.guard, Offline | Silent):
+        return member
+    seconds = recent.writes.stall_seconds(member.replica)
     return replace(member, guard=PeerDiskSlow(member.replica, seconds)) if seconds else member
 
 
@@ -48,8 +50,12 @@ def peer_statuses(links: Iterable[PeerLinkStatus], others: OtherReplicas) -> tup
 
 
 def _peer(link: PeerLinkStatus, others: OtherReplicas) -> PeerStatus:
-    found = others.reported(link.id)
-    reported_by, other = found or ("", others.get(link.id))
+    other = others.get(link.id)
+    reported_by = ""
+    release = link.release
+    if relayed := others.reported(link.id):  # The peer is not connected here, but a third replica reports on it.
+        reported_by, other = relayed
+        release = other.release
     differences = other.differences if other is not None else ()
     guards = other.guards.values() if other is not None else ()
     return PeerStatus(
@@ -59,7 +65,7 @@ def _peer(link: PeerLinkStatus, others: OtherReplicas) -> PeerStatus:
         since=rfc3339(link.since),
         last_seen_seconds=None if link.last_seen is None else round(link.last_seen, 3),
         detail=link.detail or "; ".join(differences),
-        release=other.release if found and other else link.release,
+        release=release,
         guards=tuple(_guard(claim) for claim in guards),
         nodes=other.status.nodes if other is not None and other.status is not None else 0,
         page=_page(other) or "",

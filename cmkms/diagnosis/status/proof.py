@@ -25,74 +25,78 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     available = [member.replica for member in view.participants if not member.guard]
     if needed := key.skipped_heights.forecast(available, view.needed):
         return needed
-    if abandoned is None or view.standing.height >= abandoned.event.height:
+    if abandoned is None or not _could_sign_now(key, view, abandoned):
         return None
     event = abandoned.event
     confirmed = key.skipped_heights.confirmed
-    if event.result == "refused":
-        is_signable = event.reason == "sealed" and confirmed is not None and confirmed <= event.height
-    else:
-        is_signable = abandoned.waited >= UNANSWERED_SECONDS  # A node that is merely stopped leaves one behind too.
-    if not is_signable or event.height < view.next_hrs.height:
-        return None
     # A node that connected later has been restarted already, and may take minutes to reach the vote.
     connected = [node.seconds for seen in key.nodes.values() for node in seen if node.state == "served"]
     is_same_node = any(seconds + ELSEWHERE_SECONDS >= now - abandoned.when for seconds in connected)
-    if is_same_node and confirmed is not None and any(one.is_confirmed for one in key.proof.unverified.values()):
+    relies_on_confirmation = any(guard.is_confirmed for guard in key.proof.unverified.values())
+    if is_same_node and relies_on_confirmation and confirmed is not None:
         return NodeGaveUpBeforeConfirmation(key.chain_id, event.height, confirmed)
     return NodeGaveUp(event.height)
+
+
+def _could_sign_now(key: OpenKey, view: ChainView, abandoned: CompletedRequest) -> bool:
+    """Return True if the chain still needs a vote on which the node gave up, and the guards would now accept it."""
+    event = abandoned.event
+    if event.height <= view.standing.height or event.height < view.next_hrs.height:
+        return False
+    if event.result != "refused":
+        return abandoned.waited >= UNANSWERED_SECONDS  # A node that is merely stopped leaves a request behind too.
+    # The only refusal that can be lifted is that of a skipped height, by an operator's confirmation.
+    confirmed = key.skipped_heights.confirmed
+    return event.reason == "sealed" and confirmed is not None and confirmed <= event.height
 
 
 def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | None:
     """Return the evidence, or None if no guard has a use for a confirmation."""
     if not key.skipped_heights.is_confirmable:
         return None
-    guards = key.guards
     reports = key.rpc.reports
     standstills = key.rpc.standstills
-    shown = [
-        key.filters.shown_vote or NEVER,
-        *(standstill.voted for standstill in standstills.values()),
-    ]
-    signed = max((report.signed for report in reports.values()), default=0)
-    unknown_vote = max(shown).words if max(shown) > guards.highest_vote else ""
-    if not unknown_vote and signed > guards.highest_vote.height:
-        unknown_vote = f"precommit in block {signed}"
+    active = [member for member, guard in key.guards.all.items() if guard.claim.phase is GuardPhase.ARMED]
     return ProofEvidence(
-        _guards(key, environment),
+        tuple(_guard_evidence(key, member, environment) for member in sorted(active)),
         {name: _describe(reports.get(name), standstills.get(name), environment.wall()) for name in key.rpc.names},
-        unknown_vote,
+        _unknown_vote(key) or "",
     )
 
 
-def _guards(key: OpenKey, environment: Environment) -> tuple[GuardEvidence, ...]:
-    others = key.guards.others
-    unverified = key.proof.unverified
-    found = []
-    for member, guard in sorted(key.guards.all.items()):
-        if guard.claim.phase is not GuardPhase.ARMED:
-            continue
-        state = unverified.get(member)
-        peer = others.get(member)
-        booted_at = 0
-        voted_at = 0
-        if peer is None and (record := key.guard.record) is not None:
+def _unknown_vote(key: OpenKey) -> str | None:
+    """Describe a vote by this key that an endpoint shows and no guard has recorded, if there is one."""
+    recorded = key.guards.highest_vote
+    shown = [standstill.voted for standstill in key.rpc.standstills.values()]
+    latest_shown = max([key.filters.shown_vote or NEVER, *shown])
+    if latest_shown > recorded:
+        return latest_shown.words
+    signed = max((report.signed for report in key.rpc.reports.values()), default=0)
+    return f"precommit in block {signed}" if signed > recorded.height else None
+
+
+def _guard_evidence(key: OpenKey, member: str, environment: Environment) -> GuardEvidence:
+    unverified = key.proof.unverified.get(member)
+    reason = unverified.reason if unverified else None
+    peer = key.guards.others.get(member)
+    booted_at = voted_at = 0  # Unknown.
+    if peer is None:  # The member is this replica.
+        if (record := key.guard.record) is not None:
             booted_at = environment.booted_at
             voted_at = last_vote_time(record)
-        elif peer is not None and peer.proof_report is not None:
-            booted_at = peer.proof_report.booted_at
-            voted_at = state.voted_at if state else 0
-        found.append(
-            GuardEvidence(
-                member,
-                rfc3339(booted_at) if booted_at else "",
-                guard.claim.hrs.words,
-                rfc3339(voted_at) if voted_at else "",
-                state.reason if state and (peer is None or peer.proof_report) else None,
-                needs_proof=state is not None and state.needs_proof_at > 0,
-            )
-        )
-    return tuple(found)
+    elif peer.proof_report is not None:
+        booted_at = peer.proof_report.booted_at
+        voted_at = unverified.voted_at if unverified else 0
+    else:
+        reason = None  # A peer of an earlier release does not say.
+    return GuardEvidence(
+        replica=member,
+        booted_at=rfc3339(booted_at) if booted_at else "",
+        last_vote=key.guards.all[member].claim.hrs.words,
+        voted_at=rfc3339(voted_at) if voted_at else "",
+        reason=reason,
+        needs_proof=unverified is not None and unverified.needs_proof_at > 0,
+    )
 
 
 def _describe(report: OnChain | None, standstill: Standstill | None, now: float) -> str:

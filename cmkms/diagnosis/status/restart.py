@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from cmkms.cluster.compat import has_reported
 from cmkms.monitoring.chain_status import ValidatorNode
-from cmkms.monitoring.health import Participant, fault_tolerance
+from cmkms.monitoring.health import Participant, absences, fault_tolerance
 from cmkms.problems import Problem
 from cmkms.problems.restart import AwaitsFirstBlock, JustConnected, NeedsProof, NoReplicaToSpare, PeersNotConnected
-from cmkms.problems.signing import AtReplica, ReachesNoNode
+from cmkms.problems.signing import ReachesNoNode
 from cmkms.replica.key.open_key import OpenKey
 
 
@@ -33,8 +33,7 @@ def restart_risks(key: OpenKey, nodes: Sequence[ValidatorNode], *, is_on_standby
     # A cluster that always needs every member, such as a standalone replica, would never pass this test.
     needed = key.availability.needed
     if len(members) > needed and not fault_tolerance(members, needed, key.sharing is not None, hears=()):
-        lacking = (AtReplica(one.replica, why) for one in members if (why := one.trouble or one.node))
-        risks.append(NoReplicaToSpare(tuple(lacking)))
+        risks.append(NoReplicaToSpare(absences(members)))
     return tuple(map(str, risks))
 
 

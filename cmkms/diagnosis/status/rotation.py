@@ -44,14 +44,16 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[OpenKey]
         else:
             remedy = "" if obstacle.needs_operator else "; run `cmkms key rotate` to finish the rotation"
             yield f"the pending key is not ready, so do not send its transaction: {obstacle.problem}{remedy}"
-    if replaced := [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.key_id]:
+    replaced = [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.key_id]
+    retired = [entry for entry in map(keys.entry, keys.having(KeyState.RETIRED)) if not entry.is_discarded]
+    if replaced:
         since = max((keys.last_height(key_id) for key_id in replaced if key_id in keys.served), default=0) + 1
         yield (
             f"a new key has been signing since height {since}; the old one will be retired once it leaves the "
             "validator set"
         )
-    elif retired := [key_id for key_id in keys.having(KeyState.RETIRED) if not keys.entry(key_id).is_discarded]:
-        yield _retired_note(max(map(keys.entry, retired), key=lambda entry: entry.last_height), served)
+    elif retired:
+        yield _retired_note(max(retired, key=lambda entry: entry.last_height), served)
     if keys.having(KeyState.DISCARDED):
         yield "a discarded key is being kept in case its transaction was sent; see `cmkms key show`"
 
@@ -59,7 +61,7 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[OpenKey]
 def _retired_note(key: RotatedKey, served: Iterable[OpenKey]) -> str:
     since = f"a new key has been signing since height {key.last_height + 1}"
     address = address_of(bytes.fromhex(key.pub_key))
-    if users := sorted({one.chain_id for one in served if one.address == address}):
+    if users := sorted({other.chain_id for other in served if other.address == address}):
         return (
             f"{since}; keep the retired key {address}, which still signs for {', '.join(users)} (`cmkms key "
             "delete-retired` will not delete it)"
@@ -68,6 +70,7 @@ def _retired_note(key: RotatedKey, served: Iterable[OpenKey]) -> str:
 
 
 def _address(keys: ValidatorKeys, key_id: KeyId) -> str:
+    """Return a key's address, which is empty while its public key is unknown."""
     if (key := keys.served.get(key_id)) is not None:
         return key.address
     pub_key = keys.entry(key_id).pub_key

@@ -17,8 +17,8 @@ from cmkms.replica.rotation.rotation import KeyRotation
 
 def siblings_of(key: OpenKey, config: NodeConfig, rotation: KeyRotation) -> list[OpenKey]:
     """Return the current keys of the other chains that list all of this chain's nodes."""
-    listing = [{*config.chains_at(address)} for address in key.config.validator_addrs]
-    others = set.intersection(*listing) - {key.chain_id} if listing else set()
+    chains_by_node = [{*config.chains_at(address)} for address in key.config.validator_addrs]
+    others = set.intersection(*chains_by_node) - {key.chain_id} if chains_by_node else set()
     return [keys.in_use for other in sorted(others) if (keys := rotation.keys(other))]
 
 
@@ -33,9 +33,10 @@ def running_instead(key: OpenKey, siblings: Iterable[OpenKey], recent: RecentReq
 
     def evidence(candidate: OpenKey) -> tuple[float, bool]:
         shown = candidate.on_chain.monitored_report
-        return -recent.quiet_seconds(candidate.chain_id), shown is not None and (shown.is_behind or not shown.trouble)
+        is_shown = shown is not None and (shown.is_behind or not shown.trouble)
+        return -recent.quiet_seconds(candidate.chain_id), is_shown
 
-    running = max((key, *siblings), key=evidence)
+    running = max((key, *siblings), key=evidence)  # In a tie, this chain comes first and so is not on standby.
     return None if running is key else running
 
 

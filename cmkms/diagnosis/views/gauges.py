@@ -115,7 +115,9 @@ def _inclusion_gauges(chain: ChainStatus, labels: dict[str, str]) -> Iterator[tu
     if chain.inclusion is not None:
         yield "cmkms_inclusion", labels | {"state": chain.inclusion.state}, 1
         yield "cmkms_signing_overdue", labels, chain.inclusion.is_overdue
-    yield from (("cmkms_vote_stage_seconds", labels | {"stage": one}, spent) for one, spent in chain.timeline.items())
+    yield from (
+        ("cmkms_vote_stage_seconds", labels | {"stage": stage}, spent) for stage, spent in chain.timeline.items()
+    )
     for node in chain.nodes:
         if any(link.address == node.address for link in chain.connections):
             yield "cmkms_node_round_trip_seconds", labels | {"addr": node.address}, node.round_trip_seconds

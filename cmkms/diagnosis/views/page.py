@@ -13,7 +13,7 @@ from time import time
 from typing import Any, Final
 
 from cmkms.diagnosis.verdict import summary
-from cmkms.diagnosis.views.tables import Row, chain_facts, chain_rows, replica_rows, without_node_ids
+from cmkms.diagnosis.views.tables import Row, chain_details, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.history import History
 from cmkms.monitoring.http.template import load_template
@@ -75,23 +75,25 @@ class Page:
         )
 
     def _replica(self, row: Row, page: str) -> dict[str, Any]:
+        # A disconnected replica has no `node`, and its last measurement is out of date.
         sync = self._recent.writes.sync_seconds.get(row.id, 0.0) if row.node else 0.0
         disk = short_duration(sync) if sync else _DASH
         return {"row": row, "page": page, "disk": disk, "slow": sync >= SLOW_SYNC_SECONDS}
 
     def _chain(self, chain: ChainStatus, status: NodeStatus) -> dict[str, Any]:
         requests = self._recent.requests.of(chain.chain_id)[-_BARS:]
-        times = [request.event.seconds for request in requests if request.event.is_signed]
-        known = self._recent.blocks.get(chain.chain_id)
-        blocks = [(block, _style(block)) for block in (known.strip() if known else ())]
+        latencies = [request.event.seconds for request in requests if request.event.is_signed]
+        record = self._recent.blocks.get(chain.chain_id)
+        blocks = [(block, _style(block)) for block in (record.strip() if record else ())]
         counts = Counter(style for _, style in blocks)
         return {
             "id": chain.chain_id,
             "blocks": [(block, style, _BLOCK_STYLES[style]) for block, style in blocks],
             "legend": [(style, counts[style], text) for style, text in _BLOCK_STYLES.items() if counts[style]],
             "misses": chain.misses[::-1],
-            "facts": [*chain_facts(status, chain, time())],
-            "latency": times and f"median {short_duration(median(times))}, maximum {short_duration(max(times))}",
+            "facts": [*chain_details(status, chain, time())],
+            "latency": latencies
+            and f"median {short_duration(median(latencies))}, maximum {short_duration(max(latencies))}",
             "plot": _plot(requests),
         }
 
@@ -106,18 +108,18 @@ def _plot(requests: tuple[CompletedRequest, ...]) -> dict[str, Any]:
     All normal bars are drawn as a single SVG path, which renders faster.
     """
     path = ""
-    odd = list[dict[str, Any]]()
+    outliers = list[dict[str, Any]]()
     x = _BAR_WIDTH * (_BARS - len(requests))
     for request in requests:
         event = request.event
-        lost = event.result in {"refused", "gone"}
-        size = 100.0 if lost else 100 * (1 + log10(max(event.seconds, 1e-9)) / _DECADES)
-        if size < 100:  # noqa: PLR2004 - full height, in percent
-            path += f"M{x + 2} 100V{100 - max(size, 2):.0f}h6V100z"
+        is_lost = event.result in {"refused", "gone"}
+        percent = 100.0 if is_lost else 100 * (1 + log10(max(event.seconds, 1e-9)) / _DECADES)
+        if percent < 100:  # noqa: PLR2004 - full height, in percent
+            path += f"M{x + 2} 100V{100 - max(percent, 2):.0f}h6V100z"
         else:
             what = f"{event.kind} {event.height}/{event.round}"
-            why = event.detail or event.reason if lost else short_duration(event.seconds)
-            tone = "bad" if lost and not event.is_routine_refusal else "doubt"
-            odd.append({"x": x + 2, "tone": tone, "text": f"{what}: {why}"})
+            why = (event.detail or event.reason) if is_lost else short_duration(event.seconds)
+            tone = "bad" if is_lost and not event.is_routine_refusal else "doubt"
+            outliers.append({"x": x + 2, "tone": tone, "text": f"{what}: {why}"})
         x += _BAR_WIDTH
-    return {"width": _BAR_WIDTH * _BARS, "path": path, "odd": odd}
+    return {"width": _BAR_WIDTH * _BARS, "path": path, "odd": outliers}

@@ -12,7 +12,6 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct
 
 from cmkms.common.reports import KeyState
-from cmkms.core.votes.names import ChainId
 from cmkms.diagnosis.rows import Outcome
 from cmkms.diagnosis.verdict import Verdict, verdicts
 from cmkms.monitoring.chain_status import ChainStatus
@@ -34,7 +33,7 @@ class Priority(IntEnum):
     DETAIL, LOW, NORMAL, HIGH, ESSENTIAL = range(5)
 
 
-class Fact(NamedTuple):
+class Detail(NamedTuple):
     """A row of one chain's table. A row without a label continues the previous one."""
 
     label: str
@@ -43,27 +42,28 @@ class Fact(NamedTuple):
     tone: Literal["", "doubt"] = ""
 
 
-def chain_facts(status: NodeStatus, chain: ChainStatus, now: float) -> Iterator[Fact]:
+def chain_details(status: NodeStatus, chain: ChainStatus, now: float) -> Iterator[Detail]:
     """Yield the details of one chain. `now` is the Unix time."""
     shares = f", key in shares ({chain.needed} of {len(chain.participants)})" if chain.in_shares else ""
-    yield Fact("chain", f"{chain.chain_id}, validator {chain.address or 'unknown'}{shares}", Priority.ESSENTIAL)
-    if len(kept := [key for key in chain.keys if key.state is not KeyState.DELETED]) > 1:
-        yield Fact("keys", ", ".join(f"{key.address or 'a new key'} {key.state}" for key in kept), Priority.NORMAL)
-    if chain.rotation not in {"", chain.waiting_for}:
-        yield Fact("rotation", chain.rotation, Priority.NORMAL)
+    yield Detail("chain", f"{chain.chain_id}, validator {chain.address or 'unknown'}{shares}", Priority.ESSENTIAL)
+    kept = [key for key in chain.keys if key.state is not KeyState.DELETED]
+    if len(kept) > 1:
+        yield Detail("keys", ", ".join(f"{key.address or 'a new key'} {key.state}" for key in kept), Priority.NORMAL)
+    if chain.rotation not in {"", chain.waiting_for}:  # The verdict already shows a missing key.
+        yield Detail("rotation", chain.rotation, Priority.NORMAL)
     vote = f"{last.height}/{last.round} {last.kind}" if (last := chain.last_signed) else "nothing"
-    yield Fact("last signed", ", ".join(filter(None, (vote, _age(chain, now)))), Priority.HIGH)
+    yield Detail("last signed", ", ".join(filter(None, (vote, _age(chain, now)))), Priority.HIGH)
     if (check := chain.guard.verification) and check.outcome in {"wait", "skip"}:
         action = "holding" if check.outcome == "wait" else "skipping"
-        yield Fact("unverified", f"{action} height {check.height}: {check.reason} ({check.rule})", Priority.LOW)
+        yield Detail("unverified", f"{action} height {check.height}: {check.reason} ({check.rule})", Priority.LOW)
     yield from (
-        Fact("" if index else "nodes", text, Priority.NORMAL) for index, text in enumerate(_nodes(status, chain))
+        Detail("" if index else "nodes", text, Priority.NORMAL) for index, text in enumerate(_nodes(status, chain))
     )
     yield from _on_chain(chain, now)
     if chain.timeline:
-        yield Fact("latency", describe_stages(chain.timeline))
+        yield Detail("latency", describe_stages(chain.timeline))
     if (roster := chain.roster) is not None:
-        yield Fact(
+        yield Detail(
             "members", f"{', '.join(roster.members)}; quorum {roster.together}, membership version {roster.number}"
         )
 
@@ -71,25 +71,28 @@ def chain_facts(status: NodeStatus, chain: ChainStatus, now: float) -> Iterator[
 def _nodes(status: NodeStatus, chain: ChainStatus) -> Iterator[str]:
     for node in chain.nodes:
         served = "served" if node.served_by else "not served"
-        voting = "" if not chain.node_advice else "voting, " if node.is_voting else "not voting, "
-        yield f"{node.address}: {served}, {voting}{node.activity}"
-    for link in () if chain.nodes else chain.connections:  # Earlier releases report only their own connections.
-        yield f"{link.address}: {status.describe(link, chain)[1]}"
+        if chain.node_advice:  # There are several nodes.
+            served += ", voting" if node.is_voting else ", not voting"
+        yield f"{node.address}: {served}, {node.activity}"
+    if not chain.nodes:  # Earlier releases report only their own connections.
+        for link in chain.connections:
+            _, description = status.describe(link, chain)
+            yield f"{link.address}: {description}"
     if chain.node_advice:
         yield chain.node_advice
 
 
-def _on_chain(chain: ChainStatus, now: float) -> Iterator[Fact]:
+def _on_chain(chain: ChainStatus, now: float) -> Iterator[Detail]:
     if (report := chain.on_chain) is not None and not report.trouble:
         signature = f"last signature at {report.signed}" if report.signed else "no recent signature"
-        yield Fact(
+        yield Detail(
             "on chain", ", ".join(filter(None, (f"at height {report.height}", signature, report.describe_age(now))))
         )
         if text := report.incomplete or report.describe_missed():
             is_jail_near = report.missed > report.may_miss / 2
-            yield Fact("slashing", text, Priority.LOW, "doubt" if report.incomplete or is_jail_near else "")
+            yield Detail("slashing", text, Priority.LOW, "doubt" if report.incomplete or is_jail_near else "")
     if chain.heights_missed and not (report and report.window):
-        yield Fact("missed", f"{chain.heights_missed} of the last {chain.heights_counted} heights", Priority.LOW)
+        yield Detail("missed", f"{chain.heights_missed} of the last {chain.heights_counted} heights", Priority.LOW)
 
 
 def _age(chain: ChainStatus, now: float) -> str:
@@ -179,40 +182,57 @@ def _row(status: NodeStatus, replica: PeerStatus, *, reaches_node: bool) -> Row:
         # Without their addresses, replicas that have the same problem share one note.
         why = replica.detail.replace(replica.address, "its address") if replica.address else replica.detail
         return Row(replica.id, is_leader, state, "bad", "", (why,) if why else ())
-    # A guard that needs no proof is normally verified by the next vote, so mention that only if the chain is suffering.
-    suspect = {one.chain_id for one in status.chains if one.missing or not one.can_sign or one.needs_proof(replica.id)}
-    idle = {
-        one.chain_id
-        for one in status.chains
-        for member in one.participants
-        if member.replica == replica.id and member.guard
-    }
-    states = [_guard_state(guard, suspect, idle) for guard in replica.guards]
-    states += ["missing"] * (len(status.chains) - len(states)) if states else []
-    troubles = {*states} - {"armed"}
-    notes = [f"took over {status.handover}"] if is_leader and status.handover else []
-    if replica.connected and replica.detail:
-        notes.append(replica.detail)
-    if replica.release not in {"", status.version}:
-        notes.append(f"runs cmkms {replica.release}, while {status.id} runs {status.version}")
-    if replica.reported_by:
-        notes.append(f"reported by {replica.reported_by}")
+    states = _guard_states(status, replica)
+    guard = _describe_guards(states)
+    if len(states) == 1 and (height := _height(status, replica)):
+        guard += f" at {height}"
     return Row(
         replica.id,
         is_leader,
-        _describe_guards(states)
-        + (f" at {height}" if len(states) == 1 and (height := _height(status, replica)) else ""),
-        "bad" if troubles - _TRANSIENT_STATES else "soft" if troubles else "",
-        _describe_nodes(status, replica) if reaches_node else "cannot reach a node",
-        tuple(notes),
-        "" if replica.round_trip_seconds is None else short_duration(replica.round_trip_seconds),
+        guard,
+        tone=_tone(states),
+        node=_describe_nodes(status, replica) if reaches_node else "cannot reach a node",
+        notes=tuple(_notes(status, replica, is_leader=is_leader)),
+        round_trip="" if replica.round_trip_seconds is None else short_duration(replica.round_trip_seconds),
     )
 
 
-def _guard_state(guard: PeerGuardStatus, suspect: set[ChainId], idle: set[ChainId]) -> str:
-    if guard.may_have_lost_votes and guard.chain_id in suspect:
+def _tone(states: list[str]) -> Literal["", "soft", "bad"]:
+    unready = {*states} - {"armed"}
+    if unready - _TRANSIENT_STATES:
+        return "bad"
+    return "soft" if unready else ""
+
+
+def _notes(status: NodeStatus, replica: PeerStatus, *, is_leader: bool) -> Iterator[str]:
+    if is_leader and status.handover:
+        yield f"took over {status.handover}"
+    if replica.connected and replica.detail:
+        yield replica.detail
+    if replica.release not in {"", status.version}:
+        yield f"runs cmkms {replica.release}, while {status.id} runs {status.version}"
+    if replica.reported_by:
+        yield f"reported by {replica.reported_by}"
+
+
+def _guard_states(status: NodeStatus, replica: PeerStatus) -> list[str]:
+    """Return the state of a replica's guard for each chain, or nothing if it has yet to report any."""
+    if not replica.guards:
+        return []
+    chains: dict[str, ChainStatus] = {chain.chain_id: chain for chain in status.chains}
+    states = [_guard_state(replica.id, guard, chains.get(guard.chain_id)) for guard in replica.guards]
+    return states + ["missing"] * (len(status.chains) - len(states))
+
+
+def _guard_state(replica: str, guard: PeerGuardStatus, chain: ChainStatus | None) -> str:
+    if chain is None:
+        return guard.state
+    # A guard that needs no proof is normally verified by the next vote, so mention that only if the chain is suffering.
+    is_suffering = chain.missing is not None or not chain.can_sign
+    if guard.may_have_lost_votes and (is_suffering or chain.needs_proof(replica)):
         return "unverified"
-    return "not voting" if guard.state == "armed" and guard.chain_id in idle else guard.state
+    is_left_out = any(member.guard for member in chain.participants if member.replica == replica)
+    return "not voting" if guard.state == "armed" and is_left_out else guard.state
 
 
 def _height(status: NodeStatus, replica: PeerStatus) -> int:
@@ -232,8 +252,11 @@ def _describe_nodes(status: NodeStatus, replica: PeerStatus) -> str:
     preferred = {link.relay for chain in status.chains for link in chain.connections if link.relay}
     if not preferred or not replica.nodes:
         return _serves(replica.nodes)
-    is_known = any(other.id in preferred for other in status.replicas)
-    return f"{_serves(replica.nodes)} through a relay" if replica.id in preferred or not is_known else _serves(0)
+    # The relay may list the replicas under names that are not their IDs.
+    is_preference_known = any(other.id in preferred for other in status.replicas)
+    if is_preference_known and replica.id not in preferred:
+        return "standby"
+    return f"{_serves(replica.nodes)} through a relay"
 
 
 def _serves(nodes: int) -> str:

@@ -192,7 +192,7 @@ SEI_ERROR = json.dumps({"code": -32603, "message": "Internal error", "data": "he
     [
         ((401, b""), "HTTP 401: it requires valid credentials"),
         ((403, b"<html>"), "HTTP 403: access was denied"),
-        ((404, b""), "HTTP 404: check the URL"),
+        ((404, b""), "HTTP 404; check the URL"),
         ((417, b""), "the node is lagging"),
         ((308, b"", ("Location", "https://me:pw@rpc.example/key/status")), "redirects to https://rpc.example; use"),
         ((200, b"<html>"), "unexpected format; check that this is the RPC"),
