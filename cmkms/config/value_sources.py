@@ -211,7 +211,7 @@ class Reader:
         """Add a setting to the effective values, with any secrets redacted."""
         if setting.secret:
             texts = tuple(text if names_source(text) else REDACTED for text in texts)
-        elif setting is RPC:
+        elif setting.key == RPC.key:  # A `[[chain]]` table has its own copy of the setting.
             texts = tuple(map(redact_url, texts))
         elif self.name in KEY_STORES:
             texts = tuple(map(redact, texts))

@@ -74,6 +74,18 @@ def test_json_includes_key_names_of_earlier_releases(ready):
     assert shown["rpc"] == '"http://127.0.0.1:9"'
 
 
+@pytest.mark.parametrize("flags", [(), ("--json",)])
+@pytest.mark.parametrize("chain", ['chain_id = "one-1"', '[[chain]]\nid = "one-1"'], ids=["top level", "table"])
+def test_config_show_hides_the_credentials_in_rpc(ready, chain, flags):
+    rpc = "https://user:hunter1@127.0.0.1:9/hunter2?key=hunter3"
+    ready.config().home.config_file.write_text(
+        f'id = "node-0"\npeer = ["node-0=127.0.0.1:9430"]\n{chain}\n'
+        f'validator_addr = "tcp://127.0.0.1:1"\nrpc = "{rpc}"\n'
+    )
+    shown = ready.at_home("config", "show", *flags).out
+    assert ("https://" in shown, "hunter" in shown) == (True, False)
+
+
 @pytest.mark.parametrize("line", ['rpc = ""', "rpc = []", 'rpc = [""]', 'raw_bytes = ""'])
 def test_empty_optional_list_means_none(ready, line):
     ready.prepend(line)
