@@ -369,35 +369,37 @@ class OpenKey:
 
     @property
     def situation(self) -> ClusterView:
-        """This replica's view of whether the cluster can sign for the chain, regardless of node requests."""
-        availability = self.availability
-        now = ClusterView(
-            availability.shown,
-            availability.needed,
+        """This replica's view of whether the cluster can sign with the key, regardless of node requests."""
+        precondition = self._precondition
+        view = ClusterView(
+            self.availability.shown,
+            self.availability.needed,
             shared=self.sharing is not None,
-            precondition=(precondition := self._precondition) or self.skipped_heights.waiting,
+            precondition=precondition or self.skipped_heights.waiting,
             hears=self.guards.others.hears,
             passed=self._passed,
         )
-        if precondition is None and (unproven := self.skipped_heights.lost_quorum(now.participants, now.needed)):
-            return replace(now, precondition=unproven, is_able=False)
+        if precondition is None and (unproven := self.skipped_heights.lost_quorum(view.participants, view.needed)):
+            return replace(view, precondition=unproven, is_able=False)
         match self.guards.others.route():
             case LocalLeader():
-                able = self.is_able and self.signer.majority is not None
-                return replace(now, is_able=able, key=key_problem(self.consensus_key))
-            case ViaPeer(member=member, leader=leader):
-                # What matters is which replicas the leader can reach. If the leader has not reported that, fall back on
-                # our own view or that of the peer that forwards our requests.
-                reported = self.guards.others.is_able(leader, self.key_id)
-                able = (
-                    (self.is_able or bool(self.guards.others.is_able(member, self.key_id)))
-                    if reported is None
-                    else reported
+                is_able = self.is_able and self.signer.majority is not None
+                return replace(view, is_able=is_able, key=key_problem(self.consensus_key))
+            case ViaPeer(member=via, leader=leader):
+                # With key shares, the leader needs no key of its own.
+                key_problems = {} if view.shared else {member.replica: member.key for member in view.participants}
+                return replace(
+                    view, leader=leader, is_able=self._can_leader_sign(leader, via), key=key_problems.get(leader)
                 )
-                key = next((one.key for one in now.participants if one.replica == leader and not now.shared), None)
-                return replace(now, leader=leader, is_able=able, key=key)
             case NoLeader(why=why):
-                return replace(now, why_no_leader=why)
+                return replace(view, why_no_leader=why)
+
+    def _can_leader_sign(self, leader: str, via: str) -> bool:
+        """Return the leader's own answer or, failing that, ours or that of the peer that forwards our requests."""
+        others = self.guards.others
+        if (reported := others.is_able(leader, self.key_id)) is not None:
+            return reported
+        return self.is_able or bool(others.is_able(via, self.key_id))
 
     @property
     def _precondition(self) -> Problem | None:
