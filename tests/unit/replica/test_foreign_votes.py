@@ -3,18 +3,19 @@
 import pytest
 
 from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.roster import Watermark
 from cmkms.core.votes.hrs import HRS, Step, chain_and_hrs_of
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.replica.key.on_chain_signatures import SETTLED_SECONDS
+from cmkms.replica.key.on_chain_signatures import SETTLED_SECONDS, Findings
 from cmkms.replica.membership.guard_set import GuardSet
 from tests.support.votes import BLOCK_B, CHAIN, KEY, precommit, prevote
 from tests.unit.replica.served_replica import ServedReplica
 
 SOURCES = {
-    "sentry": lambda chain, signed: chain.observe_report("sentry", OnChain(), [signed]),
-    "peer": lambda chain, signed: chain.observe_precommit(*signed),
+    "sentry": lambda key, signed: key.observe_report("sentry", OnChain(), [signed]),
+    "peer": lambda key, signed: key.observe_precommit(*signed),
 }
 
 
@@ -47,6 +48,16 @@ async def test_older_precommit_does_not_lower_an_unproven_guard(served):
     find_precommit(served, 5)
     find_precommit(served, 4)
     assert served.open_key.guard.record.hrs.height == 5
+
+
+async def test_guard_without_a_readable_record_is_left_alone(served, monkeypatch):
+    key = served.open_key
+    key.guard.disable("its file is unreadable")
+    with monkeypatch.context() as unreadable:
+        unreadable.setattr(type(key.guard), "record", None)
+        unreadable.setattr(key.on_chain, "recheck", lambda: Findings(Watermark(HRS(5, 0, Step.PRECOMMIT))))
+        key.step()
+    assert key.guard.record.hrs.height == 1
 
 
 async def test_precommit_found_during_a_membership_change_is_applied_after_it(served, monkeypatch):

@@ -88,6 +88,7 @@ class Sighting:
         pytest.param([guard(), guard()], "foreign", id="a majority is below it"),
         pytest.param([guard(), guard(SIGHTED), guard(SIGHTED)], None, id="a majority has it"),
         pytest.param([guard(), guard(SIGHTED)], "unknown", id="a minority has it"),
+        pytest.param([guard(SIGHTED), guard(SIGHTED, is_sure=False)], "unknown", id="an unverified guard has it"),
         pytest.param([guard(), guard(is_sure=False)], "unknown", id="a guard may have lost it"),
         pytest.param([guard(), guard(roster_id=NO_ROSTER)], None, id="no majority of this roster"),
         pytest.param([guard(), guard(SIGHTED, custody=TAKEN)], "foreign", id="a peer has detected it first"),
