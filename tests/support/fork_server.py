@@ -259,9 +259,11 @@ if __name__ == "__main__":
     commands = (module.name for module in pkgutil.walk_packages(cli.__path__, "cmkms.cli."))
     for name in (
         "cmkms.__main__",
+        "cmkms.diagnosis.views.routes",
         "cmkms.monitoring.http.app",
         "cmkms.monitoring.http.server",
         "cmkms.daemon.process",
+        "cmkms.replica.daemon.process",  # its name in earlier releases
         *commands,
         *_LATE,
     ):

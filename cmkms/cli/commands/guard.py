@@ -587,7 +587,7 @@ def _stop_signing_here(keys: Sequence[LoadedKey]) -> SignState:
 
     Raises HomeLockedError if the replica is running.
     """
-    states = [guard_recovery.export_state(key.files, key.key) for key in keys]
+    states = [guard_recovery.export_state(loaded.files, loaded.key) for loaded in keys]
     for key in keys:
         guard_recovery.mark_exported(key.files, Disk())
     return max(states, key=lambda state: state.hrs)

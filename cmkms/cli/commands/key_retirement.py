@@ -104,9 +104,13 @@ def _discarded_keys(config: NodeConfig, home: str | None) -> dict[KeyId, bytes |
     return discarded
 
 
-def _is_lost(config: NodeConfig, key: ChainConfig) -> bool:
+def _is_lost(config: NodeConfig, settings: ChainConfig) -> bool:
     """Return True if a whole key's file no longer exists."""
-    return key.key.path is not None and is_missing(key.key.path) and is_missing(config.home.shares_marker(key.id))
+    return (
+        settings.key.path is not None
+        and is_missing(settings.key.path)
+        and is_missing(config.home.shares_marker(settings.id))
+    )
 
 
 def _forget(options: _Options, key_id: KeyId) -> None:

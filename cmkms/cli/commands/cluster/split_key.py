@@ -137,7 +137,7 @@ def _adopt_threshold(replica: ReplicaClient, deadline: Deadline) -> None:
 def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:
     if (config := saved_config(home)) is None:  # The settings were passed as flags to `cmkms start`.
         return ["shred -u priv_validator_key.json"]
-    references = [key.key for key in config.chains if key.id in key_ids]
+    references = [settings.key for settings in config.chains if settings.id in key_ids]
     return [
         f"shred -u {quote(str(reference.path))}" if reference.path else f"delete {reference.place}"
         for reference in references
