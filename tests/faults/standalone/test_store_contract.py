@@ -23,13 +23,13 @@ from cmkms.keys.consensus import is_async, key_problem, signs_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.stores import (
-    async_key,
     aws_client,
     aws_kms,
     credentials,
-    http_client,
-    pkcs11_hsm,
+    deferred_key,
+    pkcs11_device,
     pkcs11_token,
+    store_client,
     vault_transit,
 )
 from cmkms.keys.stores.connections import CONNECTIONS
@@ -149,8 +149,8 @@ async def replica(store, tmp_path):
 def short_timeouts():
     """Shorten the waits for a hung store."""
     timeouts = {
-        http_client: "_TIMEOUT_SECONDS",
-        pkcs11_hsm: "DEADLINE_SECONDS",
+        store_client: "_TIMEOUT_SECONDS",
+        pkcs11_device: "DEADLINE_SECONDS",
         pkcs11_token: "DEADLINE_SECONDS",
         credentials: "LOGIN_SECONDS",
         vault_transit: "REQUEST_SECONDS",
@@ -232,7 +232,7 @@ async def test_key_that_this_replica_has_never_read_is_an_operator_error_if_miss
 
 @only("vault", "infisical", "vault-transit")
 async def test_login_at_a_locked_account_is_not_repeated_promptly(replica, store, monkeypatch):
-    monkeypatch.setattr(async_key, "_MAX_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(deferred_key, "_MAX_PAUSE_SECONDS", 0.01)
     counts(store)
     store.logins.fail("denied")
     await replica.start()
@@ -253,8 +253,8 @@ async def test_signature_takes_at_most_one_request_and_no_login(replica, store):
 @every_store
 @pytest.mark.parametrize("fault", ["down", "error", "missing"])
 async def test_one_failure_costs_one_more_request_although_logins_fail_too(replica, store, fault, monkeypatch):
-    monkeypatch.setattr(async_key, "_GRACE_SECONDS", PROMPTLY)
-    monkeypatch.setattr(async_key, "SIGN_SECONDS", PROMPTLY)
+    monkeypatch.setattr(deferred_key, "_GRACE_SECONDS", PROMPTLY)
+    monkeypatch.setattr(deferred_key, "SIGN_SECONDS", PROMPTLY)
     await running(replica, store)
     store.logins.fail("down")
     store.requests.fail(fault, once=True)
@@ -366,7 +366,7 @@ async def test_failing_renewal_is_reported_while_votes_are_still_signed(replica,
 
 @only("pkcs11")
 async def test_pin_that_is_rejected_at_a_reconnection_is_not_sent_again(replica, store, monkeypatch):
-    monkeypatch.setattr(async_key, "_MAX_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(deferred_key, "_MAX_PAUSE_SECONDS", 0.01)
     await running(replica, store)
     store.logins.fail("denied")
     store.expire()
@@ -445,7 +445,7 @@ def chains(store, tmp_path, monkeypatch):
     """Return a function that creates `Chains`, whose startup waits for every key."""
     monkeypatch.setattr(key_loader, "GRACE_SECONDS", within(60))
     # The store shares this host, and serves 100 concurrent requests slowly.
-    monkeypatch.setattr(http_client, "_TIMEOUT_SECONDS", within(10))
+    monkeypatch.setattr(store_client, "_TIMEOUT_SECONDS", within(10))
     for module in (aws_client, aws_kms, vault_transit):
         monkeypatch.setattr(module, "REQUEST_SECONDS", within(10))
     return lambda count: Chains(tmp_path, store, count)
