@@ -100,9 +100,10 @@ def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]],
     re-raised as `SecretFileError`.
     """
     text = normalize_utf8(content).decode(errors="replace").strip()
-    value = bytes.fromhex(text) if _HEX_KEY.fullmatch(text) else _decode_base64(text) or b""
-    load = loaders.get(len(value))
-    return None if load is None else _load_value(value, load, "the key", path)
+    value = bytes.fromhex(text) if _HEX_KEY.fullmatch(text) else _decode_base64(text)
+    if value is None or len(value) not in loaders:
+        return None
+    return _load_value(value, loaders[len(value)], "the key", path)
 
 
 def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
@@ -111,18 +112,18 @@ def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
     Raises `SecretFileError` if it is invalid.
     """
     match entry:
-        case {"type": str(found), "value": str(encoded)} | {"@type": str(found), "value": str(encoded)}:
+        case {"type": str(type_name), "value": str(encoded)} | {"@type": str(type_name), "value": str(encoded)}:
             pass
         case _:
             form = f'{{"type": "{next(iter(forms))}", "value": "<base64>"}}'
             raise SecretFileError(f"{path}: {field} is missing or is not {form}")
-    if found not in forms:
+    if type_name not in forms:
         expected = " or ".join(forms)
-        raise SecretFileError(f"{path}: {field}.type is {_describe_type(found)}, expected {expected}")
+        raise SecretFileError(f"{path}: {field}.type is {_describe_type(type_name)}, expected {expected}")
     value = _decode_base64(encoded)
     if value is None:
         raise SecretFileError(f"{path}: {field}.value is not valid base64: {_RESTORE}")
-    return _load_value(value, forms[found], f"{field}.value", path)
+    return _load_value(value, forms[type_name], f"{field}.value", path)
 
 
 def _load_value(value: bytes, read: Callable[[bytes], T], name: str, path: Path) -> T:
@@ -132,10 +133,10 @@ def _load_value(value: bytes, read: Callable[[bytes], T], name: str, path: Path)
         raise SecretFileError(f"{path}: {name} {error}") from None
 
 
-def _describe_type(found: str) -> str:
-    shown = f"'{found}'" if _TYPE_NAME.fullmatch(found) else "not a key type"
-    plain = found.lower().replace("ml_dsa_65", "mldsa65")
-    if any(other in plain for other in _OTHER_KEY_TYPES):
+def _describe_type(type_name: str) -> str:
+    shown = f"'{type_name}'" if _TYPE_NAME.fullmatch(type_name) else "not a key type"
+    normalized = type_name.lower().replace("ml_dsa_65", "mldsa65")
+    if any(other in normalized for other in _OTHER_KEY_TYPES):
         return f"{shown}, which this release does not support"
     return shown
 

@@ -14,16 +14,19 @@ def bech32(prefix: str, data: bytes) -> str:
     number = int.from_bytes(data, "big")
     values = [number >> shift & 31 for shift in range(len(data) * 8 - 5, -1, -5)]
     expanded_prefix = [ord(char) >> 5 for char in prefix] + [0] + [ord(char) & 31 for char in prefix]
-    rest = _polymod([*expanded_prefix, *values, *[0] * _CHECKSUM_CHARS]) ^ 1
-    checksum = [rest >> 5 * shift & 31 for shift in range(_CHECKSUM_CHARS - 1, -1, -1)]
+    padding = [0] * _CHECKSUM_CHARS
+    remainder = _polymod(expanded_prefix + values + padding) ^ 1
+    checksum = [(remainder >> (5 * index)) & 31 for index in reversed(range(_CHECKSUM_CHARS))]
     return f"{prefix}1{''.join(_CHARS[value] for value in values + checksum)}"
 
 
 def _polymod(values: list[int]) -> int:
-    rest = 1
+    """Return the BCH checksum of 5-bit values, as defined in BIP 173."""
+    remainder = 1
     for value in values:
-        top = rest >> 25
-        rest = (rest & 0x1FFFFFF) << 5 ^ value
+        top = remainder >> 25
+        remainder = (remainder & 0x1FFFFFF) << 5 ^ value
         for bit, generator in enumerate(_GENERATOR):
-            rest ^= generator if top >> bit & 1 else 0
-    return rest
+            if (top >> bit) & 1:
+                remainder ^= generator
+    return remainder

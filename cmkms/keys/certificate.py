@@ -41,9 +41,9 @@ class Leaf(Unpicklable):
 def make_leaf(identity: Identity) -> Leaf:
     """Generate a connection key certified by `identity`. The issuer name is the identity's public key."""
     key = Ed25519PrivateKey.generate()
-    certificate = _certificate(identity.public_key.hex(), _LEAF_NAME, key.public_key(), None).sign(
-        Ed25519PrivateKey.from_private_bytes(identity.seed), None
-    )
+    issuer = Ed25519PrivateKey.from_private_bytes(identity.seed)
+    unsigned = _certificate(identity.public_key.hex(), _LEAF_NAME, key.public_key(), path_length=None)
+    certificate = unsigned.sign(issuer, algorithm=None)
     private = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

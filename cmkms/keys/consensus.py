@@ -74,7 +74,9 @@ def key_problem(key: ConsensusKey) -> Problem | None:
 
 def signs_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:
     """Return a function that signs with `key`, synchronously or not, and passes the signature to a callback."""
-    return key.sign_soon if is_async(key) else lambda sign_bytes, done: done(key.sign(sign_bytes))
+    if is_async(key):
+        return key.sign_soon
+    return lambda sign_bytes, done: done(key.sign(sign_bytes))
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -58,6 +58,15 @@ class _Derivation(Struct, frozen=True):
     memory: int
 
 
+class _ParsedFile(NamedTuple):
+    """A sealed file before decryption. `sealed` consists of the nonce, the ciphertext and the tag."""
+
+    header: bytes
+    derivation: _Derivation
+    owner: dict[str, str]
+    sealed: bytes
+
+
 class Sealer(Unpicklable):
     """Encrypts and decrypts files with one passphrase.
 
@@ -72,23 +81,24 @@ class Sealer(Unpicklable):
 
     def seal(self, secret: bytes, bound_to: Mapping[str, str]) -> bytes:
         """Return the contents of a file that encrypts `secret`. Its owner, `bound_to`, is stored in plaintext."""
-        how = self._derivation
-        kdf = {"kdf": _KDF, "passes": how.passes, "memory": how.memory, "salt": b64encode(how.salt).decode()}
+        derivation = self._derivation
+        salt = b64encode(derivation.salt).decode()
+        kdf = {"kdf": _KDF, "passes": derivation.passes, "memory": derivation.memory, "salt": salt}
         header = json.dumps({"form": _FORMAT, **kdf, "for": dict(bound_to)}).encode()
         nonce = random_bytes(_NONCE_BYTES)
-        sealed = AESGCM(self._key(how, self._passphrase)).encrypt(nonce, secret, header)
+        sealed = AESGCM(self._derive_key(derivation, self._passphrase)).encrypt(nonce, secret, header)
         return header + b"\n" + b64encode(nonce + sealed) + b"\n"
 
     def open(self, content: bytes, path: Path, bound_to: Mapping[str, str]) -> bytes:
         """Decrypt a file's contents, or raise a `SecretFileError` that mentions `path`."""
         header, derivation, owner, sealed = _parse(content, path)
         for name in sorted(bound_to.keys() | owner.keys()):
-            if (found := owner.get(name)) != (wanted := bound_to.get(name)):
-                reason = f"it was encrypted for {name} {found!r}, not {wanted!r}"
+            if owner.get(name) != bound_to.get(name):
+                reason = f"it was encrypted for {name} {owner.get(name)!r}, not {bound_to.get(name)!r}"
                 raise SecretFileError(f"{path}: {reason}; an encrypted file works only where it was created")
         for passphrase in (self._passphrase, *_legacy_forms(self._passphrase)):
             with suppress(InvalidTag, ValueError):
-                key = self._key(derivation, passphrase)
+                key = self._derive_key(derivation, passphrase)
                 secret = AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], header)
                 # Reuse this derivation for later files to save time.
                 self._derivation = derivation
@@ -98,7 +108,7 @@ class Sealer(Unpicklable):
             message += "; the passphrase starts or ends with whitespace, so remove that if it is unintended"
         raise SecretFileError(message)
 
-    def _key(self, derivation: _Derivation, passphrase: bytes) -> bytes:
+    def _derive_key(self, derivation: _Derivation, passphrase: bytes) -> bytes:
         if (derivation, passphrase) not in self._keys:
             with _DERIVING:
                 self._keys[derivation, passphrase] = argon2id.kdf(
@@ -185,12 +195,10 @@ class SealedFile(TextStore):
 
 def sealed_for(content: bytes, path: Path) -> dict[str, str]:
     """Return the owner in a file's header, which is unauthenticated until decryption. Raises `SecretFileError`."""
-    _, _, owner, _ = _parse(content, path)
-    return owner
+    return _parse(content, path).owner
 
 
-def _parse(content: bytes, path: Path) -> tuple[bytes, _Derivation, dict[str, str], bytes]:
-    """Return the header, the derivation parameters, the owner and the payload (nonce, ciphertext and tag)."""
+def _parse(content: bytes, path: Path) -> _ParsedFile:
     header, _, rest = content.partition(b"\n")
     with suppress(ValueError):
         sealed = b64decode(rest.strip(), validate=True)
@@ -202,6 +210,8 @@ def _parse(content: bytes, path: Path) -> tuple[bytes, _Derivation, dict[str, st
                 "memory": int(memory),
                 "salt": str(salt),
                 "for": dict(bound_to),
-            } if form == _FORMAT and kdf == _KDF and passes <= _MAX_PASSES and memory <= _MAX_MEMORY_BYTES:
-                return header, _Derivation(b64decode(salt, validate=True), passes, memory), bound_to, sealed
+            } if form == _FORMAT and kdf == _KDF:
+                if passes <= _MAX_PASSES and memory <= _MAX_MEMORY_BYTES:
+                    derivation = _Derivation(b64decode(salt, validate=True), passes, memory)
+                    return _ParsedFile(header, derivation, bound_to, sealed)
     raise SecretFileError(f"{path} was not encrypted by cmkms, or is corrupt")

@@ -56,11 +56,11 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
     bytes (as in cosmos/kms) to be Ed25519. Raises `SecretFileError` if the contents are invalid.
     """
     loaders = {SECRET_BYTES: bare.make, GO_PRIVATE_BYTES: ED25519.load}
-    if (found := decode_bare_key(content, loaders, path)) is not None:
-        return found
+    if (bare_key := decode_bare_key(content, loaders, path)) is not None:
+        return bare_key
     document = parse_key_document(content, path, _EXPECTED)
     key = decode_entry(document.get("priv_key"), "priv_key", _PRIVATE, path)
-    if not {"pub_key", "address"} & document.keys():
+    if "pub_key" not in document and "address" not in document:
         raise SecretFileError(
             f"{path} has neither an address nor a public key, so it may be the node's P2P key (node_key.json); the "
             "validator's key is in priv_validator_key.json"
@@ -70,12 +70,17 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
         if stated != key.pub_key:
             raise SecretFileError(_mismatch(path, "pub_key", stated.hex(), key.pub_key.hex()))
     if "address" in document:
-        address = document["address"]
-        in_bech32 = bech32(_GNO_ADDRESS_PREFIX, bytes.fromhex(key.address))
-        if not isinstance(address, str) or address.upper() not in {key.address, in_bech32.upper()}:
-            shown = address if isinstance(address, str) and _ADDRESS.fullmatch(address) else "not a valid address"
-            raise SecretFileError(_mismatch(path, "address", shown, key.address))
+        _check_address(document["address"], key, path)
     return key
+
+
+def _check_address(address: object, key: WholeKey, path: Path) -> None:
+    """Raise `SecretFileError` unless `address` is the key's, either in hex or in gno.land's Bech32."""
+    in_bech32 = bech32(_GNO_ADDRESS_PREFIX, bytes.fromhex(key.address))
+    if isinstance(address, str) and address.upper() in {key.address, in_bech32.upper()}:
+        return
+    shown = address if isinstance(address, str) and _ADDRESS.fullmatch(address) else "not a valid address"
+    raise SecretFileError(_mismatch(path, "address", shown, key.address))
 
 
 def _mismatch(path: Path, field: str, stated: str, derived: str) -> str:
@@ -90,12 +95,12 @@ def write_key_file(path: Path, key: WholeKey) -> None:
 
 def encode_key(key: WholeKey, indent: int | None = None) -> bytes:
     """Encode a key file. A key without a seed uses our own type name, with the scalar and prefix as its value."""
-    usual = type_of(key.pub_key).priv_key_name
+    standard_type = type_of(key.pub_key).priv_key_name
     document = {
         "address": key.address,
         "pub_key": genesis_pub_key(key.pub_key),
         "priv_key": {
-            "type": _SCALAR_KEY_TYPE if isinstance(key, Ed25519ScalarKey) else usual,
+            "type": _SCALAR_KEY_TYPE if isinstance(key, Ed25519ScalarKey) else standard_type,
             "value": base64.b64encode(key.expose_secret()).decode("ascii"),
         },
     }

@@ -183,7 +183,8 @@ def knows_more(state: SignState, record: GuardRecord) -> Defect | None:
     """Return how a state file may hold a signature that is unknown to the guard, or None if it cannot."""
     if state.hrs > record.hrs:
         return Defect(UnknownSignature.ABOVE, (record.hrs,))
-    if state.hrs == record.hrs and record.sign_bytes is not None and state.sign_bytes != record.sign_bytes:
+    is_blocked = record.sign_bytes is None
+    if state.hrs == record.hrs and not is_blocked and state.sign_bytes != record.sign_bytes:
         return Defect(UnknownSignature.OTHER_SIGN_BYTES)
     return None
 
@@ -194,12 +195,13 @@ def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWater
     The sources are the state file and, until the guard is active, the last issued signature. Raises the same errors as
     `state_at`.
     """
-    found = [home_state(files)]
-    if not record.armed and (kept := load_last_issued(files)) and not is_forgotten(kept, record.roster_id.number):
-        found.append(kept)
-    return merge_watermarks(
-        initial_watermark(state) for state in found if state is not None and knows_more(state, record)
-    )
+    states = [home_state(files)]
+    if not record.armed:
+        issued = load_last_issued(files)
+        if issued and not is_forgotten(issued, record.roster_id.number):
+            states.append(issued)
+    unknown_to_guard = [state for state in states if state is not None and knows_more(state, record)]
+    return merge_watermarks(map(initial_watermark, unknown_to_guard))
 
 
 class ImportedState(Struct, frozen=True):
@@ -224,8 +226,10 @@ def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> 
         return None
     aside = files.state_file.with_name(f"{files.state_file.name}.imported-at-{record.hrs.height}")
     issued = load_last_issued(files)
+    is_signed_at_watermark = state.signature is not None and state.hrs == record.hrs
+    is_latest = issued is None or issued.hrs < state.hrs
     try:
-        if state.signature is not None and state.hrs == record.hrs and (not issued or issued.hrs < state.hrs):
+        if is_signed_at_watermark and is_latest:
             # Keep the signature so that we can answer a node's repeated request.
             store_last_issued(files, disk, replace(state, roster_number=record.roster_id.number))
         if home_state(files) != state:

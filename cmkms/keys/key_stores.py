@@ -97,7 +97,7 @@ class KeyStores:
         """Read a key and check it against its reference. Raises `OperatorError` or `UnavailableError`."""
         began = time.monotonic()
         key = self._read(reference, owner)
-        if reference.pub_key not in {"", key.pub_key.hex()}:
+        if reference.pub_key and reference.pub_key != key.pub_key.hex():
             raise OperatorError(
                 f"{reference.place} holds the wrong key: its public key is {key.pub_key.hex()}, but this replica "
                 f"signs with {reference.pub_key}; correct the name, or store the right key there"
@@ -109,7 +109,7 @@ class KeyStores:
         return key
 
     def load_for_service(self, reference: KeyReference, owner: Owner, *, waits: bool) -> tuple[ConsensusKey, str]:
-        """Read a key for a running replica, and return it with a notice for the operator.
+        """Read a key for a running replica, and return it with a notice, which is empty unless the fallback was used.
 
         If the store is unreachable, the fallback copy is used if there is one. Otherwise, provided that the public key
         is known, the replica runs without the key until the store recovers. So it does if the store has lost a key that
@@ -119,8 +119,8 @@ class KeyStores:
         copy = self.fallback(reference, owner)
         last_read = self._last_read(reference, owner)
         cached = last_read or reference
-        has_copy = copy is not None and copy.path is not None and not is_missing(copy.path)
-        timeout = _STORE_RESTART_SECONDS if has_copy else 0.0 if cached.pub_key else _START_TIMEOUT_SECONDS
+        existing_copy = copy if copy and not is_missing(Path(copy.name)) else None
+        timeout = _start_timeout(has_copy=existing_copy is not None, has_pub_key=bool(cached.pub_key))
         try:
             key = self._retry_while_unavailable(reference, owner, timeout if waits else 0.0)
         except MissingKeyError:
@@ -129,21 +129,12 @@ class KeyStores:
             return self.defer(last_read, owner), ""
         except UnavailableError as error:
             # Do not fall back if the store denied access, because the key may have been revoked.
-            if copy is not None and has_copy and not isinstance(error, RefusedError):
-                notice = (
-                    f"FALL-BACK: {reference.place} was unreachable at startup, so the key was loaded from "
-                    f"{copy.place}. Restart this replica once `cmkms key check` can reach it"
-                )
-                try:
-                    key = self.load(copy, owner)
-                except CmkmsError as why:
-                    self._log.warning(
-                        "cannot read the fallback copy of the consensus key", chain=owner.key_id, reason=str(why)
-                    )
-                else:
-                    self._log.warning(notice, chain=owner.key_id)
-                    return key, notice
-            if not cached.pub_key or (isinstance(error, LoginSuspendedError) and not waits):
+            usable_copy = None if isinstance(error, RefusedError) else existing_copy
+            if usable_copy and (key_and_notice := self._load_fallback(reference, usable_copy, owner)):
+                return key_and_notice
+            if not cached.pub_key:
+                raise
+            if isinstance(error, LoginSuspendedError) and not waits:
                 raise
             return self.defer(cached, owner), ""
         if reference.store != FILE:
@@ -152,10 +143,29 @@ class KeyStores:
             self._write_fallback(copy, owner, key)
         return key, ""
 
+    def _load_fallback(
+        self, reference: KeyReference, copy: KeyReference, owner: Owner
+    ) -> tuple[ConsensusKey, str] | None:
+        """Return the key in `copy` with a notice for the operator, or None if the copy is unreadable."""
+        try:
+            key = self.load(copy, owner)
+        except CmkmsError as error:
+            self._log.warning(
+                "cannot read the fallback copy of the consensus key", chain=owner.key_id, reason=str(error)
+            )
+            return None
+        notice = (
+            f"FALL-BACK: {reference.place} was unreachable at startup, so the key was loaded from "
+            f"{copy.place}. Restart this replica once `cmkms key check` can reach it"
+        )
+        self._log.warning(notice, chain=owner.key_id)
+        return key, notice
+
     def _last_read(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
         """Return the reference with its public key if a running replica has read it before, otherwise None."""
         with suppress(ValueError):
             cached = parse_key_reference(read_cache(self._public_keys_file).get(owner.key_id, ""), self._home)
+            # The configured reference may omit the public key.
             if reference in (cached, replace(cached, pub_key="")):
                 return cached
         return None
@@ -165,7 +175,8 @@ class KeyStores:
         try:
             with _CACHING:
                 cached = read_cache(self._public_keys_file)
-                if cached.get(owner.key_id) != (written := reference.written(self._home)):
+                written = reference.written(self._home)
+                if cached.get(owner.key_id) != written:
                     make_private_dir(self._public_keys_file.parent)
                     write_durably(self._public_keys_file, json.dumps(cached | {owner.key_id: written}).encode())
         except CmkmsError as error:
@@ -187,11 +198,11 @@ class KeyStores:
 
     def check(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
         """Load a key for `cmkms doctor`, also checking for faults that would surface only during a store outage."""
-        passphrase = self._tables.get("encrypted-file", {}).get("passphrase", "")
-        store = passphrase.partition(":")[0]
+        source = self._tables.get("encrypted-file", {}).get("passphrase", "")
+        store = source.partition(":")[0]
         if self.fallback(reference, owner) and KEY_STORE_ALIASES.get(store, store) == reference.store:
-            why = f"the fallback copy's passphrase is in {passphrase}, so it is unavailable whenever the key is"
-            raise ConfigError(f"[{reference.store}] fallback: {why}; keep it somewhere else: {FORMS}")
+            reason = f"the fallback copy's passphrase is in {source}, so it is unavailable whenever the key is"
+            raise ConfigError(f"[{reference.store}] fallback: {reason}; keep it somewhere else: {FORMS}")
         return self.load(reference, owner)
 
     def fallback(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
@@ -212,7 +223,8 @@ class KeyStores:
         path = Path(copy.name)
         try:
             if not is_missing(path):
-                if sealed_for(read_secret(path, MAX_SEALED_BYTES), path).get("cluster") == key.pub_key.hex():
+                stored_pub_key = sealed_for(read_secret(path, MAX_SEALED_BYTES), path).get("cluster")
+                if stored_pub_key == key.pub_key.hex():
                     return
                 remove_durably(path)
             make_private_dir(path.parent)
@@ -249,20 +261,24 @@ class KeyStores:
         except (AlreadyThereError, UnavailableError) as error:
             # Another replica may have written the same key concurrently, which can cause various errors.
             write_error = error
-        if not signed_by(key.pub_key, PROBE, self._read_back(reference, owner, write_error)):
+        signature = self._read_back(reference, owner, write_error)
+        if not signed_by(key.pub_key, PROBE, signature):
             raise write_error or OperatorError(
                 f"{reference.place} contains a different key than the one that was written; nothing else was changed"
             )
 
     def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> bytes:
         """Sign `PROBE` with the key at `reference`, allowing time for a write to reach all of the store's servers."""
-        patience = _CONCURRENT_WRITE_SECONDS if write_error else _REPLICATION_SECONDS
-        until = time.monotonic() + (0.0 if reference.path else patience)
+        until = time.monotonic()
+        if reference.path is None:  # A local file is readable at once.
+            until += _CONCURRENT_WRITE_SECONDS if write_error else _REPLICATION_SECONDS
         while True:
             try:
                 return self._read(reference, owner).sign(PROBE)
+            except CredentialError:
+                raise
             except (OperatorError, UnavailableError) as error:
-                if isinstance(error, CredentialError) or (write_error and isinstance(error, UnavailableError)):
+                if write_error and isinstance(error, UnavailableError):
                     raise
                 if time.monotonic() < until:
                     time.sleep(_RETRY_SECONDS)
@@ -291,7 +307,8 @@ class KeyStores:
         """Read the shares' passphrase if its store has rejected the replica, so that a success ends the wait."""
         source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
         store = source.partition(":")[0]
-        if not is_missing(Home(self._home).rejected_logins_file(KEY_STORE_ALIASES.get(store, store))):
+        rejections_file = Home(self._home).rejected_logins_file(KEY_STORE_ALIASES.get(store, store))
+        if not is_missing(rejections_file):
             self._passphrase(source, owner, again=False)
 
     def make_passphrase(self, source: str, owner: Owner) -> bool:
@@ -314,14 +331,14 @@ class KeyStores:
     def _open(self, store: str, owner: Owner) -> TextStore | SigningStore:
         """Open a store and cache it, because opening an encrypted file derives its key."""
         if (store, owner) not in self._opened:
-            self._opened[store, owner] = self._make(store, owner)
+            self._opened[store, owner] = self._new_store(store, owner)
         return self._opened[store, owner]
 
     def _table(self, store: str) -> StoreTable:
         name = STORES_WITHOUT_TABLE.get(store, store)
         return StoreTable(name, self._home, self._tables.get(name, {}))
 
-    def _make(self, store: str, owner: Owner) -> TextStore | SigningStore:
+    def _new_store(self, store: str, owner: Owner) -> TextStore | SigningStore:
         if store == FILE:
             return _PlainFile()
         table = self._table(store)
@@ -368,9 +385,20 @@ class KeyStores:
         """Return the store that holds a passphrase and its name there, or `(None, "")` for any other source."""
         store, _, name = source.partition(":")
         store = KEY_STORE_ALIASES.get(store, store)
-        if store in KEY_STORES and name and isinstance(found := self._open(store, owner), TextStore):
-            return found, name
+        if store in KEY_STORES and name:
+            opened = self._open(store, owner)
+            if isinstance(opened, TextStore):
+                return opened, name
         return None, ""
+
+
+def _start_timeout(*, has_copy: bool, has_pub_key: bool) -> float:
+    """Return how long a starting replica retries an unreachable store."""
+    if has_copy:
+        return _STORE_RESTART_SECONDS
+    if has_pub_key:
+        return 0.0  # The replica can start now and read the key later.
+    return _START_TIMEOUT_SECONDS
 
 
 class _PlainFile(TextStore):

@@ -87,8 +87,9 @@ def parse_state(
     if sign_bytes is None and signature is None:
         if hrs.height == 0:
             return SignState(NEVER, roster_number=roster_number)
-        exact = _TMKMS_FIELD in fields
-        return SignState(hrs if exact else HRS(hrs.height, hrs.round, Step.PRECOMMIT), roster_number=roster_number)
+        if _TMKMS_FIELD not in fields:
+            hrs = HRS(hrs.height, hrs.round, Step.PRECOMMIT)
+        return SignState(hrs, roster_number=roster_number)
     if sign_bytes is None or signature is None:
         _refuse(source, f"it is corrupt, because it has only one of `signature` and `signbytes`; {_COPY_AGAIN}")
     _check_sign_bytes(sign_bytes, hrs, key_id, source)
@@ -114,7 +115,8 @@ def initial_watermark(state: SignState) -> InitialWatermark:
         raise RecordTooLargeError(
             f"the sign-bytes are {size} bytes long, but a guard can store at most {MAX_SIGN_BYTES}"
         )
-    return InitialWatermark(WatermarkKind.STATE, state.hrs, state.sign_bytes, max(state.timestamp_seconds or 0, 0))
+    signed_at = max(state.timestamp_seconds or 0, 0)
+    return InitialWatermark(WatermarkKind.STATE, state.hrs, state.sign_bytes, signed_at)
 
 
 def render_state(state: SignState, *, ours: bool = False) -> bytes:
@@ -174,13 +176,13 @@ def _number(value: object, name: str, source: str) -> int:
 def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, key_id: KeyId, source: str) -> None:
     try:
         parse_sign_bytes(sign_bytes)
-        signed_on, signed = chain_and_hrs_of(sign_bytes)
+        signed_chain, signed_hrs = chain_and_hrs_of(sign_bytes)
     except SignBytesError as error:
         _refuse(source, f"its signbytes are not a vote or proposal ({error})")
-    if not signs_for(key_id, signed_on):
-        _refuse(source, f"it is for chain {_shown(signed_on)}, not {key_id!r}")
-    if signed != hrs:
-        _refuse(source, f"it claims to be at {hrs}, but its signbytes are for {signed}; {_COPY_AGAIN}")
+    if not signs_for(key_id, signed_chain):
+        _refuse(source, f"it is for chain {_shown(signed_chain)}, not {key_id!r}")
+    if signed_hrs != hrs:
+        _refuse(source, f"it claims to be at {hrs}, but its signbytes are for {signed_hrs}; {_COPY_AGAIN}")
 
 
 def _optional(fields: dict[str, Any], name: str, source: str, decode: Callable[[str], bytes]) -> bytes | None:
@@ -217,5 +219,5 @@ def _shown(value: object) -> str:
     return excerpt(repr(value))
 
 
-def _refuse(source: str, why: str) -> NoReturn:
-    raise StateFileError(f"{source}: {why}")
+def _refuse(source: str, reason: str) -> NoReturn:
+    raise StateFileError(f"{source}: {reason}")

@@ -24,7 +24,7 @@ from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.store import POOL_SIZE, REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
-from cmkms.keys.stores.store_client import check_url, proxy_for
+from cmkms.keys.stores.store_client import check_url, is_local_url, proxy_for
 from cmkms.problems import text_of
 
 try:
@@ -68,13 +68,13 @@ class _DeniedError(UnavailableError):
 class Region:
     """The login and the connections that all keys in a region share.
 
-    An empty `name` is taken from the settings or the environment.
+    An empty `region_name` is taken from the settings or the environment, or else from the AWS profile on first use.
     """
 
-    def __init__(self, table: StoreTable, name: str) -> None:
+    def __init__(self, table: StoreTable, region_name: str) -> None:
         self._table = table
         # Unlike the other AWS SDKs, botocore does not read AWS_REGION.
-        self.name = name or table.get("region") or os.environ.get("AWS_REGION", "")
+        self.region_name = region_name or table.get("region") or os.environ.get("AWS_REGION", "")
         self.credentials = Credentials("aws-kms", self._log_in, _DeniedError)
         self.signing_key = ThreadAccessKey()
         self._lock = threading.Lock()
@@ -94,18 +94,20 @@ class Region:
 
     def _log_in(self) -> Issued[AccessKey]:
         try:
-            return fetch(self._table, self.name)
+            return fetch(self._table, self.region_name)
         except Exception as error:  # noqa: BLE001 - credential providers also raise built-in exceptions
-            raise _explain(error, "aws-kms", self.name, "") from None
+            raise _explain(error, "aws-kms", self.region_name, key_id="") from None
 
     def _connect(self, timeout: float) -> Any:
-        table = self._table
-        endpoint = self._table.get("endpoint")
-        is_local = bool(endpoint) and check_url(table, "endpoint", endpoint)
-        session = new_session(table)
+        endpoint = self._table.get("endpoint") or None
+        if endpoint:
+            check_url(self._table, "endpoint", endpoint)
+        is_local = endpoint is not None and is_local_url(endpoint)
+        session = new_session(self._table)
         self.signing_key.use_in(session)
-        self.name = self.name or session.get_config_variable("region") or ""
-        if not self.name:
+        if not self.region_name:
+            self.region_name = session.get_config_variable("region") or ""
+        if not self.region_name:
             raise ConfigError(
                 'aws-kms: no AWS region is set; add region = "us-east-1", or whichever region has the key, under '
                 "[aws-kms] in config.toml"
@@ -114,13 +116,16 @@ class Region:
             connect_timeout=REQUEST_SECONDS,
             read_timeout=timeout,
             retries={"mode": "standard", "total_max_attempts": 1},
-            proxies={} if is_local else None,
+            proxies={} if is_local else None,  # None selects the environment's proxies.
             max_pool_connections=POOL_SIZE,
         )
-        client = session.create_client("kms", region_name=self.name, endpoint_url=endpoint or None, config=config)
-        check_url(table, "endpoint", url := client.meta.endpoint_url)  # It may have come from AWS_ENDPOINT_URL.
+        client = session.create_client("kms", region_name=self.region_name, endpoint_url=endpoint, config=config)
+        url = client.meta.endpoint_url
+        check_url(self._table, "endpoint", url)  # It may have come from AWS_ENDPOINT_URL.
         if is_local or not proxy_for(url):
-            self._transports.append(transport := Transport(url, session.get_config_variable("ca_bundle"), timeout))
+            # Direct connections use our resolver, so that signing survives a DNS outage.
+            transport = Transport(url, session.get_config_variable("ca_bundle"), timeout)
+            self._transports.append(transport)
             client.meta.events.register("before-send", transport.send)
         return client
 
@@ -146,24 +151,25 @@ class KmsClient:
                 try:
                     return convert(getattr(self._client, method)(**arguments), reply)
                 except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
-                    if not (_may_retry(method, error) and (pause := next(pauses, None))):
+                    pause = next(pauses, None)
+                    if not _may_retry(method, error) or pause is None:
                         raise self._explain(error, str(arguments.get("KeyId", self._name))) from None
                     time.sleep(pause)
 
         return self._region.credentials.use(request)
 
     def _explain(self, error: Exception, key_id: str) -> CmkmsError:
-        return _explain(error, f"aws-kms:{self._name}", self._region.name, key_id)
+        return _explain(error, f"aws-kms:{self._name}", self._region.region_name, key_id)
 
 
 def _explain(error: Exception, place: str, region: str, key_id: str) -> CmkmsError:
     if isinstance(error, CmkmsError):
         return error
     if isinstance(error, exceptions.ClientError):
-        kind, why = _explain_response(error, f"--region {region}", key_id)
+        error_type, reason = _explain_response(error, f"--region {region}", key_id)
     else:
-        kind, why = _explain_failure(error)
-    return kind(f"{place}: {why}")
+        error_type, reason = _explain_failure(error)
+    return error_type(f"{place}: {reason}")
 
 
 def _code_of(error: Exception) -> str | None:
@@ -171,7 +177,9 @@ def _code_of(error: Exception) -> str | None:
 
 
 def _is_temporary(error: Exception) -> bool:
-    status = error.response["ResponseMetadata"]["HTTPStatusCode"] if isinstance(error, exceptions.ClientError) else 0
+    if not isinstance(error, exceptions.ClientError):
+        return False
+    status = error.response["ResponseMetadata"]["HTTPStatusCode"]
     return _code_of(error) in _TEMPORARY or int(status) >= HTTPStatus.INTERNAL_SERVER_ERROR
 
 
@@ -182,60 +190,69 @@ def _may_retry(method: str, error: Exception) -> bool:
     return _is_temporary(error) or _code_of(error) == _NOT_FOUND or isinstance(error, exceptions.ConnectionClosedError)
 
 
-def _key_option(region: str, key_id: str, message: str) -> str:
+def _key_option(region_option: str, key_id: str, message: str) -> str:
     """Return the options that identify a key to a command that does not accept an alias."""
     if "alias/" in key_id:
-        lookup = f"aws kms describe-key {region} --key-id {key_id} --query KeyMetadata.Arn --output text"
-        key_id = named[0] if (named := _KEY_ARN.search(message)) else f'"$({lookup})"'
-    return f"{region} --key-id {key_id}"
+        lookup = f"aws kms describe-key {region_option} --key-id {key_id} --query KeyMetadata.Arn --output text"
+        arn = _KEY_ARN.search(message)
+        key_id = arn[0] if arn else f'"$({lookup})"'
+    return f"{region_option} --key-id {key_id}"
 
 
 def _explain_response(  # noqa: C901 - one case for each error code
-    error: exceptions.ClientError, region: str, key_id: str
+    error: exceptions.ClientError, region_option: str, key_id: str
 ) -> tuple[type[CmkmsError], str]:
     """Classify an error response from AWS, and describe its cause and remedy."""
     code = _code_of(error)
     message = error.response.get("Error", {}).get("Message", "").lower()
-    kind: type[CmkmsError] = BusyError if _is_temporary(error) else UnavailableError
+    error_type: type[CmkmsError] = BusyError if _is_temporary(error) else UnavailableError
     match code:
         case "NotFoundException" if error.operation_name == "Sign":
-            kind = MissingKeyError
-            why = f"no such key: {key_id}; if you have replaced it with another copy of the key, restart this replica"
+            error_type = MissingKeyError
+            reason = (
+                f"no such key: {key_id}; if you have replaced it with another copy of the key, restart this replica"
+            )
         case "NotFoundException":
-            kind = MissingKeyError
-            why = f"no such key; check the name, account and region with: aws kms list-aliases {region}"
+            error_type = MissingKeyError
+            reason = f"no such key; check the name, account and region with: aws kms list-aliases {region_option}"
         case "AlreadyExistsException":
-            kind = AliasTakenError
-            why = "the alias already exists"
+            error_type = AliasTakenError
+            reason = "the alias already exists"
         case "DisabledException":
-            why = f"the key is disabled; enable it with: aws kms enable-key {_key_option(region, key_id, message)}"
+            command = f"aws kms enable-key {_key_option(region_option, key_id, message)}"
+            reason = f"the key is disabled; enable it with: {command}"
         case "KMSInvalidStateException" if "pending deletion" in message:
-            command = f"aws kms cancel-key-deletion {_key_option(region, key_id, message)}"
-            why = f"the key is scheduled for deletion; keep it with `{command}`, and then enable it"
+            command = f"aws kms cancel-key-deletion {_key_option(region_option, key_id, message)}"
+            reason = f"the key is scheduled for deletion; keep it with `{command}`, and then enable it"
         case "KMSInvalidStateException" if "pending import" in message:
-            kind = MissingKeyError
-            why = (
+            error_type = MissingKeyError
+            reason = (
                 "the key has no key material, which has expired or was never imported; point `key` at your copy of the "
                 "key file, and run `cmkms key move`"
             )
         case "InvalidKeyUsageException" | "UnsupportedOperationException" if error.operation_name == "GetPublicKey":
-            kind = OperatorError
-            why = "this is a symmetric key, but cmkms needs an Ed25519 key; correct the name"
+            error_type = OperatorError
+            reason = "this is a symmetric key, but cmkms needs an Ed25519 key; correct the name"
         case "AccessDenied" | "AccessDeniedException":
-            kind = _DeniedError
-            action = f"{'sts' if error.operation_name.startswith('AssumeRole') else 'kms'}:{error.operation_name}"
-            why = f"AWS does not allow {action}; grant it to this replica's IAM identity, and check the key policy"
+            error_type = _DeniedError
+            service = "sts" if error.operation_name.startswith("AssumeRole") else "kms"
+            action = f"{service}:{error.operation_name}"
+            reason = f"AWS does not allow {action}; grant it to this replica's IAM identity, and check the key policy"
         case "ThrottlingException":
-            why = "AWS KMS is throttling requests; if this persists, raise the account's quota for ECC operations"
+            reason = "AWS KMS is throttling requests; if this persists, raise the account's quota for ECC operations"
         case "ExpiredToken" | "ExpiredTokenException":
-            kind = _DeniedError
-            why = "the AWS credentials have expired; renew them, or use an IAM role, whose credentials renew themselves"
+            error_type = _DeniedError
+            reason = (
+                "the AWS credentials have expired; renew them, or use an IAM role, whose credentials renew themselves"
+            )
         case _ if code in _UNKNOWN_CREDENTIALS:
-            kind = _DeniedError
-            why = f"AWS rejected the credentials ({code}); check the access key, its secret and this host's clock"
+            error_type = _DeniedError
+            reason = f"AWS rejected the credentials ({code}); check the access key, its secret and this host's clock"
         case _:
-            why = f"{error.operation_name} failed ({inert(code)}); if this persists, look up the request in CloudTrail"
-    return kind, why
+            reason = (
+                f"{error.operation_name} failed ({inert(code)}); if this persists, look up the request in CloudTrail"
+            )
+    return error_type, reason
 
 
 def _explain_failure(error: Exception) -> tuple[type[CmkmsError], str]:

@@ -68,28 +68,31 @@ def new_session(table: StoreTable) -> Session:
 def fetch(table: StoreTable, region: str) -> Issued[AccessKey]:
     """Obtain new credentials. Raises `OperatorError`, or whatever botocore's credential providers raise."""
     if table.get("access_key_id") or table.get("secret_access_key"):
-        table.needed("secret_access_key")
-        return Issued(AccessKey(table.needed("access_key_id"), table.secret("secret_access_key"), None), None)
+        table.needed("secret_access_key")  # Unlike `secret`, this raises an error if it is missing.
+        key = AccessKey(table.needed("access_key_id"), table.secret("secret_access_key"), token=None)
+        return Issued(key, lifetime=None)
     session = new_session(table)
     session.set_config_variable("region", region)
     session.set_default_client_config(_ISSUER_CONFIG)
     _limit_helpers(session)
-    if (found := session.get_credentials()) is None:
+    if (credentials := session.get_credentials()) is None:
         raise NoCredentialsError
-    frozen = found.get_frozen_credentials()
-    return Issued(AccessKey(frozen.access_key, frozen.secret_key, frozen.token), _lifetime(found))
+    frozen = credentials.get_frozen_credentials()
+    return Issued(AccessKey(frozen.access_key, frozen.secret_key, frozen.token), _lifetime(credentials))
 
 
 def _limit_helpers(session: Session) -> None:
     """Have a `credential_process` killed at the deadline. botocore waits forever, so hung helpers would pile up."""
-    if timeout := shutil.which("timeout"):
+    if timeout_program := shutil.which("timeout"):
         for profile in session.full_config["profiles"].values():
             if command := profile.get("credential_process"):
-                profile["credential_process"] = f"{timeout} -s KILL {LOGIN_SECONDS:g} {command}"
+                profile["credential_process"] = f"{timeout_program} -s KILL {LOGIN_SECONDS:g} {command}"
 
 
 def _lifetime(credentials: object) -> float | None:
     """Return the seconds until credentials expire. botocore reveals only whether they expire within a given time."""
     if not isinstance(credentials, RefreshableCredentials):
         return None
-    return max(1, bisect_left(range(_MAX_LIFETIME_SECONDS), x=True, key=credentials.refresh_needed))
+    # Search for the shortest time for which `refresh_needed` is true. A lifetime of 0 would mean unlimited.
+    seconds = bisect_left(range(_MAX_LIFETIME_SECONDS), x=True, key=credentials.refresh_needed)
+    return max(1, seconds)

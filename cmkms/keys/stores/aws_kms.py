@@ -97,32 +97,34 @@ class AwsKms(SigningStore):
             region.close()
 
     def _region_of(self, name: str) -> Region:
-        wanted = Region(self._table, _parse(name)["region"] or "")
-        return self._regions.setdefault(wanted.name, wanted)
+        region = Region(self._table, _parse(name)["region"] or "")
+        return self._regions.setdefault(region.region_name, region)
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         region = self._region_of(name)
         client = KmsClient(region, name, REQUEST_SECONDS)
-        found = self._resolve(client, name, pub_key)
-        sign = partial(_sign, client, found.key_id)
+        resolved = self._resolve(client, name, pub_key)
+        sign = partial(_sign, client, resolved.key_id)
         limit = size_limit(self._table)
-        key = DeferredKey(found.public_key[-SEED_BYTES:], sign, log, limit=limit, credentials=region.credentials)
+        raw_pub_key = resolved.public_key[-SEED_BYTES:]  # without its DER header
+        key = DeferredKey(raw_pub_key, sign, log, limit=limit, credentials=region.credentials)
         key.sign(PROBE)  # Permission to read the public key does not imply permission to sign.
         return key
 
     def _resolve(self, client: KmsClient, name: str, pub_key: str) -> _PublicKey:
         """Look up a key, unless the name has already led to the expected one. The caller reports a wrong key."""
-        place = (name, *map(self._table.get, ("region", "profile", "endpoint")))
-        if (found := _RESOLVED.get(place)) and found.public_key.hex().endswith(pub_key):
-            return found
-        found = client.call("get_public_key", _PublicKey, KeyId=name)
-        if found.key_spec != _KEY_SPEC:
+        cache_key = (name, *map(self._table.get, ("region", "profile", "endpoint")))
+        cached = _RESOLVED.get(cache_key)
+        if cached and cached.public_key.hex().endswith(pub_key):  # An empty `pub_key` matches any key.
+            return cached
+        resolved = client.call("get_public_key", _PublicKey, KeyId=name)
+        if resolved.key_spec != _KEY_SPEC:
             raise OperatorError(
-                f"aws-kms:{name} has the key spec {inert(found.key_spec)}, but cmkms needs {_KEY_SPEC} (Ed25519); "
+                f"aws-kms:{name} has the key spec {inert(resolved.key_spec)}, but cmkms needs {_KEY_SPEC} (Ed25519); "
                 "correct the name"
             )
-        _RESOLVED[place] = found
-        return found
+        _RESOLVED[cache_key] = resolved
+        return resolved
 
     def create(self, name: str, key: WholeKey) -> None:
         """Import a key, or finish an interrupted import.
@@ -135,7 +137,7 @@ class AwsKms(SigningStore):
         client = KmsClient(self._region_of(name), name, _IMPORT_SECONDS)
         description = f"cmkms validator {key.address}"
         try:
-            found = client.call("describe_key", _Described, KeyId=name).key_metadata
+            metadata = client.call("describe_key", _Described, KeyId=name).key_metadata
         except MissingKeyError:
             if not parsed["alias"]:
                 raise OperatorError(
@@ -143,15 +145,15 @@ class AwsKms(SigningStore):
                     "aws-kms:alias/validator"
                 ) from None
             _create_empty(client, name, parsed["alias"], description)
-            found = _once_visible(name, partial(client.call, "describe_key", _Described, KeyId=name)).key_metadata
-        if found.key_state != "PendingImport":
+            metadata = _once_visible(name, partial(client.call, "describe_key", _Described, KeyId=name)).key_metadata
+        if metadata.key_state != "PendingImport":
             raise AlreadyThereError(f"aws-kms:{name}")
-        if found.description != description:
+        if metadata.description != description:
             raise OperatorError(
                 f"aws-kms:{name} is waiting for key material, but was not created for this validator; choose another "
                 f'alias, or claim this key by setting its description to "{description}"'
             )
-        _once_visible(name, partial(_import, client, found.arn, pkcs8))
+        _once_visible(name, partial(_import, client, metadata.arn, pkcs8))
 
 
 def _parse(name: str) -> re.Match[str]:
@@ -174,8 +176,9 @@ def _create_empty(client: KmsClient, name: str, alias: str, description: str) ->
         details = {"KeySpec": _KEY_SPEC, "KeyUsage": "SIGN_VERIFY", "Origin": "EXTERNAL", "Description": description}
         _EMPTY_KEYS[name, description] = client.call("create_key", _Described, **details).key_metadata.arn
     arn = _EMPTY_KEYS[name, description]
+    account_prefix, _, _ = arn.rpartition("key/")
     try:
-        if name.startswith("arn:") and name.removesuffix(alias) != arn.rpartition("key/")[0]:
+        if name.startswith("arn:") and name.removesuffix(alias) != account_prefix:
             raise OperatorError(f"aws-kms:{name}: the credentials belong to a different AWS account")
         with suppress(AliasTakenError):
             _once_visible(name, partial(client.call, "create_alias", object, AliasName=alias, TargetKeyId=arn))

@@ -56,8 +56,8 @@ class Transport:
             if isinstance(error, ReadTimeoutError):
                 raise exceptions.ReadTimeoutError(endpoint_url=self._url) from error
             is_closed = isinstance(cause, ConnectionResetError | BadStatusLine) or not isinstance(cause, OSError)
-            kind = exceptions.ConnectionClosedError if is_closed else exceptions.EndpointConnectionError
-            raise kind(endpoint_url=self._url) from error
+            error_type = exceptions.ConnectionClosedError if is_closed else exceptions.EndpointConnectionError
+            raise error_type(endpoint_url=self._url) from error
         return response
 
     def close(self) -> None:

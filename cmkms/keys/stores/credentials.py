@@ -90,27 +90,30 @@ class Credentials(Generic[_Secret]):
             else:
                 self._accepted = issued
                 return result
-        # Raise a copy, because the traceback of a shared error would grow each time that it is raised.
-        raise copy(self.error) or rejection or self._timeout()
+        if login_error := self.error:
+            # Raise a copy, because the traceback of a shared error would grow each time that it is raised.
+            raise copy(login_error)
+        raise rejection or self._timeout()
 
     def _candidates(self) -> Iterator[Issued[_Secret]]:
         """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login."""
         newest = self._newest
         accepted = self._accepted
         if newest is None:
-            self._renew(newest, LOGIN_SECONDS)
+            self._renew(newest, wait=LOGIN_SECONDS)
         else:
             if time.monotonic() >= self._renew_at:
-                self._renew(newest, 0.0)
+                self._renew(newest, wait=0.0)
             yield newest
             if accepted is not None and accepted != newest:
                 yield accepted
             # If new credentials are rejected too, a policy is probably missing. Do not flood the issuer.
             not_before = self._settles_at if newest == accepted else self._login_started_at + _RETRY_SECONDS
-            is_early = (newest.lifetime or newest.log_out) and time.monotonic() < not_before
+            is_from_issuer = bool(newest.lifetime or newest.log_out)
+            is_early = is_from_issuer and time.monotonic() < not_before
             if self._newest is newest and not is_early:
                 self._is_rejected = True
-                self._renew(newest, _REPLACEMENT_SECONDS)
+                self._renew(newest, wait=_REPLACEMENT_SECONDS)
         if self._newest is not None and self._newest != newest:
             yield self._newest
 
@@ -124,7 +127,7 @@ class Credentials(Generic[_Secret]):
                 self._login = None
                 self.error = self._timeout()
             if self._login is None and now >= self._blocked_until:
-                self._login = threading.Thread(target=self._run, name="key store login", daemon=True)
+                self._login = threading.Thread(target=self._run_login, name="key store login", daemon=True)
                 self._login_started_at = now
                 self._login.start()
             login = self._login
@@ -132,7 +135,7 @@ class Credentials(Generic[_Secret]):
         if login is not None:
             login.join(min(wait, remaining))
 
-    def _run(self) -> None:
+    def _run_login(self) -> None:
         began = time.monotonic()
         try:
             issued = self._log_in()
@@ -148,15 +151,19 @@ class Credentials(Generic[_Secret]):
                 self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
                 self._settles_at = began + _RETRY_SECONDS if self._is_rejected else -math.inf
                 self._is_rejected = False
-                superseded = [one for one in self._sessions if one != self._accepted]
-                self._sessions = [one for one in (*self._sessions, issued) if one.log_out and one not in superseded]
+                # Keep the session that last worked, because the new one may not have reached every server yet.
+                superseded = [session for session in self._sessions if session != self._accepted]
+                self._sessions = [session for session in self._sessions if session not in superseded]
+                if issued.log_out and issued not in superseded:
+                    self._sessions.append(issued)
             if superseded:
                 threading.Thread(target=_log_out, args=(superseded,), name="key store logout", daemon=True).start()
 
     def _record_failure(self, error: CmkmsError) -> None:
         now = time.monotonic()
         if isinstance(error, LockoutError):
-            self._lockout_pause = min(max(2 * self._lockout_pause, _FIRST_LOCKOUT_SECONDS), _MAX_LOCKOUT_SECONDS)
+            pause = max(2 * self._lockout_pause, _FIRST_LOCKOUT_SECONDS)
+            self._lockout_pause = min(pause, _MAX_LOCKOUT_SECONDS)
             self._blocked_until = now + self._lockout_pause
         elif self._login is not threading.current_thread():
             return  # This login missed its deadline, and has been superseded.

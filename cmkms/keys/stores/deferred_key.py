@@ -88,6 +88,7 @@ class DeferredKey:
         self._pending: dict[bytes, list[OnSignature]] = {}
         """The callbacks waiting for a signature, keyed by sign-bytes."""
         self._jobs: queue.SimpleQueue[bytes] = queue.SimpleQueue()
+        """The worker thread's queue. `end` replaces it, which tells that thread and the probe timer to stop."""
         self._has_signed = False
         """Whether the key has signed a request since the last probe interval."""
         self._rejection: Problem | None = None
@@ -95,11 +96,14 @@ class DeferredKey:
 
     @property
     def warning(self) -> Problem | None:
+        if problem := self._renewal_problem():
+            return problem
         is_recent = time.monotonic() < self._rejected_at + _REJECTION_SECONDS
-        return self._renewal_problem() or (self._rejection if is_recent else None)
+        return self._rejection if is_recent else None
 
     def begin(self) -> None:
-        if self._loop is (loop := asyncio.get_running_loop()):
+        loop = asyncio.get_running_loop()
+        if self._loop is loop:
             return
         # After an in-process restart, nothing is waiting for the previous loop's requests.
         self.end()
@@ -110,24 +114,28 @@ class DeferredKey:
             self.sign_soon(PROBE, lambda _signature: None)
         threading.Thread(target=self._work, args=(self._jobs,), name="consensus key", daemon=True).start()
         # Spread out the probes of a store's keys, so that no vote has to queue behind all of them.
-        loop.call_later(PROBE_SECONDS * (0.5 + self.pub_key[1] / 256), self._probe, self._jobs)
+        jitter = self.pub_key[1] / 256
+        loop.call_later(PROBE_SECONDS * (0.5 + jitter), self._probe, self._jobs)
 
     def end(self) -> None:
         self._loop = None
-        former = self._jobs
+        old_jobs = self._jobs
         self._jobs = queue.SimpleQueue()
-        former.put(_END)
+        old_jobs.put(_END)
 
     def sign_soon(self, sign_bytes: bytes, done: OnSignature) -> None:
         if self._limit is not None and len(sign_bytes) > self._limit:
-            done(self._record_rejection(_unsignable(sign_bytes, f"it accepts at most {self._limit:,} bytes")))
+            rejection = _unsignable(sign_bytes, f"it accepts at most {self._limit:,} bytes")
+            self._record_rejection(rejection)
+            done(rejection)
             return
         waiting = self._pending.setdefault(sign_bytes, [])
         waiting.append(done)
         if len(waiting) == 1:
             # Queue each message only once, because a node repeats a request that goes unanswered.
             self._jobs.put(sign_bytes)
-            timeout = SIGN_SECONDS * (_SLOW_TIMEOUTS if SIGN_SECONDS / 2 <= self.durations.high < inf else 1)
+            is_known_slow = SIGN_SECONDS / 2 <= self.durations.high < inf
+            timeout = SIGN_SECONDS * _SLOW_TIMEOUTS if is_known_slow else SIGN_SECONDS
             asyncio.get_running_loop().call_later(timeout, self._check_timeout, sign_bytes, waiting, timeout)
 
     def sign(self, sign_bytes: bytes) -> bytes:
@@ -142,13 +150,20 @@ class DeferredKey:
         """Sign messages in order on the worker thread."""
         with contextlib.suppress(RuntimeError):  # the replica has stopped and closed its loop
             while (message := jobs.get()) != _END:
-                began = time.monotonic()
-                pause = _FIRST_PAUSE_SECONDS
-                while jobs is self._jobs and (problem := self._attempt(message)):
-                    if self.problem or time.monotonic() >= began + _GRACE_SECONDS:
-                        self._in_loop(self._set_problem, problem)
-                    time.sleep(pause)
-                    pause = min(2 * pause, _MAX_PAUSE_SECONDS)
+                self._sign_with_retries(message, jobs)
+
+    def _sign_with_retries(self, message: bytes, jobs: queue.SimpleQueue[bytes]) -> None:
+        """Retry until the message is signed or rejected, or until `end` replaces the queue."""
+        began = time.monotonic()
+        pause = _FIRST_PAUSE_SECONDS
+        while jobs is self._jobs:
+            problem = self._attempt(message)
+            if problem is None:
+                return
+            if self.problem or time.monotonic() >= began + _GRACE_SECONDS:
+                self._in_loop(self._set_problem, problem)
+            time.sleep(pause)
+            pause = min(2 * pause, _MAX_PAUSE_SECONDS)
 
     def _attempt(self, message: bytes) -> Problem | None:
         """Sign a message and deliver the result, or return the problem that prevented it."""
@@ -188,7 +203,7 @@ class DeferredKey:
 
     def _probe(self, jobs: queue.SimpleQueue[bytes]) -> None:
         if jobs is not self._jobs:
-            return
+            return  # `end` has been called since this probe was scheduled.
         if not self._has_signed and not self._pending:
             self.sign_soon(PROBE, lambda _signature: None)
         self._has_signed = False
@@ -197,26 +212,27 @@ class DeferredKey:
     def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable, seconds: float) -> None:
         self._set_problem(None)
         self.durations.record(seconds)
-        self._has_signed |= sign_bytes != PROBE
+        if sign_bytes != PROBE:
+            self._has_signed = True
         if isinstance(signature, Unsignable):
             self._record_rejection(signature)
         for done in self._pending.pop(sign_bytes, ()):
             done(signature)
-        if (renewal := self._renewal_problem()) and renewal != self._logged_renewal:
+        renewal = self._renewal_problem()
+        if renewal and renewal != self._logged_renewal:
             self._log.warning("cannot renew the key store's credentials", address=self.address, reason=renewal.reason)
         self._logged_renewal = renewal
 
     def _renewal_problem(self) -> CredentialsNotRenewed | None:
-        error = self._credentials and self._credentials.error
+        error = self._credentials.error if self._credentials else None
         return CredentialsNotRenewed(str(error)) if error else None
 
-    def _record_rejection(self, unsignable: Unsignable) -> Unsignable:
+    def _record_rejection(self, unsignable: Unsignable) -> None:
         self._rejected_at = time.monotonic()
         self._rejection = Verbatim(
             f"{unsignable.reason}. Other messages are still being signed. If this recurs, use a key store that "
             "accepts messages of this size"
         )
-        return unsignable
 
     def _check_timeout(self, sign_bytes: bytes, waiting: list[OnSignature], timeout: float) -> None:
         if self._pending.get(sign_bytes) is waiting and not self.problem:
@@ -245,11 +261,12 @@ class UnloadedKey(DeferredKey):
 
     def _load_and_sign(self, sign_bytes: bytes) -> bytes:
         key = self._load()
+        # Later signatures bypass this method.
         self._sign, self._credentials = (
             (key._sign, key._credentials) if isinstance(key, DeferredKey) else (key.sign, None)  # noqa: SLF001 - our base
         )
         return self._sign(sign_bytes)
 
 
-def _unsignable(message: bytes, why: str) -> Unsignable:
-    return Unsignable(f"the key store rejected a message of {len(message):,} bytes: {why}")
+def _unsignable(message: bytes, reason: str) -> Unsignable:
+    return Unsignable(f"the key store rejected a message of {len(message):,} bytes: {reason}")

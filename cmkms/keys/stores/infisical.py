@@ -53,7 +53,7 @@ class Infisical(TextStore):
                 )
 
     def create_secret(self, name: str, secret: str) -> None:
-        if self._call("GET", name, query=self._location)[0] == HTTPStatus.OK:
+        if self._exists(name):
             raise AlreadyThereError(f"infisical:{name}")
         value = {"type": "shared", "secretValue": secret, "skipMultilineEncoding": True}
         status, answer = self._call("POST", name, body=self._location | value)
@@ -63,12 +63,16 @@ class Infisical(TextStore):
                 "Infisical, then run the same command again"
             )
         if status == HTTPStatus.BAD_REQUEST:
-            if self._call("GET", name, query=self._location)[0] == HTTPStatus.OK:
+            if self._exists(name):
                 raise AlreadyThereError(f"infisical:{name}")
             hint = f"if it requires uppercase names, try infisical:{name.upper()}"
             raise OperatorError(f"infisical:{name}: the project rejected the secret (status {status}); {hint}")
         if status != HTTPStatus.OK:
             raise OperatorError(f"cannot write infisical:{name} (status {status}); check that the folder exists")
+
+    def _exists(self, name: str) -> bool:
+        status, _ = self._call("GET", name, query=self._location)
+        return status == HTTPStatus.OK
 
     def _call(
         self, method: str, name: str, *, query: dict[str, str] | None = None, body: Any = None
@@ -78,8 +82,8 @@ class Infisical(TextStore):
         return self._client.ask(method, path, name, denied, query=query, body=body)
 
     def _log_in(self, client: StoreClient) -> Login:
-        if given := self._table.secret("token"):
-            return Issued({"Authorization": f"Bearer {given}"}, None)
+        if configured_token := self._table.secret("token"):
+            return Issued({"Authorization": f"Bearer {configured_token}"}, lifetime=None)
         client_id = self._table.needed("client_id")
         secret = self._table.secret("client_secret")
         client.rejections.check(secret)
@@ -97,8 +101,9 @@ class Infisical(TextStore):
             )
             # A wrong secret and a locked identity get the same status, so only the message tells them apart (see
             # `login` in Infisical's `backend/src/services/identity-ua/identity-ua-service.ts`).
-            is_wrong = status == HTTPStatus.UNAUTHORIZED and "temporarily locked" not in str(answer.get("message"))
-            raise client.rejections.reject(secret, reason) if is_wrong else LockoutError(reason)
+            if status == HTTPStatus.UNAUTHORIZED and "temporarily locked" not in str(answer.get("message")):
+                raise client.rejections.reject(secret, reason)
+            raise LockoutError(reason)
         client.rejections.clear()
         log_out = partial(client.call, "POST", "/v1/auth/token/revoke", headers={}, body={"accessToken": token})
         return Issued({"Authorization": f"Bearer {token}"}, lifetime_of(answer.get("expiresIn")), log_out)

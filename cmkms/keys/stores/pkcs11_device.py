@@ -72,25 +72,28 @@ class Device(SigningStore):
     def _load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         with self._token.session(name) as session:
             privates, publics = _find_key_objects(session, name)
-            found = {_public_key(bytes(half[Attribute.EC_POINT])): _id_of(half) for half in publics}
-            if not found and pub_key:
+            ids_by_pub_key = {_public_key(bytes(half[Attribute.EC_POINT])): _id_of(half) for half in publics}
+            if not ids_by_pub_key and pub_key:
                 # Some tokens store only the private key. Every signature is verified against the given public key.
-                found = {bytes.fromhex(pub_key): _id_of(privates[0])}
-        if not found:
+                ids_by_pub_key = {bytes.fromhex(pub_key): _id_of(privates[0])}
+        if not ids_by_pub_key:
             raise OperatorError(
                 f"pkcs11:{name}: the token has the private key but not its public key. Append the public key, as "
                 f"shown by `cmkms key show` on a replica that has the key: pkcs11:{name}#PUBLIC_KEY"
             )
-        if len(found) > 1 and bytes.fromhex(pub_key) not in found:
+        if len(ids_by_pub_key) == 1:
+            [public] = ids_by_pub_key
+        else:
+            public = bytes.fromhex(pub_key)
+        if public not in ids_by_pub_key:
             raise OperatorError(
                 f"pkcs11:{name}: several keys have this label; select one with pkcs11:{name}#PUBLIC_KEY"
             )
-        public = bytes.fromhex(pub_key) if len(found) > 1 else next(iter(found))
         if len(public) != SEED_BYTES:
             raise OperatorError(
                 f"pkcs11:{name} is not an Ed25519 key, which is the only type that this release supports in a device"
             )
-        sign = self._signer(name, found[public])
+        sign = self._signer(name, ids_by_pub_key[public])
         if not publics and not signed_by(public, PROBE, sign(PROBE)):
             raise OperatorError(
                 f"pkcs11:{name}: the token's private key does not match the public key {public.hex()}; correct one of "
@@ -101,15 +104,15 @@ class Device(SigningStore):
     def _signer(self, name: str, key_id: bytes) -> Sign:
         """Return a signing function that looks up the private key once for each session."""
         private: Any = None
-        found_in: Any = None
+        searched_session: Any = None
 
         def find(session: Any) -> Any:
-            nonlocal private, found_in
-            if session is not found_in:
+            nonlocal private, searched_session
+            if session is not searched_session:
                 keys, _ = _find_key_objects(session, name)
                 # Both halves of a pair should have the same ID, but if there is only one pair it does not matter.
                 private = next((half for half in keys if _id_of(half) == key_id), keys[0])
-                found_in = session
+                searched_session = session
             return private
 
         def sign(sign_bytes: bytes) -> bytes:
@@ -137,13 +140,13 @@ class Device(SigningStore):
         with self._token.session(name) as shared, shared.token.open(rw=True) as session:
             if list(session.get_objects({Attribute.LABEL: name})):
                 raise AlreadyThereError(f"pkcs11:{name}")
-            curve, written = _create(session, common | private, Attribute.EC_PARAMS, _ED25519)
+            curve, private_object = _create(session, common | private, Attribute.EC_PARAMS, _ED25519)
             try:
                 # Some devices create the public key object automatically.
                 if not list(session.get_objects({Attribute.LABEL: name, Attribute.CLASS: ObjectClass.PUBLIC_KEY})):
                     _create(session, common | public | {Attribute.EC_PARAMS: curve}, Attribute.EC_POINT, points)
             except pkcs11.PKCS11Error:
-                written.destroy()
+                private_object.destroy()
                 raise
 
 
@@ -188,12 +191,14 @@ def _public_key(point: bytes) -> bytes:
     return point[-SEED_BYTES:] if point[:-SEED_BYTES] in _POINT_FORMS else point
 
 
-def _create(session: Any, given: dict[Attribute, Any], name: Attribute, forms: Sequence[bytes]) -> tuple[bytes, Any]:
-    """Create an object, setting `name` to the first of `forms` that the device accepts.
+def _create(
+    session: Any, template: dict[Attribute, Any], attribute: Attribute, forms: Sequence[bytes]
+) -> tuple[bytes, Any]:
+    """Create an object, setting `attribute` to the first of `forms` that the device accepts.
 
     Return that form and the object.
     """
     for form in forms[:-1]:
         with suppress(pkcs11.PKCS11Error):
-            return form, session.create_object(given | {name: form})
-    return forms[-1], session.create_object(given | {name: forms[-1]})
+            return form, session.create_object(template | {attribute: form})
+    return forms[-1], session.create_object(template | {attribute: forms[-1]})

@@ -54,7 +54,8 @@ class _Module:
     @contextmanager
     def calling(self, hung: UnavailableError) -> Generator[None]:
         """Reserve the module, or raise `hung`. Once a call has missed its deadline, nobody else waits for it."""
-        if not self._lock.acquire(timeout=max(0.0, DEADLINE_SECONDS - max(0.0, time.monotonic() - self._busy_since))):
+        busy_seconds = max(0.0, time.monotonic() - self._busy_since)  # 0 if the module is idle
+        if not self._lock.acquire(timeout=max(0.0, DEADLINE_SECONDS - busy_seconds)):
             raise hung
         self._busy_since = time.monotonic()
         try:
@@ -66,7 +67,8 @@ class _Module:
     def log_out(self) -> None:
         while self.sessions:
             with suppress(pkcs11.PKCS11Error):  # The device has gone, or has already ended the session.
-                self.sessions.popitem()[1].close()
+                _, session = self.sessions.popitem()
+                session.close()
 
 
 _MODULES: Final[dict[Path, _Module]] = {}
@@ -102,7 +104,7 @@ class Token:
 
     def close(self) -> None:
         def log_out() -> None:
-            with self._module.calling(self.hung("")):
+            with self._module.calling(self.hung(key="")):
                 self._module.log_out()
 
         wait([in_background("PKCS#11 logout", log_out)], _LOGOUT_SECONDS)
@@ -127,19 +129,20 @@ class Token:
             except (pkcs11.DataLenRange, pkcs11.DataInvalid) as error:
                 raise InputRejectedError(f"{where}: {type(error).__name__}") from None
             except pkcs11.PKCS11Error as error:
-                why = f"{type(error).__name__} {error}".rstrip() + self._hint(error)
+                reason = f"{type(error).__name__} {error}".rstrip() + self._hint(error)
                 # If a new session has not helped this key although it serves others, do not keep interrupting them.
-                if key not in self._reconnected_for or time.monotonic() > self._worked_at + _WORKING_SECONDS:
-                    self._failures = self._failures + 1
-                    self._last_failure = why
-                raise self._unavailable(key, why) from None
+                serves_others = time.monotonic() <= self._worked_at + _WORKING_SECONDS
+                if key not in self._reconnected_for or not serves_others:
+                    self._failures += 1
+                    self._last_failure = reason
+                raise self._unavailable(key, reason) from None
 
     def hung(self, key: str) -> UnavailableError:
         """Return the error for an operation on `key` that has missed its deadline."""
         return self._unavailable(key, f"no response within {DEADLINE_SECONDS:g} s; check the device and its connection")
 
-    def _unavailable(self, key: str, why: str) -> UnavailableError:
-        return UnavailableError(f"pkcs11:{key}: {self._name}: currently unavailable: {why}")
+    def _unavailable(self, key: str, reason: str) -> UnavailableError:
+        return UnavailableError(f"pkcs11:{key}: {self._name}: currently unavailable: {reason}")
 
     def _connect(self, key: str) -> Any:
         """Return the current session, or log in if there is none or it has failed twice in a row."""
@@ -147,7 +150,8 @@ class Token:
         token = (self._label, self._serial)
         now = time.monotonic()
         may_reconnect = now >= self._reconnected_at + RECONNECT_SECONDS
-        if token in sessions and (self._failures <= 1 or not may_reconnect):
+        should_replace = self._failures > 1 and may_reconnect
+        if token in sessions and not should_replace:
             return sessions[token]
         pin = self._pin or self._table.secret("pin")
         self._rejections.check(pin)
@@ -172,7 +176,9 @@ class Token:
         except pkcs11.PKCS11Error as error:
             if not _is_rejection(error, token):
                 raise
-            code = "CKR_USER_TYPE_INVALID" if _USER_TYPE_INVALID in str(error) else str(error) or type(error).__name__
+            code = str(error) or type(error).__name__
+            if _USER_TYPE_INVALID in code:
+                code = "CKR_USER_TYPE_INVALID"
             # Only reinitializing the module closes the session that was opened for this login.
             self._pin = ""
             self._failures = 1
@@ -210,10 +216,14 @@ class Token:
                 return ""
 
     def _list_tokens(self, attribute: str) -> str:
-        """List the labels or serial numbers of the module's tokens."""
-        tokens = pkcs11.lib(self._path).get_tokens()
-        names = [getattr(token, attribute) for token in tokens if attribute == "label" or token.label == self._label]
-        shown = [repr(name.decode(errors="replace") if isinstance(name, bytes) else name) for name in names if name]
+        """List the labels of all of the module's tokens, or the serial numbers of those with the configured label."""
+        shown = []
+        for token in pkcs11.lib(self._path).get_tokens():
+            if attribute != "label" and token.label != self._label:
+                continue
+            if value := getattr(token, attribute):
+                text = value.decode(errors="replace") if isinstance(value, bytes) else value
+                shown.append(repr(text))
         return inert(" or ".join(shown)) or "none"
 
 
@@ -223,5 +233,6 @@ def _is_rejection(error: pkcs11.PKCS11Error, token: Any) -> bool:
         return True
     # Vendors use other codes too, so check whether the token has counted a failed attempt.
     with suppress(pkcs11.PKCS11Error):
-        return bool(token.slot.get_token().flags & ~token.flags & _FAILED_LOGINS)
+        new_flags = token.slot.get_token().flags & ~token.flags
+        return bool(new_flags & _FAILED_LOGINS)
     return False

@@ -74,23 +74,32 @@ class Rejections:
         """
         self.check(secret)
         record = self._read()
-        (url, standby) = next(iter(servers.items()))
-        if not (attempts := self._standby_attempts(record, secret)):
+        first_url, standby = next(iter(servers.items()))
+        attempts = self._standby_attempts(record, secret)
+        if not attempts:
             return [*servers]
         if standby is None:
-            return [url]
-        has_stalled = standby.position is not None and attempts[-1].endswith(f":{standby.position}")
-        pause = _STANDBY_PAUSES[len(attempts)] if len(attempts) < len(_STANDBY_PAUSES) else math.inf
-        if has_stalled or time.monotonic() < self._rejected_at + pause or not CONNECTIONS.is_unattended:
+            return [first_url]
+        if not self._may_retry_at(standby, attempts):
             raise self._explain(record[attempts[-1]])
         return [*servers]
+
+    def _may_retry_at(self, standby: Standby, attempts: list[str]) -> bool:
+        if not CONNECTIONS.is_unattended:
+            return False  # A command presents a credential only once.
+        if standby.position is not None and attempts[-1].endswith(f":{standby.position}"):
+            return False  # It has replicated nothing since the last attempt.
+        if len(attempts) >= len(_STANDBY_PAUSES):
+            return False
+        return time.monotonic() >= self._rejected_at + _STANDBY_PAUSES[len(attempts)]
 
     def reject(self, secret: str, reason: str, standby: Standby | None = None) -> CmkmsError:
         """Record that the store has rejected `secret`, and return the error to raise."""
         record = self._read()
         entry = self._checksum(secret)
         if standby:
-            entry += f":{len(self._standby_attempts(record, secret))}:{standby.position}"
+            attempt = len(self._standby_attempts(record, secret))
+            entry += f":{attempt}:{standby.position}"
         self._unsaved = record | {entry: reason}
         self._rejected_at = time.monotonic()
         if CONNECTIONS.is_unattended:
@@ -111,7 +120,9 @@ class Rejections:
             return self._unsaved
         saved = read_cache(self._file)
         with suppress(OSError):
-            if (modified := self._file.stat().st_mtime) != self._modified:
+            modified = self._file.stat().st_mtime
+            if modified != self._modified:
+                # Convert the time of the file's latest rejection to the monotonic clock.
                 age = time.time() - modified
                 self._modified = modified
                 self._rejected_at = time.monotonic() - max(age, 0.0)

@@ -147,8 +147,10 @@ class StoreTable:
     def secret(self, key: str) -> str:
         """Return a secret setting, or an empty string if it is unset. A reference to a secret source is resolved."""
         value = self.get(key)
-        found = read_source(value, self.home, f"{key} of {self.store}") if value else b""
-        return value if found is None else found.decode(errors="replace")
+        resolved = read_source(value, self.home, f"{key} of {self.store}") if value else None
+        if resolved is None:
+            return value  # The setting is the secret itself.
+        return resolved.decode(errors="replace")
 
 
 def size_limit(table: StoreTable) -> int | None:
@@ -163,9 +165,11 @@ def seed_of(key: WholeKey, place: str) -> bytes:
     """Return the Ed25519 seed to import into a signing store, or raise `OperatorError` if the key has none."""
     if isinstance(key, Ed25519Key):
         return key.expose_secret()[:SEED_BYTES]
-    why = "this key was reconstructed from shares" if key.type_name == "ed25519" else f"this is a {key.type_name} key"
+    reason = (
+        "this key was reconstructed from shares" if key.type_name == "ed25519" else f"this is a {key.type_name} key"
+    )
     raise OperatorError(
-        f"{place}: {why}, but only an Ed25519 key with its seed can be imported; use an encrypted file or a store "
+        f"{place}: {reason}, but only an Ed25519 key with its seed can be imported; use an encrypted file or a store "
         "that holds key files, such as vault:secret/validator"
     )
 

@@ -74,19 +74,27 @@ class StoreClient:
     """Sends requests to the addresses in a store's `addr` setting, honoring `ca_file` and `plain_http`."""
 
     def __init__(
-        self, table: StoreTable, addr: str, root: str, log_in: Callable[[StoreClient], Login], wrong: type[CmkmsError]
+        self,
+        table: StoreTable,
+        addr: str,
+        root: str,
+        log_in: Callable[[StoreClient], Login],
+        rejection_type: type[CmkmsError],
     ) -> None:
         """`root` is the prefix of all API paths, which an address may already include.
 
-        `wrong` is the kind of error with which a command reports a rejected credential.
+        `rejection_type` is the kind of error with which a command reports a rejected credential.
         """
-        self.rejections = Rejections(table, wrong, expires=True)
+        self.rejections = Rejections(table, rejection_type, expires=True)
         self._table = table
         self._root = root
         self.credentials = Credentials(table.store, lambda: log_in(self), RefusedError)
-        self._addr = f"[{table.store}] {addr}"
+        self._addr_setting = f"[{table.store}] {addr}"
         urls = [url.strip().rstrip("/").removesuffix(root) for url in table.needed(addr).split(",")]
-        self._urls = {url: url.startswith(f"{_SOCKET}/") or check_url(table, addr, url, _OR_SOCKET) for url in urls}
+        for url in urls:
+            if not url.startswith(f"{_SOCKET}/"):
+                check_url(table, addr, url, _OR_SOCKET)
+        self._urls = {url: is_local_url(url) for url in urls}
         """Maps each address to whether it is on this host. The last working address comes first."""
         over_tcp = {url: is_local for url, is_local in self._urls.items() if not url.startswith(_SOCKET)}
         direct = (url for url, is_local in over_tcp.items() if is_local or not proxy_for(url))
@@ -137,8 +145,8 @@ class StoreClient:
         for host in self._hosts:
             host.mark_in_use()
             host.refresh(_STANDBY_LOOKUP_SECONDS)
-        for host in self._hosts[:1]:
-            host.wait()  # A login's deadline must not include DNS.
+        if self._hosts:
+            self._hosts[0].wait()  # A login's deadline must not include DNS.
         return self.credentials.use(request)
 
     def call(
@@ -178,7 +186,7 @@ class StoreClient:
         data = None if body is None else json.dumps(body).encode()
         untried = [*urls]
         errors = list[str]()
-        kind = UnavailableError
+        error_type = UnavailableError
         while untried:
             url = untried.pop(0)
             try:
@@ -188,8 +196,9 @@ class StoreClient:
                 return Reply(url, status, self._parse(url, status, location, content))
             except UnavailableError as error:
                 errors.append(f"{self._table.store} at {url}: {error}")
-                kind = BusyError if isinstance(error, BusyError) else kind
-        raise kind("; ".join(errors))
+                if isinstance(error, BusyError):
+                    error_type = BusyError
+        raise error_type("; ".join(errors))
 
     def _send(
         self, url: str, method: str, target: str, headers: Mapping[str, str], data: bytes | None, timeout: float
@@ -198,7 +207,7 @@ class StoreClient:
         try:
             with self._pools_lock:
                 if (pool := self._pools.get(url)) is None:
-                    pool = self._pools[url] = self._pool(url)
+                    pool = self._pools[url] = self._new_pool(url)
             response = pool.request(
                 method,
                 target if url.startswith(_SOCKET) else f"{url}{target}",
@@ -218,12 +227,13 @@ class StoreClient:
             self._pools.pop(url, None)
             raise UnavailableError(_explain(error, url)) from None
 
-    def _pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
+    def _new_pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
         """Open a connection pool, using the proxy from the environment if there is one."""
         if url.startswith(_SOCKET):
             return _SocketPool("localhost", socket_path=url.removeprefix(_SOCKET), **_POOL)
         context = self._tls() if url.startswith("https:") else None
-        proxy = None if self._urls[url] else proxy_for(url)
+        is_local = self._urls[url]
+        proxy = None if is_local else proxy_for(url)
         if proxy is None:
             return http.pool_manager(context, **_POOL)
         credentials = urllib3.util.parse_url(proxy).auth
@@ -232,32 +242,39 @@ class StoreClient:
 
     def _tls(self) -> ssl.SSLContext:
         """Create a TLS context, reading the certificate files again on every call."""
-        name = "ca_file"
         try:
-            context = ssl.create_default_context(cafile=self._table.path(name))
-            if certificate := self._table.path("client_cert"):
-                name = "client_cert"
+            context = ssl.create_default_context(cafile=self._table.path("ca_file"))
+        except OSError as error:
+            raise self._unusable_file(error, ["ca_file"], "a PEM file") from None
+        if certificate := self._table.path("client_cert"):
+            try:
                 # Pass an empty password, or OpenSSL would prompt for one on the terminal.
                 context.load_cert_chain(certificate, self._table.path("client_key"), password="")
-        except (OSError, ssl.SSLError) as error:
-            files = ("ca_file",) if name == "ca_file" else ("client_cert", "client_key")
-            hints = (hint_if_hidden(str(self._table.path(file))) for file in files if is_service())
-            why = f"{error.strerror or error}{next(filter(None, hints), '')}"
-            both = ", with an unencrypted key in client_key or in the same file" if name == "client_cert" else ""
-            raise ConfigError(
-                f"[{self._table.store}] {name}: cannot load the file: {why}. Expected a PEM file{both}"
-            ) from None
+            except OSError as error:
+                expected = "a PEM file, with an unencrypted key in client_key or in the same file"
+                raise self._unusable_file(error, ["client_cert", "client_key"], expected) from None
         return context
+
+    def _unusable_file(self, error: OSError, settings: list[str], expected: str) -> ConfigError:
+        """Return the error for TLS files that failed to load together. It names the first of their `settings`."""
+        reason = str(error.strerror or error)
+        if is_service():
+            for setting in settings:
+                if hint := hint_if_hidden(str(self._table.path(setting))):
+                    reason += hint
+                    break
+        return ConfigError(f"[{self._table.store}] {settings[0]}: cannot load the file: {reason}. Expected {expected}")
 
     def _parse(self, url: str, status: int, location: str, content: bytes) -> dict[str, Any]:
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _TEMPORARY:
-            kind = BusyError if status == HTTPStatus.TOO_MANY_REQUESTS else UnavailableError
-            raise kind(f"temporarily unavailable (status {status})")
+            error_type = BusyError if status == HTTPStatus.TOO_MANY_REQUESTS else UnavailableError
+            raise error_type(f"temporarily unavailable (status {status})")
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
             if "://" not in location:
                 raise UnavailableError("redirects to another path; check the name and the address")
-            target = "://".join(urlsplit(location)[:2])
-            hint = "" if target in self._urls else f"; if that server is yours, add it to {self._addr}"
+            parts = urlsplit(location)
+            target = f"{parts.scheme}://{parts.netloc}"
+            hint = "" if target in self._urls else f"; if that server is yours, add it to {self._addr_setting}"
             raise UnavailableError(f"redirects to {inert(target)}{hint}")
         try:
             answer = read_json(content or b"{}")
@@ -274,27 +291,39 @@ def lifetime_of(seconds: object) -> float | None:
     return seconds if isinstance(seconds, int | float) and seconds > 0 else None
 
 
-def check_url(table: StoreTable, setting: str, url: str, alternatives: str = "") -> bool:
-    """Return True if a store's URL is on this host. Raises `ConfigError` if it is invalid or insecure."""
-    try:
-        parts = urlsplit(url)
-        host = (parts.port != 0 and parts.hostname) or ""
-    except ValueError:
-        parts = urlsplit("")
-        host = ""
-    if parts.scheme not in {"http", "https"} or not host or parts.username or parts.password:
+def check_url(table: StoreTable, setting: str, url: str, alternatives: str = "") -> None:
+    """Raise `ConfigError` if a store's URL is invalid or insecure. `alternatives` describes other valid forms."""
+    if not _is_http_url(url):
         raise ConfigError(f"[{table.store}] {setting}: expected https://HOST:PORT{alternatives}")
-    is_local = HostPort(host, 0).is_loopback
-    if parts.scheme == "http" and not is_local and table.get("plain_http") != "true":
+    is_exposed = urlsplit(url).scheme == "http" and not is_local_url(url)
+    if is_exposed and table.get("plain_http") != "true":
         raise ConfigError(
             f"[{table.store}] {setting}: {url} would send secrets over the network in plaintext; use https, or set "
             "plain_http = true if you trust the network"
         )
-    return is_local
+
+
+def is_local_url(url: str) -> bool:
+    return url.startswith(_SOCKET) or HostPort(urlsplit(url).hostname or "", 0).is_loopback
+
+
+def _is_http_url(url: str) -> bool:
+    """Return True for an HTTP or HTTPS URL with a host, a usable port and no credentials."""
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError:
+        return False
+    if parts.username or parts.password:
+        return False
+    if not parts.hostname or port == 0:
+        return False
+    return parts.scheme in {"http", "https"}
 
 
 def _explain(error: Exception, url: str) -> str:
-    if isinstance(cause := http.cause_of(error), ResolveError):
+    cause = http.cause_of(error)
+    if isinstance(cause, ResolveError):
         return str(cause)
     remedy = f"check the address and the network{http.suggest_https(url, cause)}"
     return text_of(explain_tls(cause, _TO_TRUST, _TO_IDENTIFY)) or f"cannot connect: {http.describe(cause)}; {remedy}"
@@ -365,5 +394,7 @@ def _matches_no_proxy(entry: str, host: str, port: int) -> bool:
     host = host.lower().rstrip(".")
     with suppress(ValueError):
         return ipaddress.ip_address(host) in ipaddress.ip_network(entry, strict=False)
-    name = entry.removeprefix("*").strip(".")
-    return entry == "*" or (bool(name) and (host == name or host.endswith(f".{name}")))
+    domain = entry.removeprefix("*").strip(".")
+    if not domain:
+        return entry == "*"
+    return host == domain or host.endswith(f".{domain}")

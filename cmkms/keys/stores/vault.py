@@ -53,11 +53,12 @@ class Vault(TextStore):
         """Return the secret as a key file or, if it has a single text field, that field's value."""
         status, answer = self._call("GET", name)
         match answer:
-            case {"data": {"data": {"priv_key": _} as found}}:
-                return json.dumps(found).encode()
-            case {"data": {"data": dict(found)}} if len(found) == 1 and isinstance(text := found.popitem()[1], str):
-                return text.encode()
-            case {"data": {"data": dict()}}:
+            case {"data": {"data": {"priv_key": _} as key_file}}:
+                return json.dumps(key_file).encode()
+            case {"data": {"data": dict(fields)}}:
+                values = list(fields.values())
+                if len(values) == 1 and isinstance(values[0], str):
+                    return values[0].encode()
                 raise OperatorError(
                     f"vault:{name} is neither a key file nor a single field; store a key file there with: vault kv "
                     f"put {name} @priv_validator_key.json"
@@ -77,10 +78,10 @@ class Vault(TextStore):
 
     def _create(self, name: str, fields: dict[str, Any]) -> None:
         # Check first, because a policy that allows `create` but not `update` would hide why the write failed.
-        status, found = self._call("GET", name)
+        status, answer = self._call("GET", name)
         if status == HTTPStatus.OK:
             raise AlreadyThereError(f"vault:{name}")
-        _refuse_deleted(name, found)
+        _refuse_deleted(name, answer)
         self._check_engine(name)
         # With check-and-set 0, the write succeeds only if no version has ever existed.
         status, _ = self._call("POST", name, {"options": {"cas": 0}, "data": fields})
@@ -105,9 +106,8 @@ class Vault(TextStore):
 
     def _call(self, method: str, name: str, body: Any = None) -> tuple[int, dict[str, Any]]:
         mount, path = self._split(name)
-        denied = (
-            f"no policy allows it to {'read' if method == 'GET' else 'create'} {mount}/data/{path}{self._hint(name)}"
-        )
+        verb = "read" if method == "GET" else "create"
+        denied = f"no policy allows it to {verb} {mount}/data/{path}{self._hint(name)}"
         return self._client.ask(method, f"/{quote(mount)}/data/{quote(path)}", name, denied, body=body)
 
     def _hint(self, name: str) -> str:
@@ -116,9 +116,11 @@ class Vault(TextStore):
         We do not strip the prefix automatically, because a secret's own path may also start that way.
         """
         mount, path = self._split(name)
-        return f"; try it without data/: vault:{mount}/{path[5:]}" if path.startswith("data/") and path[5:] else ""
+        prefix, _, rest = path.partition("/")
+        return f"; try it without data/: vault:{mount}/{rest}" if prefix == "data" and rest else ""
 
     def _split(self, name: str) -> tuple[str, str]:
+        """Return the mount and the path. Only a configured mount may contain slashes."""
         mount, _, path = name.partition("/")
         if self._mount and name.startswith(f"{self._mount}/"):
             mount = self._mount
@@ -138,9 +140,10 @@ def _refuse_deleted(name: str, answer: Mapping[str, Any]) -> None:
             lost = f"vault:{name}: version {version} was destroyed and cannot be restored"
             raise MissingKeyError(f"{lost}; write the key again from your backup with: vault kv put {name} @KEYFILE")
         case {"data": {"metadata": {"version": int(version)}}}:
-            back = f"restore it with: vault kv undelete -versions={version} {name}"
+            remedy = f"restore it with: vault kv undelete -versions={version} {name}"
             raise MissingKeyError(
-                f"vault:{name} has been deleted; {back}, or remove it permanently with: vault kv metadata delete {name}"
+                f"vault:{name} has been deleted; {remedy}, or remove it permanently with: "
+                f"vault kv metadata delete {name}"
             )
 
 
@@ -148,15 +151,16 @@ def _log_in(table: StoreTable, client: StoreClient) -> Login:
     headers = {"X-Vault-Request": "true"}
     if namespace := table.get("namespace"):
         headers["X-Vault-Namespace"] = namespace
-    if given := _given_token(table):
-        return Issued(headers | {"X-Vault-Token": given}, None)
+    if configured_token := _given_token(table):
+        return Issued(headers | {"X-Vault-Token": configured_token}, lifetime=None)
     if token := _new_token(table, client, headers):
         headers["X-Vault-Token"] = token.secret
-        return Issued(headers, token.lifetime, partial(client.call, "POST", "/auth/token/revoke-self", headers=headers))
+        log_out = partial(client.call, "POST", "/auth/token/revoke-self", headers=headers)
+        return Issued(headers, token.lifetime, log_out)
     # Vault Agent and Vault Proxy can add their own token to a request that has none. See `use_auto_auth_token` at
     # https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy.
     client.refusal_hint = "[vault] has no token, role or role_id and no agent at that address provides auto-auth"
-    return Issued(headers, None)
+    return Issued(headers, lifetime=None)
 
 
 def _given_token(table: StoreTable) -> str:
@@ -195,17 +199,23 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
         return token
     client.prefer(url)
     if status == HTTPStatus.BAD_REQUEST:
-        why = f"access denied: the AppRole login was rejected (status {status})"
-        reason = f"{client.name}: {why}; check role_id, and whether secret_id is still valid"
-        raise client.rejections.reject(secret, f"{reason}. {MAY_LAG}" if servers[url] else reason, servers[url])
+        denial = f"access denied: the AppRole login was rejected (status {status})"
+        reason = f"{client.name}: {denial}; check role_id, and whether secret_id is still valid"
+        standby = servers[url]
+        if standby:
+            reason += f". {MAY_LAG}"
+        raise client.rejections.reject(secret, reason, standby)
     raise LockoutError(_denial(client, path, status, "the role is temporarily locked out"))
 
 
 def _let_replicate(table: StoreTable) -> None:
     """Wait until a secret ID that has just been saved is known to the standbys, because it gets few attempts."""
     form, _, name = table.get("secret_id").partition(":")
+    if form != "file":
+        return
     with suppress(OSError):
-        if form == "file" and 0 <= (age := time.time() - (table.home / name).stat().st_mtime) < _REPLICATION_SECONDS:
+        age = time.time() - (table.home / name).stat().st_mtime
+        if 0 <= age < _REPLICATION_SECONDS:
             time.sleep(_REPLICATION_SECONDS - age)
 
 
@@ -231,8 +241,8 @@ def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str,
     raise RefusedError(_denial(client, path, status, f"the token in {file} is not accepted for the role {role}"))
 
 
-def _mount(table: StoreTable, usual: str) -> str:
-    return quote(table.get("auth_mount").strip("/") or usual)
+def _mount(table: StoreTable, default: str) -> str:
+    return quote(table.get("auth_mount").strip("/") or default)
 
 
 def _token(answer: Mapping[str, Any]) -> Issued[str] | None:

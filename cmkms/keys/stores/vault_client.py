@@ -43,15 +43,20 @@ class VaultClient(StoreClient):
         reply = send(self.urls)
         self.prefer(reply.url)
         if reply.status >= HTTPStatus.BAD_REQUEST and len(self.urls) > 1:
-            url, standby = next(iter(rank_servers(self).items()))
-            if standby is None and url != reply.url:
-                reply = send([url])
+            active_url = self._find_active()
+            if active_url is not None and active_url != reply.url:
+                reply = send([active_url])
                 self.prefer(reply.url)
         return reply.status, reply.answer
 
+    def _find_active(self) -> str | None:
+        """Return the active server's address, or None if it is not among those that respond."""
+        url, standby = next(iter(rank_servers(self).items()))
+        return url if standby is None else None
+
     def missing_key(self, reason: str) -> CmkmsError:
         """Return the error for a key that was not found. A replica does not stop if only a standby has been asked."""
-        if CONNECTIONS.is_unattended and all(rank_servers(self).values()):
+        if CONNECTIONS.is_unattended and self._find_active() is None:
             # This counts as a refusal, so that a fallback copy cannot replace a key that was deleted on purpose.
             return RefusedError(f"{reason}. {MAY_LAG}")
         return MissingKeyError(reason)
@@ -59,14 +64,15 @@ class VaultClient(StoreClient):
 
 def rank_servers(client: StoreClient) -> dict[str, Standby | None]:
     """Return all addresses, starting with the active server's, which maps to None, or else with those that respond."""
-    found: dict[str, Standby | None] = {}
+    ranked: dict[str, Standby | None] = {}
     for url in client.urls:
         with suppress(UnavailableError):
             if (standby := _probe(client, url)) is None:
-                found = {url: None, **found}
+                ranked = {url: None, **ranked}
                 break
-            found[url] = standby
-    return found | {url: Standby() for url in client.urls if url not in found}
+            ranked[url] = standby
+    # An address that is silent or was not probed counts as a standby.
+    return ranked | {url: Standby() for url in client.urls if url not in ranked}
 
 
 def _probe(client: StoreClient, url: str) -> Standby | None:

@@ -46,22 +46,21 @@ class Transit(SigningStore):
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         """Open a key. If it has been rotated in Vault, use the version that has this public key."""
-        found, version = self._find(name, pub_key)
-        sign = self._signer(name, found, version)
-        return DeferredKey(bytes.fromhex(found), sign, log, credentials=self._client.credentials)
+        version_pub_key, version = self._find(name, pub_key)
+        sign = self._signer(name, version_pub_key, version)
+        return DeferredKey(bytes.fromhex(version_pub_key), sign, log, credentials=self._client.credentials)
 
-    def _find(self, name: str, pub_key: str) -> tuple[str, int]:
-        """Return the expected public key (by default the newest) and its version."""
+    def _read_metadata(self, name: str) -> dict[str, Any]:
+        """Return Vault's description of a key, which must be an existing, non-derived Ed25519 key."""
         status, answer = self._call("GET", name, "keys/*")
-        mount, _, key = name.rpartition("/")
-        path = f"{mount or 'transit'}/keys/{key}"
+        path = _api_path(name, "keys/*")
         match answer:
             case {"data": {"soft_deleted": True}}:
                 raise UnavailableError(
                     f"vault-transit:{name} has been deleted; restore it with: bao write -f {path}/soft-delete-restore"
                 )
-            case {"data": {"type": "ed25519", "derived": False, "keys": dict(versions)} as details}:
-                known = {b64decode(version["public_key"]).hex(): int(number) for number, version in versions.items()}
+            case {"data": {"type": "ed25519", "derived": False, "keys": dict()} as metadata}:
+                return dict(metadata)
             case {"data": {"type": kind}}:
                 raise OperatorError(
                     f"vault-transit:{name} is a key of type {inert(kind)}, but cmkms needs a non-derived ed25519 key"
@@ -70,24 +69,33 @@ class Transit(SigningStore):
                 raise self._client.missing_key(
                     f"vault-transit:{name}: no such key (status {status}); list the keys with `vault list transit/keys`"
                 )
+
+    def _find(self, name: str, pub_key: str) -> tuple[str, int]:
+        """Return a public key and its version: that of `pub_key`, or the newest if `pub_key` is empty."""
+        metadata = self._read_metadata(name)
+        versions = {b64decode(entry["public_key"]).hex(): int(number) for number, entry in metadata["keys"].items()}
+        if not pub_key:
+            newest = max(versions, key=lambda key: versions[key])
+            return newest, versions[newest]
         # Versions below the first limit are not listed, and those below the second fail to sign with status 500 (see
         # `SignWithOptions` in Vault's `sdk/helper/keysutil/policy.go`).
-        least = max(details.get("min_decryption_version", 0), details.get("min_encryption_version", 0))
-        lowest = max(1, details.get("min_available_version", 0))
-        if pub_key and known.get(pub_key, 0) < least > lowest:
+        first_enabled = max(metadata.get("min_decryption_version", 0), metadata.get("min_encryption_version", 0))
+        first_stored = max(1, metadata.get("min_available_version", 0))
+        has_disabled_versions = first_stored < first_enabled
+        is_enabled = pub_key in versions and versions[pub_key] >= first_enabled
+        if has_disabled_versions and not is_enabled:
             raise UnavailableError(
-                f"vault-transit:{name} signs only with version {least} and later, none of which is the validator's "
-                f"key; re-enable the earlier versions with: vault write {path}/config min_decryption_version={lowest} "
-                f"min_encryption_version={lowest}"
+                f"vault-transit:{name} signs only with version {first_enabled} and later, none of which is the "
+                f"validator's key; re-enable the earlier versions with: vault write {_api_path(name, 'keys/*/config')} "
+                f"min_decryption_version={first_stored} min_encryption_version={first_stored}"
             )
-        if pub_key not in {"", *known}:
+        if pub_key not in versions:
             raise OperatorError(
-                f"vault-transit:{name}: none of versions {min(known.values())} to {max(known.values())} is the "
+                f"vault-transit:{name}: none of versions {min(versions.values())} to {max(versions.values())} is the "
                 f"validator's key {pub_key}; correct the name, or restore this key from a backup with: vault write "
-                f"{mount or 'transit'}/restore/{key} backup=@FILE"
+                f"{_api_path(name, 'restore/*')} backup=@FILE"
             )
-        found = pub_key or max(known, key=lambda key: known[key])
-        return found, known[found]
+        return pub_key, versions[pub_key]
 
     def _signer(self, name: str, pub_key: str, version: int) -> Sign:
         """Return a signing function. It gives up on a request early, unless the previous one was slow too."""
@@ -97,8 +105,9 @@ class Transit(SigningStore):
         def sign(sign_bytes: bytes) -> bytes:
             nonlocal failures, is_slow, version
             began = time.monotonic()
+            timeout = None if is_slow else REQUEST_SECONDS  # None selects the client's longer default.
             try:
-                signature = self._sign(name, version, sign_bytes, None if is_slow else REQUEST_SECONDS)
+                signature = self._sign(name, version, sign_bytes, timeout)
             except RefusedError:
                 raise
             except UnavailableError:
@@ -121,12 +130,13 @@ class Transit(SigningStore):
             case {"data": {"signature": str(signature)}}:
                 return b64decode(signature.rpartition(":")[2])
             case _:
-                kind = InputRejectedError if status in _BAD_INPUT else UnavailableError
-                raise kind(f"vault-transit:{name}: signing failed (status {status})")
+                error_type = InputRejectedError if status in _BAD_INPUT else UnavailableError
+                raise error_type(f"vault-transit:{name}: signing failed (status {status})")
 
     def create(self, name: str, key: WholeKey) -> None:
         pkcs8 = pkcs8_of(key, f"vault-transit:{name}")
-        if self._call("GET", name, "keys/*")[0] == HTTPStatus.OK:
+        status, _ = self._call("GET", name, "keys/*")
+        if status == HTTPStatus.OK:
             raise AlreadyThereError(f"vault-transit:{name}")
         # The first call generates a 4096-bit RSA wrapping key.
         _, answer = self._call("GET", name, "wrapping_key", timeout=_RSA_KEYGEN_SECONDS)
@@ -145,18 +155,22 @@ class Transit(SigningStore):
             raise OperatorError(f"cannot write vault-transit:{name} (status {status})")
 
     def _call(
-        self, method: str, name: str, what: str, body: Any = None, *, timeout: float | None = None
+        self, method: str, name: str, endpoint: str, body: Any = None, *, timeout: float | None = None
     ) -> tuple[int, dict[str, Any]]:
-        """Call the Transit endpoint `what`, in which `*` stands for the key name."""
-        mount, _, key = name.rpartition("/")
-        path = f"{mount or 'transit'}/{what.replace('*', key)}"
+        path = _api_path(name, endpoint)
         verb = "read" if method == "GET" else "update"
         denied = f"no policy allows it to {verb} {path}"
         return self._client.ask(method, f"/{quote(path)}", name, denied, body=body, timeout=timeout)
 
 
+def _api_path(name: str, endpoint: str) -> str:
+    """Return the path of a Transit endpoint under the key's mount. In `endpoint`, `*` stands for the key's name."""
+    mount, _, key = name.rpartition("/")
+    return f"{mount or 'transit'}/{endpoint.replace('*', key)}"
+
+
 def _wrapped(pkcs8: bytes, wrapping_key: RSAPublicKey) -> str:
     """Wrap a key for import into Vault, using a new AES key that is itself encrypted with Vault's RSA key."""
     aes_key = os.urandom(32)
-    outer = wrapping_key.encrypt(aes_key, OAEP(MGF1(SHA256()), SHA256(), None))
-    return b64encode(outer + aes_key_wrap_with_padding(aes_key, pkcs8)).decode()
+    wrapped_aes_key = wrapping_key.encrypt(aes_key, OAEP(MGF1(SHA256()), SHA256(), None))
+    return b64encode(wrapped_aes_key + aes_key_wrap_with_padding(aes_key, pkcs8)).decode()
