@@ -24,14 +24,17 @@ _ACTIONS: Final = {"enable": "start", "disable": "permanently stop", "status": "
 _UNIT: Final = r"(?P<unit>cmkms-relay|cmkms|kms-server)"
 
 
-def _subject(found: re.Match[str]) -> str:
+def _subject(match: re.Match[str]) -> str:
     # The relay runs beside the node, which need not be in a container even if the replicas are.
-    return "the relay" if found["unit"] == "cmkms-relay" else f"the {found['unit']} container"
+    return "the relay" if match["unit"] == "cmkms-relay" else f"the {match['unit']} container"
 
 
-def _action(found: re.Match[str]) -> str:
-    action = _ACTIONS.get(found["verb"], found["verb"])
-    return f"{action.capitalize() if found[0][0].isupper() else action} {_subject(found)}"
+def _action(match: re.Match[str]) -> str:
+    action = _ACTIONS.get(match["verb"], match["verb"])
+    starts_sentence = match[0][0].isupper()
+    if starts_sentence:
+        action = action.capitalize()
+    return f"{action} {_subject(match)}"
 
 
 _REWORDINGS: Final[tuple[tuple[str, str | Callable[[re.Match[str]], str]], ...]] = (
@@ -39,7 +42,7 @@ _REWORDINGS: Final[tuple[tuple[str, str | Callable[[re.Match[str]], str]], ...]]
     (r"(?:(?:, for example)? with|:) `(?:sudo )?(?:systemctl|journalctl) [^`]*`", ""),
     (r"sudo chown -R cmkms:cmkms (\S+) && ", r"give \1 to the container's user, then "),
     (rf"(?:(?:[Rr]un|[Cc]heck) `)?(?:sudo )?systemctl (?P<verb>\w+)(?: --now)? {_UNIT}`?", _action),
-    (rf"`?journalctl -u {_UNIT}(?: -\w [\w-]+)*`?", lambda found: f"{_subject(found)}'s log"),
+    (rf"`?journalctl -u {_UNIT}(?: -\w [\w-]+)*`?", lambda match: f"{_subject(match)}'s log"),
     (r"Prefix the command with `sudo -u cmkms`", "Run the command as the container's user"),
     (r"`sudo -u cmkms`", "commands in its container"),
     (r"`sudo -u (\S+) (cmkms [^`]*)`", r"`\2` as user \1"),
@@ -65,7 +68,7 @@ def adapt_json(document: str) -> str:
     """Apply `adapt_advice` to every string in a JSON document."""
     if not (_HOST_ADVICE.search(document) and _is_application_container()):
         return document
-    return _JSON_STRING.sub(lambda found: json.dumps(adapt_advice(json.loads(found[0]))), document)
+    return _JSON_STRING.sub(lambda match: json.dumps(adapt_advice(json.loads(match[0]))), document)
 
 
 def adapt_remedy(remedy: Remedy | None) -> Remedy | None:

@@ -79,6 +79,7 @@ def remedy_for(code: str) -> str:
 
 
 def plain(markdown: str) -> str:
+    """Remove bold markers and link syntax, keeping each link's text."""
     return re.sub(r"\*\*|(?<=\])\([^)]*\)|[\[\]]", "", markdown)
 
 
@@ -97,10 +98,16 @@ def _descendants(base: type[Problem]) -> Iterator[type[Problem]]:
 
 def outline(template: str) -> str:
     """Return a problem's template with each parameter replaced by `ANY_TEXT`."""
-    return "".join(text + ANY_TEXT * (name is not None) for text, name, _, _ in Formatter().parse(template))
+    parts = []
+    for literal, parameter, _, _ in Formatter().parse(template):
+        parts.append(literal)
+        if parameter is not None:
+            parts.append(ANY_TEXT)
+    return "".join(parts)
 
 
 def pattern(quote: str) -> str:
+    """Return a regular expression for a quoted message, in which `ANY_TEXT` matches anything."""
     return ".*".join(map(re.escape, quote.strip(ANY_TEXT).split(ANY_TEXT)))
 
 
@@ -114,12 +121,14 @@ def search(text: str) -> list[Entry]:
     """Return the entries that match a code, alert, message or message fragment, best match first."""
     for old, new in _RENAMED.items():
         text = text.replace(old, new)
-    phrase = " ".join(text.lower().replace("-", " ").split())
-    named = [entry for entry in entries() if text in entry.names]
-    if named := named or [entry for entry in entries() if phrase in entry.keywords]:
-        return named
+    if by_name := [entry for entry in entries() if text in entry.names]:
+        return by_name
+    phrase = " ".join(_normalize(text).split())
+    if by_keyword := [entry for entry in entries() if phrase in entry.keywords]:
+        return by_keyword
     scores = {entry: _score(entry, text) for entry in entries()}
-    return sorted((entry for entry, score in scores.items() if score), key=lambda entry: -scores[entry])
+    matching = [entry for entry, score in scores.items() if score]
+    return sorted(matching, key=lambda entry: -scores[entry])
 
 
 def _score(entry: Entry, text: str) -> int:
@@ -128,11 +137,23 @@ def _score(entry: Entry, text: str) -> int:
         return len(text)
     kinds = [kind for kind in problem_types() if kind.code == entry.code]
     messages = [outline(template) for kind in kinds for template in (kind.template(), kind.message)]
-    known = [*entry.quotes, *(one for one in messages if len(one) >= _MIN_PATTERN_LETTERS or one == text)]
-    if matching := [one for one in known if _compiled(one).search(text)]:
+    distinctive = [message for message in messages if len(message) >= _MIN_PATTERN_LETTERS or message == text]
+    if matching := [quote for quote in entry.quotes + distinctive if _compiled(quote).search(text)]:
         return max(map(len, matching))
-    # A keyword such as "jailed" may appear in any column, or only in a message.
-    words = text.lower().replace("-", " ").split()
-    columns = (entry.symptoms, entry.explanation, entry.remedy, *messages)
-    texts = (" ".join(columns[:end]).lower().replace("-", " ") for end in (2, 3, None))
-    return sum(all(word in one for word in words) for one in texts)
+    # A keyword such as "jailed" may appear in any column, or only in a message. The earlier columns score higher.
+    if _has_all_words(text, [entry.symptoms, entry.explanation]):
+        return 3
+    if _has_all_words(text, [entry.symptoms, entry.explanation, entry.remedy]):
+        return 2
+    if _has_all_words(text, [entry.symptoms, entry.explanation, entry.remedy, *messages]):
+        return 1
+    return 0
+
+
+def _has_all_words(query: str, columns: list[str]) -> bool:
+    text = _normalize(" ".join(columns))
+    return all(word in text for word in _normalize(query).split())
+
+
+def _normalize(text: str) -> str:
+    return text.lower().replace("-", " ")
