@@ -61,9 +61,11 @@ def is_answer_to(request: SignRequest, asked: bytes, signed: Signed, verify: Cal
 
     `verify(sign_bytes, signature)` checks a signature against the validator's key.
     """
-    is_vote = isinstance(request, SignVoteRequest)
-    if signed.sign_bytes != asked and not (is_vote and differ_only_in_timestamp(signed.sign_bytes, asked)):
-        return False
+    if signed.sign_bytes != asked:
+        # A node adopts the timestamp in the response only for a vote.
+        is_same_vote = isinstance(request, SignVoteRequest) and differ_only_in_timestamp(signed.sign_bytes, asked)
+        if not is_same_vote:
+            return False
     if not verify(signed.sign_bytes, signed.signature):
         return False
     if isinstance(request, SignVoteRequest) and wants_extension(request):

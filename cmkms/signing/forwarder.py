@@ -97,7 +97,9 @@ class Forwarder:
     def send_detour(self, pending: PendingRequest) -> None:
         """Also send the request through a third replica, because a half-open connection takes a while to detect."""
         route = pending.route
-        detour = self._routing.routes.detour(route) if route is not None and route.member == route.leader else None
+        if route is None or route.member != route.leader:
+            return  # It has not been sent, or already goes through a third replica.
+        detour = self._routing.routes.detour(route)
         if detour is not None:
             self.send(pending, detour)
 
@@ -127,8 +129,8 @@ class Forwarder:
             del self._relayed[forwarded.rpc]
             self.reply(relayed.replica, relayed.rpc, forwarded.answer)
             return None
-        pending, asked = self._sent.get(forwarded.rpc, (None, ""))
-        if pending is None or asked != member:
+        pending, sent_to = self._sent.get(forwarded.rpc, (None, ""))
+        if pending is None or sent_to != member:
             return None
         result, answer = self._read(pending, forwarded.answer)
         self._on_result(result)
@@ -188,9 +190,9 @@ class Forwarder:
         last_hop = Forward(self._rpc, forward.chain_id, forward.target, 1, forward.budget_ms, forward.request)
         if not self._transmit(forward.target, last_hop, node_id_of(forward)):
             return False
-        own = [rpc for rpc, relayed in self._relayed.items() if relayed.replica == member]
-        if len(own) >= MAX_SERVED:
-            del self._relayed[own[0]]
+        from_member = [rpc for rpc, relayed in self._relayed.items() if relayed.replica == member]
+        if len(from_member) >= MAX_SERVED:
+            del self._relayed[from_member[0]]  # the oldest
         self._relayed[self._rpc] = _RelayedRequest(member, forward.rpc, forward.target)
         return True
 
@@ -203,4 +205,4 @@ class Forwarder:
         for rpc, relayed in tuple(self._relayed.items()):
             if member in {relayed.replica, relayed.target}:
                 del self._relayed[rpc]
-                self.reply(relayed.replica, relayed.rpc, NotLeader("", 0))
+                self.reply(relayed.replica, relayed.rpc, NotLeader(leader="", term=0))

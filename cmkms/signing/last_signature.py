@@ -22,7 +22,7 @@ class Signatures:
         self.precommits: dict[HRS, bytes] = {}
         """The sign-bytes of recent precommits."""
         self.roster_number = 0
-        """The number of the current roster."""
+        """The number of the current roster, or 0 until it is known."""
 
     def follow(self, roster_number: int) -> None:
         """Switch to a new roster. Its watermark may have been reset, so earlier precommits are discarded."""
@@ -36,7 +36,8 @@ class Signatures:
         if signed.hrs.step is Step.PRECOMMIT and signed.sign_bytes is not None:
             self.precommits[signed.hrs] = signed.sign_bytes
             if len(self.precommits) > _PRECOMMITS_KEPT:
-                del self.precommits[next(iter(self.precommits))]
+                oldest = next(iter(self.precommits))
+                del self.precommits[oldest]
 
     def learn(self, signed: SignState) -> None:
         """Store a verified signature from another replica if it is newer than ours."""
@@ -50,7 +51,9 @@ class Signatures:
     def signature_over(self, sign_bytes: bytes) -> bytes:
         """Return the last signature if it is over these bytes, and empty bytes otherwise."""
         last = self.last
-        return (last.signature or b"") if last is not None and last.sign_bytes == sign_bytes else b""
+        if last is None or last.sign_bytes != sign_bytes:
+            return b""
+        return last.signature or b""
 
     def same_vote(self, hrs: HRS, sign_bytes: bytes) -> bytes:
         """Return the sign-bytes of this vote if it was already signed with another timestamp, or empty bytes.
@@ -67,19 +70,20 @@ class Signatures:
     def is_past(self, hrs: HRS) -> bool:
         """Return True if this key has signed above `hrs`, so that a majority of guards would refuse it."""
         last = self.last
-        if last is None or last.signature is None or last.roster_number != self.roster_number:
+        if last is None or last.signature is None:
             return False
-        return last.hrs > hrs
+        # A signature under another roster proves nothing, because the watermark may have been reset since.
+        return last.roster_number == self.roster_number and last.hrs > hrs
 
     def against(self, hrs: HRS, sign_bytes: bytes) -> TimestampDiffers | Conflict | None:
         """Return the bytes already signed at `hrs` if they differ from `sign_bytes`. This overrides any guard majority.
 
-        Some guards may hold a stale vote from before the key moved to another signer, while others are disconnected.
+        Some guards may have a stale vote from before the key moved to another signer, while others are disconnected.
         """
         last = self.last
         if last is None or last.hrs != hrs or last.roster_number != self.roster_number:
             return None
         if last.signature is None or last.sign_bytes is None or last.sign_bytes == sign_bytes:
             return None
-        later = differ_only_in_timestamp(last.sign_bytes, sign_bytes)
-        return TimestampDiffers(last.sign_bytes) if later else Conflict(last.sign_bytes)
+        is_same_vote = differ_only_in_timestamp(last.sign_bytes, sign_bytes)
+        return TimestampDiffers(last.sign_bytes) if is_same_vote else Conflict(last.sign_bytes)

@@ -40,7 +40,7 @@ def node_id_of(forward: Forward) -> str | None:
 
 
 class NotLeader(Struct, frozen=True):
-    """The response from a replica that is not the leader or cannot reach it."""
+    """The response from a replica that is not the leader or cannot reach it. `leader` is empty if it names none."""
 
     leader: str
     term: int

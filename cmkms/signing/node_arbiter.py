@@ -160,8 +160,10 @@ class NodeArbiter:
     def note_signature(self, requests: Sequence[PendingRequest], *, is_new: bool) -> None:
         """Record that the requests for one vote have obtained its signature, which is not new if it is a replay."""
         ids = self._node_ids()
+        if not ids:
+            return
         # Spare a single node the bookkeeping, except for a lock, which binds a second node that connects later.
-        if not ids or (len(ids) == 1 and requests[0].hrs.step is not Step.PRECOMMIT):
+        if len(ids) == 1 and requests[0].hrs.step is not Step.PRECOMMIT:
             return
         issued = self._issued_to(requests)
         # Drop the nodes that are no longer listed, because a peer can keep listing new ones.
@@ -183,8 +185,8 @@ class NodeArbiter:
             return rejected
         if self._last is not None and self._last.is_nil_instead_of(pending):
             self._early = self._last.nodes
-        why = f"another of the validator's nodes came first ({rejected.description})"
-        return Rejected(RejectedBecause.OTHER_NODE, why)
+        reason = f"another of the validator's nodes came first ({rejected.description})"
+        return Rejected(RejectedBecause.OTHER_NODE, reason)
 
     def _has_lost_race(self, pending: PendingRequest) -> bool:
         """Return False if the node contradicts itself, or is far behind the key and no other node accounts for that."""

@@ -29,7 +29,7 @@ class Split(Struct, frozen=True):
 
 
 QuorumResult = Granted | TimestampDiffers | Conflict | Blocked | Regression | Refused | Split
-"""The outcome of a `PendingVote`: `Granted` or a final refusal. During a transient problem, the request is held."""
+"""The result of a `PendingVote`: `Granted` or a final refusal. During a transient problem, the request is held."""
 
 
 def hrs_and_sign_bytes(request: SignRequest) -> tuple[HRS, bytes]:
@@ -84,7 +84,7 @@ class PendingRequest:
 class PendingVote:
     """The request to the guards for one HRS, and the responses that `MajorityQuorum` has counted.
 
-    `decided` is called once with the outcome.
+    `decided` is called once with the result.
     """
 
     hrs: HRS
@@ -101,7 +101,7 @@ class PendingVote:
     asked_at: float = 0.0
     begun: bool = False
     accepted: dict[str, Answered] = field(default_factory=dict)
-    holds: dict[str, bytes] = field(default_factory=dict)
+    other_variants: dict[str, bytes] = field(default_factory=dict)
     """The members that have accepted a variant with a different timestamp."""
     against: dict[str, Decision] = field(default_factory=dict)
     """The members that will never accept any variant, with their decisions."""
@@ -121,19 +121,20 @@ class PendingVote:
         """Return True if a signature over these bytes would answer the waiting requests."""
         if sign_bytes == self.asked:
             return True
-        return (
-            self.may_differ_in_timestamp and sign_bytes is not None and differ_only_in_timestamp(sign_bytes, self.asked)
-        )
+        if not self.may_differ_in_timestamp or sign_bytes is None:
+            return False
+        return differ_only_in_timestamp(sign_bytes, self.asked)
 
     def remove(self, pending: PendingRequest) -> None:
         """Detach a request that is waiting for this vote or conflicts with it."""
-        (self.waiting if pending in self.waiting else self.conflicting_requests).remove(pending)
+        requests = self.waiting if pending in self.waiting else self.conflicting_requests
+        requests.remove(pending)
         pending.vote = None
 
     def forget(self, member: str) -> None:
         """Discard a member's response."""
         self.accepted.pop(member, None)
-        self.holds.pop(member, None)
+        self.other_variants.pop(member, None)
         self.against.pop(member, None)
 
     def reopen(self) -> None:
@@ -141,45 +142,51 @@ class PendingVote:
         self.begun = False
         self.sign_bytes = self.asked
         self.accepted.clear()
-        self.holds.clear()
+        self.other_variants.clear()
         self.against.clear()
 
-    def is_blocked(self, reported: Mapping[str, Peeked], missing: Iterable[str], spare: int, quorum: int) -> bool:
-        """Return True if this vote would need unresponsive guards to outvote those that hold a conflicting one.
+    def is_blocked(self, reported: Mapping[str, Peeked], missing: Iterable[str], max_missing: int, quorum: int) -> bool:
+        """Return True if this vote would need unresponsive guards to outvote those that have a conflicting one.
 
         In that case it must not be proposed, because it would block the other vote, which could still win among the
         responsive guards. The exception is when no responsive guard could accept this vote. Asking them then writes
         nothing and yields a refusal for the node.
         """
-        others = {
+        conflicting = {
             member
             for member, stored in reported.items()
             if stored.hrs == self.hrs and not self.is_answered_by(stored.sign_bytes)
         }
-        rest = reported.keys() - others - set(missing)
-        if len(others) + len(rest) > spare and all(reported[member].hrs > self.hrs for member in rest):
+        other_responsive = reported.keys() - conflicting - set(missing)
+        can_refuse = len(conflicting) + len(other_responsive) > max_missing
+        if can_refuse and all(reported[member].hrs > self.hrs for member in other_responsive):
             return False
-        return 0 < len(others) <= spare and len(rest) < quorum
+        is_contested = 0 < len(conflicting) <= max_missing
+        return is_contested and len(other_responsive) < quorum
 
     def winnable_variant(self, members: int, quorum: int) -> bytes | None:
         """Return the `preferred` variant among the accepted ones that can still reach a majority, if any."""
         if not self.may_differ_in_timestamp:
             return None
-        silent = members - len(self.accepted) - len(self.holds) - len(self.against)
-        counts = Counter(self.holds.values())
-        winnable = [stored for stored in self.holds.values() if counts[stored] + silent >= quorum]
+        silent = members - len(self.accepted) - len(self.other_variants) - len(self.against)
+        counts = Counter(self.other_variants.values())
+        winnable = [stored for stored in self.other_variants.values() if counts[stored] + silent >= quorum]
         return preferred(winnable) if winnable else None
 
     @property
     def skipped(self) -> Blocked | None:
         """The decision of a guard that is skipping this height, if there is one."""
-        skips = Blocked(end_of(self.hrs.height))
-        return skips if skips in self.against.values() and skips.hrs != self.hrs else None
+        whole_height = Blocked(end_of(self.hrs.height))
+        if whole_height in self.against.values() and whole_height.hrs != self.hrs:
+            return whole_height
+        return None
 
     def change_to(self, sign_bytes: bytes) -> None:
-        """Switch to another variant. The members that accepted the previous variant are recorded as holding it."""
+        """Switch to another variant, remembering which members have accepted the previous one."""
         former = dict.fromkeys(self.accepted, self.sign_bytes)
-        self.holds = {member: stored for member, stored in (self.holds | former).items() if stored != sign_bytes}
+        self.other_variants = {
+            member: stored for member, stored in (self.other_variants | former).items() if stored != sign_bytes
+        }
         self.accepted = {}
         self.sign_bytes = sign_bytes
 
@@ -196,10 +203,10 @@ class PendingVote:
                 if isinstance(decision, kind):
                     return decision
         if not self.may_differ_in_timestamp:
-            return TimestampDiffers(preferred(self.holds.values()))
-        shown = dict.fromkeys(self.accepted, self.sign_bytes) | self.holds
+            return TimestampDiffers(preferred(self.other_variants.values()))
+        variants = dict.fromkeys(self.accepted, self.sign_bytes) | self.other_variants
         return Split(
-            "; ".join(f"{member} holds {digest_of(stored)[:4].hex()}" for member, stored in sorted(shown.items()))
+            "; ".join(f"{member} holds {digest_of(stored)[:4].hex()}" for member, stored in sorted(variants.items()))
         )
 
 
@@ -209,16 +216,16 @@ def preferred(variants: Iterable[bytes]) -> bytes:
     return min(counted, key=lambda sign_bytes: (-counted[sign_bytes], sign_bytes))
 
 
-def rejection(outcome: QuorumResult, asked: HRS) -> Rejected:
-    """Return the error for a final outcome, worded for the node's operator."""
-    match outcome:
+def rejection(result: QuorumResult, asked: HRS) -> Rejected:
+    """Return the error for a final result, worded for the node's operator."""
+    match result:
         case Conflict():
             return Rejected(RejectedBecause.CONFLICT, f"conflicting data: something else was signed at {asked}")
         case TimestampDiffers():
-            because = f"a proposal with a different timestamp was signed at {asked}"
-            return Rejected(RejectedBecause.TIMESTAMP_DIFFERS, because)
+            description = f"a proposal with a different timestamp was signed at {asked}"
+            return Rejected(RejectedBecause.TIMESTAMP_DIFFERS, description)
         case Blocked(hrs=hrs):
-            return Rejected(RejectedBecause.SEALED, _why_sealed(hrs, asked))
+            return Rejected(RejectedBecause.SEALED, _describe_blocked(hrs, asked))
         case Regression(hrs=hrs) if hrs.round == MAX_ROUND:
             return Rejected(
                 RejectedBecause.SEALED, f"the operator configured this key to sign only above height {hrs.height}"
@@ -228,8 +235,8 @@ def rejection(outcome: QuorumResult, asked: HRS) -> Rejected:
                 RejectedBecause.REGRESSION, f"regression: {asked} is below {hrs}, which has already been signed"
             )
         case Split(detail=detail):
-            because = f"no variant of this vote can still reach a majority of the guards ({detail})"
-            return Rejected(RejectedBecause.SPLIT, because)
+            description = f"no variant of this vote can still reach a majority of the guards ({detail})"
+            return Rejected(RejectedBecause.SPLIT, description)
         case Refused(because=RefusedBecause.CEILING, detail=detail):
             hint = f"{detail}; if the chain really is at that height, see `cmkms chain allow-height --help`"
             return Rejected(RejectedBecause.CEILING, hint)
@@ -239,7 +246,7 @@ def rejection(outcome: QuorumResult, asked: HRS) -> Rejected:
             raise BrokenInvariantError("attempt to reject a vote that was granted")
 
 
-def _why_sealed(hrs: HRS, asked: HRS) -> str:
+def _describe_blocked(hrs: HRS, asked: HRS) -> str:
     if hrs != end_of(asked.height) or hrs == asked:
         return f"the guard is blocked at {hrs}, so nothing more is signed at or below it"
     return f"height {asked.height} is skipped because this key may already have signed it"

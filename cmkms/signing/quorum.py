@@ -5,7 +5,7 @@ their responses along with the authenticated identity, and ignores any that do n
 
 A new leader first reads the guards' watermarks (a **peek**) and waits for a majority to respond before proposing
 anything. If a guard has already accepted the same vote with a different timestamp, the leader proposes that variant.
-After that, it switches variants only if its own can no longer win, meaning that more than n - q guards hold other
+After that, it switches variants only if its own can no longer win, meaning that more than n - q guards have other
 variants (with n members and a quorum of q). As a result, no HRS becomes unsignable when a leader crashes (see
 docs/SAFETY_REVIEW.md#liveness).
 
@@ -87,13 +87,13 @@ class MajorityQuorum:
         self._on_granted = on_granted
         """Called with the seconds from sending the request to reaching a majority."""
         self._on_blocked = on_blocked
-        """Called repeatedly while a vote waits for a disconnected guard because others hold a conflicting vote."""
+        """Called repeatedly while a vote waits for a disconnected guard because others have a conflicting vote."""
 
     def _in_order(self, members: list[str]) -> list[str]:
         """Order the local guard after the remote guards needed for a majority, so that their writes overlap."""
         others = [member for member in members if member != self._me]
-        own = [self._me] if self._me in self._members else []
-        return [*others[: self._quorum - 1], *own, *others[self._quorum - 1 :]]
+        local = [self._me] if self._me in self._members else []
+        return [*others[: self._quorum - 1], *local, *others[self._quorum - 1 :]]
 
     # ------------------------------------------------------------------------------------------ called on lease changes
 
@@ -117,9 +117,9 @@ class MajorityQuorum:
     # --------------------------------------------------------------------------------------------- called by the signer
 
     def propose(self, vote: PendingVote) -> None:
-        """Ask the guards to accept a vote. Its `decided` callback gets the outcome, possibly before this returns.
+        """Ask the guards to accept a vote. Its `decided` callback gets the result, possibly before this returns.
 
-        The outcome may be for a variant with a different timestamp that a guard had already accepted.
+        The result may be for a variant with a different timestamp that a guard had already accepted.
         """
         former = self._votes.get(vote.hrs)
         if former is not None:
@@ -151,14 +151,15 @@ class MajorityQuorum:
 
     @property
     def not_ready(self) -> dict[str, str]:
-        """The guards that are holding a vote, each with the reason."""
+        """The guards that are not ready to accept a vote, each with the reason."""
         return {member: reason for member, reason in self.problems.items() if reason == self._not_ready.get(member)}
 
     @property
     def is_held(self) -> bool:
         """Whether votes wait only for guards that are not ready, which would hold them under any other leader too."""
         unavailable = len(self.problems)
-        return unavailable - len(self.not_ready) <= self._max_missing < unavailable
+        faulty = unavailable - len(self.not_ready)
+        return unavailable > self._max_missing and faulty <= self._max_missing
 
     @property
     def problems(self) -> dict[str, str]:
@@ -196,10 +197,10 @@ class MajorityQuorum:
 
     def answered(self, member: str, identity: bytes, message: Answered | Peeked) -> None:
         """Count a guard's response. `member` and `identity` have been authenticated by the connection."""
-        known = self._members.get(member)
-        if known is None:
+        expected = self._members.get(member)
+        if expected is None:
             return
-        if (known.identity, known.file_id) != (identity, message.file_id):
+        if (expected.identity, expected.file_id) != (identity, message.file_id):
             self._refusals[member] = "has a different guard than the one in the membership"
             self._start_all()
         elif isinstance(message, Peeked):
@@ -240,8 +241,11 @@ class MajorityQuorum:
 
         A replica that is not in the roster needs only the members.
         """
-        own = self._me in self._peeked or self._me in self._refusals or self._me not in self._members
-        return self.term is not None and own and len(self._peeked) >= self._quorum
+        if self.term is None or len(self._peeked) < self._quorum:
+            return False
+        if self._me not in self._members:
+            return True
+        return self._me in self._peeked or self._me in self._refusals
 
     # ------------------------------------------------------------------------------------------------------- candidates
 
@@ -255,6 +259,7 @@ class MajorityQuorum:
         if not self.ready or len(self._disconnected) > self._max_missing:
             # A vote that only the local guard accepted could block this HRS for the next leader.
             return
+        # If a guard has already accepted this vote with another timestamp, propose that variant.
         stored = (peeked.sign_bytes for peeked in self._peeked.values() if peeked.hrs == vote.hrs)
         if variants := [variant for variant in stored if variant is not None and vote.is_answered_by(variant)]:
             vote.sign_bytes = preferred(variants)
@@ -299,19 +304,20 @@ class MajorityQuorum:
                 vote.forget(member)
                 vote.accepted[member] = answer
                 if member not in {self._me, self._order[0]} and vote.accepted.keys() <= {self._me, member}:
-                    # From now on, ask the fastest remote guard first.
+                    # No other remote guard has accepted yet, so this one is the fastest. From now on, ask it first.
                     self._order = self._in_order([member, *(other for other in self._order if other != member)])
             case TimestampDiffers(sign_bytes=stored):
                 # Validate these bytes, because they may end up being signed instead of the requested ones.
                 if not differ_only_in_timestamp(stored, vote.sign_bytes):
                     return
                 vote.forget(member)
-                vote.holds[member] = stored
+                vote.other_variants[member] = stored
             case Outranked(term=term):
                 self._refusals[member] = f"is following another replica in term {term}"
                 return
             case Refused(because=because) as refused if because in _TEMPORARY:
-                self._refusals[member] = f"refused: {because.value}{': ' if refused.detail else ''}{refused.detail}"
+                detail = f": {refused.detail}" if refused.detail else ""
+                self._refusals[member] = f"refused: {because.value}{detail}"
                 if because is RefusedBecause.NOT_READY:
                     self._not_ready[member] = self._refusals[member]
                 return
@@ -338,12 +344,12 @@ class MajorityQuorum:
             vote.decided(vote, Granted(vote.sign_bytes, self._roster, tuple(vote.accepted.values())))
             self._on_granted(self._clock() - vote.asked_at)
             return
-        if len(vote.holds) + len(vote.against) <= self._max_missing:
-            return
-        other = vote.winnable_variant(len(self._members), self._quorum)
-        if other is not None:
+        if len(vote.other_variants) + len(vote.against) <= self._max_missing:
+            return  # The current variant can still win.
+        variant = vote.winnable_variant(len(self._members), self._quorum)
+        if variant is not None:
             self._drop_question(vote)
-            vote.change_to(other)
+            vote.change_to(variant)
             self._ask_all(vote)
             return
         self._close(vote)
@@ -398,8 +404,10 @@ class MajorityQuorum:
 
     def _review_blocked(self) -> None:
         """Reread the watermarks for blocked votes, and let conflicting requests at the same HRS go first."""
-        alone = len(self._disconnected) > self._max_missing
-        for hrs in [hrs for hrs, vote in self._votes.items() if self.ready and not alone and not vote.begun]:
+        if not self.ready or len(self._disconnected) > self._max_missing:
+            return
+        blocked = [hrs for hrs, vote in self._votes.items() if not vote.begun]
+        for hrs in blocked:
             self._peek(member for member in self._order if member not in self._disconnected)
             self._on_blocked(hrs)
 

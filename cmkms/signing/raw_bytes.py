@@ -34,10 +34,10 @@ class RawBytes:
         self.ids = ids
         self._key = key
 
-    def sign(self, request: SignRawBytesRequest, take: OnSignature) -> None:
-        """Pass the signature to `take`, either immediately or later. Raises `RawBytesRefusedError` if not allowed."""
+    def sign(self, request: SignRawBytesRequest, on_signature: OnSignature) -> None:
+        """Pass the signature to `on_signature`, now or later. Raises `RawBytesRefusedError` if not allowed."""
         self._check(request)
-        self._key.sign_raw_bytes(request, take)
+        self._key.sign_raw_bytes(request, on_signature)
 
     def refuses(self, request: SignRawBytesRequest) -> bool:
         try:

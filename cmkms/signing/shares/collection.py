@@ -73,8 +73,8 @@ class Attempt(Struct, eq=False):
     @property
     def signings(self) -> tuple[Signing, ...]:
         """One `Signing` per message, computed after the requests are sent and cached by `signing_of`."""
-        each = zip(self.messages, self.signatories, strict=True)
-        return tuple(signing_of(self.group_key, message, signatories, self.roster) for message, signatories in each)
+        pairs = zip(self.messages, self.signatories, strict=True)
+        return tuple(signing_of(self.group_key, message, signatories, self.roster) for message, signatories in pairs)
 
     @property
     def silent(self) -> set[str]:
@@ -114,15 +114,17 @@ class ShareCollection:
         threshold = self.epoch.threshold
         silent: set[str] = set() if latest is None else latest.silent
         self._late |= silent
-        able = [member for member in members if member in holders and self._stock.has(member, len(self.messages))]
-        chosen = sorted(able, key=lambda member: (member in self._stock.liars, member in self._late))[:threshold]
+        eligible = [member for member in members if member in holders and self._stock.has(member, len(self.messages))]
+        # The sort is stable, so the fastest still come first among those that have neither lied nor been late.
+        chosen = sorted(eligible, key=lambda member: (member in self._stock.liars, member in self._late))[:threshold]
         if len(chosen) < threshold:
             return None
-        if latest is not None and not latest.failed and len(self._late.intersection(chosen)) >= len(silent):
+        is_in_progress = latest is not None and not latest.failed
+        if is_in_progress and len(self._late.intersection(chosen)) >= len(silent):
             return None
         in_order = sorted((holders[member], member) for member in chosen)
         signatories = tuple(
-            tuple(Signatory(at, self._stock.take(member)) for at, member in in_order) for _ in self.messages
+            tuple(Signatory(index, self._stock.take(member)) for index, member in in_order) for _ in self.messages
         )
         self._latest = Attempt(tuple(chosen), signatories, self.messages, self.epoch.group_key, self._roster)
         return self._latest
@@ -143,14 +145,16 @@ class ShareCollection:
             if self.signatures:
                 return ()
         # Check everyone, because an honest replica withholds its share if another's commitment is invalid.
-        return self._fail(attempt, tuple(member for member in attempt.members if not self._is_right(attempt, member)))
+        faulty = tuple(signer for signer in attempt.members if not self._has_valid_contribution(attempt, signer))
+        return self._fail(attempt, faulty)
 
-    def _fail(self, attempt: Attempt, wrong: tuple[str, ...]) -> tuple[str, ...]:
+    def _fail(self, attempt: Attempt, faulty: tuple[str, ...]) -> tuple[str, ...]:
         attempt.failed = True
-        self._stock.liars.update(wrong)
-        return wrong
+        self._stock.liars.update(faulty)
+        return faulty
 
     def _combine(self, attempt: Attempt) -> tuple[bytes, ...]:
+        """Return one signature per message, or none at all if any is invalid."""
         try:
             signatures = tuple(
                 signing.signature([shares[number] for shares in attempt.shares.values()])
@@ -160,11 +164,13 @@ class ShareCollection:
             return ()
         return signatures if all(map(self._verify, self.messages, signatures)) else ()
 
-    def _is_right(self, attempt: Attempt, member: str) -> bool:
+    def _has_valid_contribution(self, attempt: Attempt, member: str) -> bool:
         index = self.epoch.holders[member]
         # For an imported key, only the local public share is known until the first resharing.
         public = self.epoch.public_shares.get(index)
         shares = attempt.shares.get(member)
         if public is None or shares is None:
             return all(signing.is_committed(index) for signing in attempt.signings)
-        return all(map(Signing.is_share, attempt.signings, [index] * len(shares), shares, [public] * len(shares)))
+        return all(
+            signing.is_share(index, share, public) for signing, share in zip(attempt.signings, shares, strict=True)
+        )

@@ -29,6 +29,7 @@ class _Dealt(Struct):
 
     unused: dict[Commitment, Nonces] = field(default_factory=dict)
     answers: dict[Commitment, tuple[int, bytes, bytes]] = field(default_factory=dict)
+    """The epoch number, the signing's digest and the signature share."""
 
 
 class Cosigner:
@@ -65,17 +66,18 @@ class Cosigner:
     def shares(self, leader: str, epoch: Epoch, signings: Sequence[Signing]) -> tuple[bytes, ...]:
         """Return one signature share per signing, or no shares if any share cannot be produced."""
         shares = [self._share(leader, epoch, signing) for signing in signings]
-        return tuple(share for share in shares if share) if all(shares) else ()
+        return tuple(shares) if all(shares) else ()
 
     def _share(self, leader: str, epoch: Epoch, signing: Signing) -> bytes:
+        """Return a signature share, or empty bytes if its nonces are unknown or were used for another signing."""
         dealt = self._dealt.get(leader)
-        own = signing[epoch.index]
-        if dealt is None or own is None:
+        commitment = signing[epoch.index]
+        if dealt is None or commitment is None:
             return b""
-        if own in dealt.answers:
-            number, digest, share = dealt.answers[own]
+        if commitment in dealt.answers:
+            number, digest, share = dealt.answers[commitment]
             return share if (number, digest) == (epoch.number, signing.digest) else b""
-        nonces = dealt.unused.pop(own, None)
+        nonces = dealt.unused.pop(commitment, None)
         if nonces is None:
             return b""
         try:
@@ -83,7 +85,8 @@ class Cosigner:
         except ValueError:
             # Another signer's commitment is invalid. The nonces are discarded regardless.
             return b""
-        dealt.answers[own] = epoch.number, signing.digest, share
+        dealt.answers[commitment] = epoch.number, signing.digest, share
         if len(dealt.answers) > _REMEMBERED:
-            del dealt.answers[next(iter(dealt.answers))]
+            oldest = next(iter(dealt.answers))
+            del dealt.answers[oldest]
         return share

@@ -147,17 +147,17 @@ class CosigningGuard:
         epoch = self._epochs.get(question.epoch)
         key_id = self._epochs.key_id
         if epoch is None:
-            return Cosigned(question.attempt, key_id, (), (), answer)
+            return Cosigned(question.attempt, key_id, shares=(), commitments=(), answer=answer)
         shares: tuple[bytes, ...] = ()
         if not question.signatories:
-            self._cosigner.forget(leader)
+            self._cosigner.forget(leader)  # It has run out of our commitments, so it gets a full new set.
         elif len(messages) == len(question.signatories):
             shares = self._share.sign(messages, epoch.threshold, (leader, epoch, question.signatories))
-        new = self._cosigner.deal(leader, epoch)
-        if new and not self._is_draw_scheduled:
+        commitments = self._cosigner.deal(leader, epoch)
+        if commitments and not self._is_draw_scheduled:
             self._is_draw_scheduled = True
             self._timer(_DRAW_AFTER_SECONDS, self._draw_ahead)
-        return Cosigned(question.attempt, key_id, shares, new, answer)
+        return Cosigned(question.attempt, key_id, shares, commitments, answer)
 
     def _decide(self, question: Cosign) -> tuple[Answered | Peeked | None, tuple[bytes, ...]]:
         """Return the guard's response, if it was consulted, and the messages to sign."""
@@ -168,9 +168,13 @@ class CosigningGuard:
                     return answer, ()
                 return answer, (accept.sign_bytes, *_extension(accept.sign_bytes, question.extension))
             case SignedPrecommit(sign_bytes=sign_bytes, signature=signature):
-                return None, _extension(sign_bytes, question.extension) if self._verify(sign_bytes, signature) else ()
+                if not self._verify(sign_bytes, signature):
+                    return None, ()
+                return None, _extension(sign_bytes, question.extension)
             case SignRawBytesRequest() as request:
-                return None, () if self._objection(request) else (raw_sign_bytes(request),)
+                if self._objection(request):
+                    return None, ()
+                return None, (raw_sign_bytes(request),)
             case Peek() as peek:
                 return self._service.peek(peek), ()
 
@@ -180,8 +184,8 @@ class CosigningGuard:
         leader, epoch, signatories = using
         try:
             signings = tuple(
-                signing_of(epoch.group_key, message, who, roster)
-                for message, who in zip(messages, signatories, strict=True)
+                signing_of(epoch.group_key, message, signers, roster)
+                for message, signers in zip(messages, signatories, strict=True)
             )
         except ValueError:
             return ()
@@ -189,5 +193,6 @@ class CosigningGuard:
 
 
 def _extension(sign_bytes: bytes, extension: bytes | None) -> tuple[bytes, ...]:
+    """Return the extension's sign-bytes as the only item, or no items if there is no extension to sign."""
     message = None if extension is None else extension_of(sign_bytes, extension)
     return () if message is None else (message,)

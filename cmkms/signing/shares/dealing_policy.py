@@ -109,7 +109,7 @@ class DealingPolicy:
         """The public key that each connected replica reports, or empty if it has none."""
         self._counted_from = 0
         """Only epochs above this number count toward `MAX_INCOMPLETE_EPOCHS`."""
-        self._make_room()
+        self._reset_epoch_limit()
         self._sessions_joined = Allowance(burst=16, per_second=1)
         """Limits the sessions that other replicas start, by their recipients and by whether anyone else deals.
 
@@ -135,10 +135,10 @@ class DealingPolicy:
         Only a command run on this host may call this. Raises `OperatorError` on failure.
         """
         self._ports.save_peers(tuple(sorted(machines)))
-        if self.listed.threshold(len(machines)) != needed and (
-            failure := self._write(lambda: self._store.mark(replace(self._store.marker, threshold=needed, why="")))
-        ):
-            raise OperatorError(failure)
+        if self.listed.threshold(len(machines)) != needed:
+            marker = replace(self._store.marker, threshold=needed, why="")
+            if failure := self._write(lambda: self._store.mark(marker)):
+                raise OperatorError(failure)
         self.listed.change(machines)
 
     # ------------------------------------------------------------------------------------------------------------ plans
@@ -176,7 +176,8 @@ class DealingPolicy:
         newest = self._store.epochs[-1].number
         highest = self._highest_number
         reported = (stored.number for others in self._holdings.reported.values() for stored in others)
-        number = 1 + max([newest, *(other for other in reported if other <= highest)])
+        plausible = [number for number in reported if number <= highest]
+        number = 1 + max([newest, *plausible])
         now = int(self._ports.wall())
         threshold = self.listed.needed
         return plan_next(self._ports.random(32), now, source, number, dealers, members, threshold)
@@ -192,11 +193,13 @@ class DealingPolicy:
     def _highest_number(self) -> int:
         """The highest acceptable number for the latest epoch, assuming that at most one peer lies about its own."""
         newest = self._store.epochs[-1]
-        own = newest.number + MAX_EPOCH_INCREMENT + max(0, int(self._ports.wall()) - newest.since)
+        age_seconds = max(0, int(self._ports.wall()) - newest.since)
+        local_limit = newest.number + MAX_EPOCH_INCREMENT + age_seconds
         reported = sorted(
             max((stored.number for stored in epochs), default=0) for epochs in self._holdings.reported.values()
         )
-        return max([own, *reported[-2:-1]])
+        second_highest = reported[-2] if len(reported) > 1 else 0
+        return max(local_limit, second_highest)
 
     def _takers(self) -> tuple[str, ...]:
         """Return the replicas that will receive a share at the next resharing."""
@@ -206,15 +209,15 @@ class DealingPolicy:
 
     def _dealers(self, source: Epoch) -> list[str] | Problem:
         """Return the dealers, or a problem if there are too few."""
-        having = self._holdings.having(source)
-        if len(having) < source.threshold:
-            return TooFewDealers(source.threshold, tuple(having), tuple(source.holders))
-        willing = [member for member in having if self.listed.agrees(member)]
+        holders = self._holdings.having(source)
+        if len(holders) < source.threshold:
+            return TooFewDealers(source.threshold, tuple(holders), tuple(source.holders))
+        willing = [member for member in holders if self.listed.agrees(member)]
         staying = [member for member in willing if member in self.listed.members]
         if len(staying) >= source.threshold:
             return staying
         # If none of them disagrees, then all are willing, and there are enough of them.
-        disagreement = self.listed.disagreement(tuple(having))
+        disagreement = self.listed.disagreement(tuple(holders))
         return disagreement if disagreement and len(willing) < source.threshold else willing
 
     # ------------------------------------------------------------------------------------------------------- objections
@@ -224,7 +227,8 @@ class DealingPolicy:
         if problem := self._objection_to_plan(plan):
             return problem
         members = frozenset(member.id for member in plan.members)
-        if not self._sessions_joined.take((members, members.issuperset(plan.parties)), self._ports.clock()):
+        has_only_recipients = members.issuperset(plan.parties)
+        if not self._sessions_joined.take((members, has_only_recipients), self._ports.clock()):
             return Verbatim(BUSY)
         return self._write(self._store.check_disk)
 
@@ -235,14 +239,16 @@ class DealingPolicy:
         if self._me not in (*members, *dealers):
             return Verbatim(BUSY)
         epochs = self._store.epochs
-        if problem := self._objection_to_key(plan, self.key or next((epoch.group_key for epoch in epochs), b"")):
+        staged_key = epochs[0].group_key if epochs else b""  # `key` is set only once an epoch is in use.
+        if problem := self._objection_to_key(plan, self.key or staged_key):
             return problem
         if problem := self.listed.objection_to(members, plan.threshold):
             return problem
         if left_out := tuple(member for member in self._takers() if member not in members):
             return RecipientsLeftOut(left_out)
         if epochs:
-            if not epochs[-1].number and not self.leaves_whole_key:
+            is_whole = epochs[-1].number == 0
+            if is_whole and not self.leaves_whole_key:
                 return SplitNotOrdered()
             if plan.number <= epochs[-1].number:
                 return SharesAreNewer()
@@ -250,19 +256,20 @@ class DealingPolicy:
                 return TooManyUnconfirmed()
         return self._objection_to_deal(plan, members, dealers)
 
-    def _make_room(self) -> None:
+    def _reset_epoch_limit(self) -> None:
         self._counted_from = max((epoch.number for epoch in self._store.epochs), default=0)
 
     def _is_full(self, members: tuple[str, ...]) -> bool:
         """Return True if the limit on incomplete epochs with these holders has been reached."""
         counted = [epoch for epoch in self._store.epochs if epoch.number > self._counted_from]
-        return sum({*epoch.holders} == {*members} for epoch in counted) >= MAX_INCOMPLETE_EPOCHS
+        with_same_holders = [epoch for epoch in counted if {*epoch.holders} == {*members}]
+        return len(with_same_holders) >= MAX_INCOMPLETE_EPOCHS
 
-    def _objection_to_key(self, plan: DealingPlan, known: bytes) -> Problem | None:
+    def _objection_to_key(self, plan: DealingPlan, known_key: bytes) -> Problem | None:
         """Return the reason not to accept a share of this key. For an unknown key, we cannot tell who else has it."""
-        if plan.group_key == known:
+        if plan.group_key == known_key:
             return None
-        return DifferentKey() if known else UnknownPublicKey(self.how_to_join)
+        return DifferentKey() if known_key else UnknownPublicKey(self.how_to_join)
 
     def _objection_to_deal(
         self, plan: DealingPlan, members: tuple[str, ...], dealers: tuple[str, ...]
@@ -271,19 +278,21 @@ class DealingPolicy:
         # The sender chooses the source, so also consult ours. Otherwise a leaving holder could keep this replica in
         # sessions for shares that only it claims to have.
         for epoch in filter(None, (source, self._holdings.source)):
-            if isinstance(own := self._dealers(epoch), list) and {*dealers} - {*members, *own}:
+            our_dealers = self._dealers(epoch)
+            if isinstance(our_dealers, list) and {*dealers} - {*members, *our_dealers}:
                 return LeavingDealers()
         if source is None and plan.group_key:
             return SourceSharesMissing() if self._me in dealers else None
         try:
             if source is None:
                 expected = plan_first(plan.context, plan.since, self.listed.members, plan.threshold)
+                is_in_sequence = not self._store.epochs
             else:
                 expected = plan_next(plan.context, plan.since, source, plan.number, dealers, members, plan.threshold)
+                is_in_sequence = plan.number <= self._highest_number + 1
         except ValueError as error:
             return Verbatim(str(error))
-        fits = not self._store.epochs if source is None else plan.number <= self._highest_number + 1
-        return None if fits and plan == expected else UnexpectedPlan()
+        return None if is_in_sequence and plan == expected else UnexpectedPlan()
 
     def _dealt_from(self, plan: DealingPlan) -> Epoch | None:
         return next((epoch for epoch in self._store.epochs if epoch.id == plan.source), None)

@@ -91,13 +91,16 @@ class DealingPlan(Struct, frozen=True):
 
 
 def _check_plan(plan: DealingPlan) -> None:
+    """Require distinct IDs and distinct nonzero indices. The dealers of a new key have no indices."""
     members = {member.id for member in plan.members}
     dealers = {dealer.id for dealer in plan.dealers}
-    receiving = {member.index for member in plan.members} - {0}
-    dealing = {dealer.index for dealer in plan.dealers} - {0} if plan.group_key else dealers
-    if not len(members) == len(receiving) == len(plan.members) or not 0 < plan.threshold <= len(members):
+    member_indices = {member.index for member in plan.members} - {0}
+    dealer_indices = {dealer.index for dealer in plan.dealers} - {0}
+    are_members_distinct = len(members) == len(member_indices) == len(plan.members)
+    if not are_members_distinct or not 0 < plan.threshold <= len(members):
         raise ValueError("the plan has invalid members or an invalid threshold")
-    if not len(dealers) == len(dealing) == len(plan.dealers):
+    are_indices_valid = not plan.group_key or len(dealer_indices) == len(plan.dealers)
+    if len(dealers) != len(plan.dealers) or not are_indices_valid:
         raise ValueError("the plan has invalid dealers")
 
 
@@ -106,9 +109,17 @@ PLAN: Final = Record(DealingPlan, _check_plan)
 
 def plan_first(context: bytes, since: int, members: Sequence[str], threshold: int) -> DealingPlan:
     ids = sorted(members)
-    receivers = tuple(Receiver(member, index) for index, member in enumerate(ids, 1))
-    dealers = tuple(Dealer(member_id, 0, b"") for member_id in ids)
-    return DealingPlan(context, bytes(_DIGEST_BYTES), 1, since, threshold, receivers, dealers, b"", len(ids))
+    return DealingPlan(
+        context=context,
+        source=bytes(_DIGEST_BYTES),
+        number=1,
+        since=since,
+        threshold=threshold,
+        members=tuple(Receiver(member, index) for index, member in enumerate(ids, 1)),
+        dealers=tuple(Dealer(member, index=0, public_share=b"") for member in ids),
+        group_key=b"",
+        last_index=len(ids),
+    )
 
 
 def plan_next(
@@ -118,18 +129,28 @@ def plan_next(
 
     Raises `ValueError` if there are too few dealers. A replica that receives a plan checks it by recomputing it.
     """
-    if len({*dealers} & {*old.holders}) < old.threshold or {*dealers} - {*old.holders}:
+    if len({*dealers}) < old.threshold or any(dealer not in old.holders for dealer in dealers):
         raise ValueError(f"resharing requires {old.threshold} of the holders {', '.join(sorted(old.holders))}")
-    last = old.last_index
+    last_index = old.last_index
     receivers = []
     for member in sorted(members):
         if member not in old.holders:
-            last += 1
-        receivers.append(Receiver(member, old.holders.get(member, last)))
-    given = tuple(
+            last_index += 1
+        receivers.append(Receiver(member, old.holders.get(member, last_index)))
+    old_holders = tuple(
         Dealer(name, old.holders[name], old.public_shares.get(old.holders[name], b"")) for name in sorted(dealers)
     )
-    return DealingPlan(context, old.id, number, since, threshold, tuple(receivers), given, old.group_key, last)
+    return DealingPlan(
+        context=context,
+        source=old.id,
+        number=number,
+        since=since,
+        threshold=threshold,
+        members=tuple(receivers),
+        dealers=old_holders,
+        group_key=old.group_key,
+        last_index=last_index,
+    )
 
 
 # ------------------------------------------------------------------------------------------------------------- messages
@@ -232,6 +253,7 @@ class DealingSession:
 
     @property
     def missing(self) -> list[str]:
+        """The parties whose messages have not arrived, in the first step that is incomplete."""
         boxes = {*self._index} - {*self._boxes} if self._coefficients else set[str]()
         deals = {*self._dealers} - {*self._deals} if self._me in self._index else set[str]()
         return sorted(boxes or deals or {*self._index} - {*self._dealt})
@@ -255,20 +277,21 @@ class DealingSession:
             return
         match message:
             case _Box():
-                if self._is_new(self._boxes, sender, message) and {*self._boxes} >= {*self._index}:
+                if self._record(self._boxes, sender, message) and {*self._boxes} >= {*self._index}:
                     self._deal()
             case _Deal(box=box) if box != self._box_key:
                 self._blame(self._me, f"it was restarted: {sender} used a different encryption key for it")
             case _Deal() if self._me in self._index:
-                if self._is_new(self._deals, sender, message) and {*self._deals} >= {*self._dealers}:
+                if self._record(self._deals, sender, message) and {*self._deals} >= {*self._dealers}:
                     self._add_up()
             case _Dealt():
-                if self._is_new(self._dealt, sender, message) and {*self._dealt} >= {*self._index}:
+                if self._record(self._dealt, sender, message) and {*self._dealt} >= {*self._index}:
                     self._compare()
-            case _Blame(who=who, why=why):
-                self._end(Failed(who, why, sender))
+            case _Blame(who=culprit, why=reason):
+                self._end(Failed(culprit, reason, sender))
 
-    def _is_new(self, received: dict[str, _T], sender: str, message: _T) -> bool:
+    def _record(self, received: dict[str, _T], sender: str, message: _T) -> bool:
+        """Store a sender's message for one step, and return True if it is the first."""
         if sender in received and received[sender] != message:
             self._blame(sender, "it sent two different messages, possibly because it restarted")
         return received.setdefault(sender, message) is message
@@ -297,8 +320,8 @@ class DealingSession:
         """Verify each dealer's message, then compute the local share and all public shares."""
         group = self._group
         plan = self.plan
-        mine = self._index[self._me]
-        dealing = [dealer.index for dealer in plan.dealers]
+        local_index = self._index[self._me]
+        dealer_indices = [dealer.index for dealer in plan.dealers]
         shares = []
         publics = []
         for dealer in plan.dealers:
@@ -306,21 +329,22 @@ class DealingSession:
             try:
                 share, commitments = self._open(dealer, deal)
                 public = {index: commitment_at(group, commitments, index) for index in self._index.values()}
-                if group.base(share) != public[mine]:
+                if group.base(share) != public[local_index]:
                     raise ValueError("the share that it sent does not match its commitments")  # noqa: TRY301
             except ValueError as error:
                 self._blame(dealer.id, str(error))
                 return
             if plan.group_key:
-                factor = weight(group, dealer.index, dealing)
+                # In a resharing, the dealers' secrets are shares of the key, so their sum must be weighted.
+                factor = weight(group, dealer.index, dealer_indices)
                 share = group.multiply(factor, share)
-                public = {index: group.scale(factor, share) for index, share in public.items()}
+                public = {index: group.scale(factor, element) for index, element in public.items()}
             shares.append(share)
             publics.append(public)
         try:
-            public = {index: reduce(group.combine, [public[index] for public in publics]) for index in publics[0]}
+            public = {index: reduce(group.combine, [part[index] for part in publics]) for index in publics[0]}
             key = interpolate_public(group, public)
-            if key != (plan.group_key or key):
+            if plan.group_key and key != plan.group_key:
                 raise ValueError  # noqa: TRY301 - handled like a sum that is the identity
         except ValueError:
             # Each part is valid on its own, so the last dealer must have chosen its part based on the others.
@@ -335,11 +359,11 @@ class DealingSession:
             holders=self._index,
             public_shares=public,
             last_index=plan.last_index,
-            index=mine,
+            index=local_index,
             secret_share=reduce(group.add, shares),
         )
         digests = tuple(hashlib.sha256(b"".join(self._deals[dealer].commitments)).digest() for dealer in self._dealers)
-        self._send(self._parties, _Dealt(digests, self._prove(epoch.secret_share, public[mine], b"member")))
+        self._send(self._parties, _Dealt(digests, self._prove(epoch.secret_share, public[local_index], b"member")))
 
     def _open(self, dealer: Dealer, deal: _Deal) -> tuple[Scalar, list[Element]]:
         """Return a dealer's decrypted share and its commitments. Raises `ValueError` if its message is invalid."""
@@ -364,8 +388,8 @@ class DealingSession:
             self._blame(others[0], "it reported a different set of dealers")
             return
         for member, dealt in self._dealt.items():
-            for dealer, one, other in zip(self._dealers, dealt.digests, self._dealt[first].digests, strict=True):
-                if one != other:
+            for dealer, digest, expected in zip(self._dealers, dealt.digests, self._dealt[first].digests, strict=True):
+                if digest != expected:
                     self._blame(dealer, f"{member} and {first} received different messages from it")
                     return
         epoch = self._epoch
@@ -390,18 +414,18 @@ class DealingSession:
         if self._me in receivers:
             self._handle(self._me, message)
 
-    def _blame(self, who: str, why: str) -> None:
-        self._send(self._parties, _Blame(who, why))
+    def _blame(self, culprit: str, reason: str) -> None:
+        self._send(self._parties, _Blame(culprit, reason))
 
-    def _end(self, outcome: Made | Failed) -> None:
-        self.outcome = outcome
+    def _end(self, result: Made | Failed) -> None:
+        self.outcome = result
         self._coefficients = []
         self._epoch = None
         self._box = None
 
     def _prove(self, secret: Scalar, public: Element, role: bytes) -> _Proof:
         group = self._group
-        nonce = self._group.random_scalar()
+        nonce = group.random_scalar()
         commitment = group.base(nonce)
         challenge = self._challenge(public, commitment, self._me, role)
         return _Proof(commitment, group.add(nonce, group.multiply(challenge, secret)))

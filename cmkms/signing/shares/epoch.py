@@ -55,10 +55,10 @@ def share_of_another(group: Group, known: Iterable[Epoch], theirs: Epoch) -> Epo
 
     Only the index and the secret share are taken from `theirs`, because the rest cannot be trusted.
     """
-    own = next((epoch for epoch in known if epoch.id == theirs.id), None)
-    if own is None or group.base(theirs.secret_share) != own.public_shares.get(theirs.index):
+    local = next((epoch for epoch in known if epoch.id == theirs.id), None)
+    if local is None or group.base(theirs.secret_share) != local.public_shares.get(theirs.index):
         return None
-    return replace(own, index=theirs.index, secret_share=theirs.secret_share)
+    return replace(local, index=theirs.index, secret_share=theirs.secret_share)
 
 
 def split_key(group: Group, secret: Scalar, threshold: int, replicas: Sequence[str]) -> dict[str, Epoch]:
@@ -92,10 +92,10 @@ def take_shares(
     """Return each replica's copy of epoch 1 for an imported key. `shares` maps each replica to its index and share."""
     holders = {replica: index for replica, (index, _) in shares.items()}
     public = {index: group.base(share) for index, share in shares.values()}
-    name = hashlib.sha256(b"".join(public.values())).digest()
+    epoch_id = hashlib.sha256(b"".join(public.values())).digest()
     return {
         replica: Epoch(
-            id=name,
+            id=epoch_id,
             number=1,
             since=0,
             threshold=threshold,

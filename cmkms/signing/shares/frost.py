@@ -90,7 +90,8 @@ class Signing:
         self._message = message
         self._commitments = dict(signatories)
         self._indices = tuple(self._commitments)
-        if self._indices != tuple(sorted({at for at, _ in signatories})) or len(self._indices) != len(signatories):
+        has_duplicates = len(self._indices) != len(signatories)
+        if has_duplicates or self._indices != tuple(sorted(self._indices)):
             raise ValueError("the signatories are unsorted or contain duplicates")
         encoded = b"".join([ED25519.scalar(at) + hiding + binding for at, (hiding, binding) in signatories])
         self.digest: Final = group_key + _hash(b"msg" + message) + _hash(b"com" + encoded + roster)
@@ -106,7 +107,7 @@ class Signing:
     def share(self, index: int, nonces: Nonces, secret_share: Scalar) -> Scalar:
         """Return the signature share of the signer with this index. Raises `ValueError` for an invalid commitment."""
         nonce = ED25519.add(nonces.hiding, ED25519.multiply(nonces.binding, self._factors[index]))
-        if "_nonce" not in self.__dict__:
+        if "_nonce" not in self.__dict__:  # The cached property has not been computed yet.
             # Deriving the local part from the secret nonces is five times faster.
             others = [self._part(at) for at in self._indices if at != index]
             self._nonce = reduce(ED25519.combine, others, ED25519.base(nonce))

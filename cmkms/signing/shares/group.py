@@ -74,6 +74,7 @@ class Ed25519:
 
     def decode_scalar(self, data: bytes) -> Scalar:
         zero = bytes(self.scalar_bytes)
+        # A canonical scalar is unchanged by the reduction, whose input must be padded to twice its length.
         if len(data) != self.scalar_bytes or data == zero or self._reduce(data + zero) != data:
             raise ValueError(INVALID_SCALAR)
         return Scalar(data)

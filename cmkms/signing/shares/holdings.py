@@ -18,7 +18,7 @@ This module only reads the store; `sharing.py` writes to it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -38,6 +38,22 @@ class StoredEpoch(Struct, frozen=True):
     staged: bool
 
 
+class _SigningRank(NamedTuple):
+    """How suitable an epoch is for signing. Earlier fields take priority, and the highest rank wins."""
+
+    serves_roster: bool
+    """Shares for another roster must not sign."""
+    can_sign_now: bool
+    was_complete: bool
+    """An epoch that was never complete may be deleted elsewhere."""
+    fits_roster: bool
+    """One that does not fit is for a planned change."""
+    can_sign_later: bool
+    """If nothing can sign now, wait for the replicas that could."""
+    number: int
+    """Older epochs are deleted first."""
+
+
 class Holdings:
     """The epochs of all replicas. `guards` are the roster's members, and `reported` has the connected peers' epochs."""
 
@@ -48,7 +64,7 @@ class Holdings:
         self._roster: Roster | None = None
         """The current roster, if known."""
         self._needed = 0
-        """The roster's signing threshold."""
+        """The roster's signing threshold, or 0 until it is known."""
         self.reported: dict[str, tuple[StoredEpoch, ...]] = {}
         self._doubted: frozenset[int] = frozenset()
         self.keeps_a_spare = True
@@ -65,6 +81,7 @@ class Holdings:
         if machines.keys() != {*self.guards} or self._needed not in {0, needed}:
             return False
         members = () if self._roster is None else self._roster.members
+        # An empty identity means that none is listed, so it matches any.
         return all(machines.get(member.id) in {b"", member.identity} for member in members)
 
     @property
@@ -96,28 +113,28 @@ class Holdings:
         `takers` are the replicas that are receiving their shares now.
         """
         wanted = {*members}
-        if self._me in wanted:
-            connected_takers = {*takers} & {*self.connected}
-            given = [
-                epoch
-                for epoch in self._store.epochs
-                if _are_enough(epoch, wanted)
-                and epoch.threshold == needed
-                and self.is_used(epoch)
-                # A host that replaces a lost one has no share yet.
-                and connected_takers <= {*self.having(epoch)}
-                and len(connected_takers) >= needed
-            ]
-            return max(given, key=lambda epoch: epoch.number).id if given else b""
-        # This replica was only a dealer.
+        if self._me not in wanted:
+            return self._dealt_to_others(wanted, {*takers})
+        connected_takers = {*takers} & {*self.connected}
+        if len(connected_takers) < needed:
+            return b""
+        matching = [epoch for epoch in self._store.epochs if _covers(epoch, wanted) and epoch.threshold == needed]
+        # A host that replaces a lost one has no share yet.
+        delivered = [epoch for epoch in matching if self.is_used(epoch) and connected_takers <= {*self.having(epoch)}]
+        return max(delivered, key=lambda epoch: epoch.number).id if delivered else b""
+
+    def _dealt_to_others(self, wanted: set[str], takers: set[str]) -> bytes:
+        """Answer `dealt_to` from the peers' reports, because this replica was only a dealer."""
         newest = max((epoch.number for epoch in self._store.epochs), default=0)
         users: dict[bytes, set[str]] = {}
         for member, reported in self.reported.items():
             for stored in reported:
                 if stored.number > newest and not stored.staged:
                     users.setdefault(stored.id, set()).add(member)
-        enough = {*takers}
-        return next((name for name, holders in users.items() if enough <= holders <= wanted), b"")
+        for epoch_id, holders in users.items():
+            if takers <= holders <= wanted:
+                return epoch_id
+        return b""
 
     def thresholds(self, members: tuple[str, ...]) -> list[int]:
         """Return the threshold of each epoch that has exactly these holders, oldest first."""
@@ -130,8 +147,8 @@ class Holdings:
     def doubt(self, number: int) -> None:
         """Avoid this epoch for now, because the replicas that report it are not signing with it."""
         self._doubted |= {number}
-        if all(epoch.number in self._doubted for epoch in self._store.epochs if self._is_enough(epoch)):
-            self._doubted = frozenset()
+        if all(epoch.number in self._doubted for epoch in self._store.epochs if self._has_enough_shares(epoch)):
+            self._doubted = frozenset()  # No alternative is left, so try them all again.
 
     def serves(self, epoch: Epoch) -> bool:
         """Return True if a share of this epoch may sign for the current roster.
@@ -146,12 +163,13 @@ class Holdings:
         if roster.epoch in {b"", IN_SHARES}:
             # Some holders may have been excluded from the first roster.
             return epoch.threshold >= self._needed and holders >= members
-        named = next((epoch.number for epoch in self._store.epochs if epoch.id == roster.epoch), 0)
-        return epoch.number >= named and epoch.threshold >= self._needed and holders <= members
+        # Any number qualifies if the epoch that the roster names is not stored here.
+        min_number = next((stored.number for stored in self._store.epochs if stored.id == roster.epoch), 0)
+        return epoch.number >= min_number and epoch.threshold >= self._needed and holders <= members
 
     def _fits(self, epoch: Epoch) -> bool:
         """Return True if this epoch is for the current roster rather than a planned one."""
-        return self._needed in {0, epoch.threshold} and _are_enough(epoch, {*self.guards})
+        return self._needed in {0, epoch.threshold} and _covers(epoch, {*self.guards})
 
     @property
     def current(self) -> Epoch | None:
@@ -164,26 +182,27 @@ class Holdings:
         return self._best(avoiding=self._doubted)
 
     def _best(self, avoiding: frozenset[int]) -> Epoch | None:
-        guards = {*self.guards}
+        """Return the most suitable epoch. Those with a number in `avoiding` count as unable to sign now."""
+        usable = [epoch for epoch in self._store.epochs if self._is_usable(epoch)]
+        return max(usable, key=lambda epoch: self._rank(epoch, avoiding), default=None)
 
-        def rank(epoch: Epoch) -> tuple[bool, bool, bool, bool, bool, int]:
-            enough = self._is_enough(epoch) and epoch.number not in avoiding
-            can = len(guards & {*epoch.holders}) >= epoch.threshold
-            # In order of priority: shares for another roster must not sign; too few shares cannot sign right now; an
-            # epoch that was never complete may be deleted elsewhere; one that does not fit is for a planned change; if
-            # nothing can sign, wait for the replicas that could; and finally prefer the newest, because older epochs
-            # are deleted first.
-            return self.serves(epoch), enough, self.is_used(epoch), self._fits(epoch), can, epoch.number
-
+    def _is_usable(self, epoch: Epoch) -> bool:
+        if self.is_used(epoch):
+            return True
         # Until the key is established, only a complete epoch may be used.
-        usable = [
-            epoch
-            for epoch in self._store.epochs
-            if self.is_used(epoch) or (self._store.marker.key and self._is_enough(epoch))
-        ]
-        return max(usable, key=rank, default=None)
+        return bool(self._store.marker.key) and self._has_enough_shares(epoch)
 
-    def _is_enough(self, epoch: Epoch) -> bool:
+    def _rank(self, epoch: Epoch, avoiding: frozenset[int]) -> _SigningRank:
+        return _SigningRank(
+            serves_roster=self.serves(epoch),
+            can_sign_now=self._has_enough_shares(epoch) and epoch.number not in avoiding,
+            was_complete=self.is_used(epoch),
+            fits_roster=self._fits(epoch),
+            can_sign_later=len({*self.guards} & {*epoch.holders}) >= epoch.threshold,
+            number=epoch.number,
+        )
+
+    def _has_enough_shares(self, epoch: Epoch) -> bool:
         return len({*self.guards} & {*self.having(epoch)}) >= epoch.threshold
 
     @property
@@ -214,13 +233,16 @@ class Holdings:
     def kept(self) -> Epoch | None:
         """The old epoch that is retained under rule 4."""
         older = self.replaced
-        newest = next((epoch for epoch in self._store.epochs if older and epoch.number > older[-1].number), None)
-        if newest is None or has_a_spare(newest) or not self.keeps_a_spare:
+        if not older or not self.keeps_a_spare:
+            return None
+        successor = next((epoch for epoch in self._store.epochs if epoch.number > older[-1].number), None)
+        if successor is None or has_a_spare(successor):
             return None
         return next((epoch for epoch in reversed(older) if has_a_spare(epoch)), None)
 
     @property
     def outdated(self) -> tuple[Epoch, ...]:
+        """The epochs to delete under rules 3 and 4."""
         epochs = self._store.epochs
         guards = {*self.guards}
         if self._me in guards:
@@ -236,9 +258,11 @@ class Holdings:
         return epochs if all_have_newer and len(guards) > too_few else ()
 
     def to_announce(self, current: Epoch | None) -> tuple[StoredEpoch, ...]:
+        """Return `current`, preceded by as many of the newest other epochs as fit into an announcement."""
         others = [epoch for epoch in self._store.epochs if epoch is not current]
         used = () if current is None else (current,)
-        return self._summarize((*others[len(used) - MAX_ANNOUNCED :], *used))
+        room = MAX_ANNOUNCED - len(used)
+        return self._summarize((*others[-room:], *used))
 
     def _summarize(self, epochs: Iterable[Epoch]) -> tuple[StoredEpoch, ...]:
         return tuple(StoredEpoch(epoch.id, epoch.number, not self.is_used(epoch)) for epoch in epochs)
@@ -249,7 +273,7 @@ def has_a_spare(epoch: Epoch) -> bool:
     return epoch.threshold < len(epoch.holders)
 
 
-def _are_enough(epoch: Epoch, wanted: set[str]) -> bool:
+def _covers(epoch: Epoch, wanted: set[str]) -> bool:
     """Return True if an epoch was dealt to all of `wanted`, or to enough replicas to tolerate one lost share."""
     holders = {*epoch.holders}
     return holders == wanted or (holders < wanted and has_a_spare(epoch))

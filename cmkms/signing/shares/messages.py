@@ -114,8 +114,10 @@ class LatestReports:
     def note(self, key_id: KeyId, data: bytes) -> None:
         """Keep a message if it is a report, within limits that no honest peer reaches."""
         has_room = key_id in self._by_key or len(self._by_key) < 2 * MAX_CLUSTER_KEYS
-        if data[:1] in self._TAGS and len(data) <= self._MAX_BYTES and has_room:
-            self._by_key.setdefault(key_id, {})[data[:1]] = data
+        tag = data[:1]
+        is_report = tag in self._TAGS and len(data) <= self._MAX_BYTES
+        if is_report and has_room:
+            self._by_key.setdefault(key_id, {})[tag] = data
 
     def about(self, key_id: KeyId) -> tuple[bytes, ...]:
         return tuple(self._by_key.get(key_id, {}).values())

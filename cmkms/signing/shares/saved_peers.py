@@ -54,10 +54,12 @@ class SavedPeers:
         return self.typed.get(member, b"")
 
     def threshold(self, count: int) -> int:
+        """Return the operator's threshold if it is a possible majority of `count` holders, or else the default."""
         wanted = self._store.marker.threshold
         return wanted if count // 2 < wanted <= count else usual_threshold(count)
 
     def is_typed(self, machines: Mapping[str, bytes], needed: int) -> bool:
+        """Return True if the list already consists of these replicas, with this threshold."""
         return {**self.typed} == {**machines} and self.threshold(len(machines)) == needed
 
     def unfit(self, members: tuple[str, ...]) -> Problem | None:
@@ -65,7 +67,8 @@ class SavedPeers:
         others = [member for member in members if member != self.me]
         if unknown := tuple(other for other in others if not self.typed.get(other)):
             return FingerprintMissing(unknown, self.me)
-        if strangers := tuple(name for name in others if self.proven.get(name, self.typed[name]) != self.typed[name]):
+        authenticated = [other for other in others if other in self.proven]
+        if strangers := tuple(other for other in authenticated if self.proven[other] != self.typed[other]):
             return IdentityMismatch(strangers, self.me)
         return SingleHolder() if len(members) < MIN_HOLDERS else None
 
@@ -82,13 +85,12 @@ class SavedPeers:
         if member == self.me or member not in self.lists:
             return True
         reported = self.lists[member]
-        sure = {member, self.me}
-        number = self.needed
-        return (
-            reported.keys() == {*self.members}
-            and all(name in sure or reported[name] == self.typed[name] for name in reported)
-            and self.numbers.get(member, number) == number
-        )
+        if reported.keys() != {*self.members}:
+            return False
+        third_parties = reported.keys() - {member, self.me}
+        if any(reported[name] != self.typed[name] for name in third_parties):
+            return False
+        return member not in self.numbers or self.numbers[member] == self.needed
 
     def takers(self, connected: Iterable[str]) -> tuple[str, ...]:
         """Return the share recipients: the agreeing replicas if they exceed the threshold, or else the whole list."""

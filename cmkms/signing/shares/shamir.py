@@ -31,12 +31,12 @@ def commitment_at(group: Group, commitments: Sequence[Element], index: int) -> E
 
 def weight(group: Group, index: int, indices: Collection[int]) -> Scalar:
     """Return the Lagrange coefficient at 0 for `index` within the set `indices`."""
-    above = below = group.scalar(1)
+    numerator = denominator = group.scalar(1)
     for other in indices:
         if other != index:
-            above = group.multiply(above, group.scalar(other))
-            below = group.multiply(below, group.subtract(group.scalar(other), group.scalar(index)))
-    return group.multiply(above, group.invert(below))
+            numerator = group.multiply(numerator, group.scalar(other))
+            denominator = group.multiply(denominator, group.subtract(group.scalar(other), group.scalar(index)))
+    return group.multiply(numerator, group.invert(denominator))
 
 
 def interpolate(group: Group, shares: Mapping[int, Scalar]) -> Scalar:
@@ -51,4 +51,4 @@ def interpolate_public(group: Group, shares: Mapping[int, Element]) -> Element:
 
 def usual_threshold(count: int) -> int:
     """Return the default threshold: two thirds rounded up, which is always a majority."""
-    return -(-2 * count // 3)
+    return (2 * count + 2) // 3

@@ -31,7 +31,7 @@ OTHERS_AFTER_SECONDS: Final = 0.03
 """How long to wait before asking other replicas. It doubles if the unresponsive replicas were only slow."""
 _MAX_WAIT_SECONDS: Final = 0.5
 """Upper bound on the wait before asking other replicas, well below a node's timeout."""
-_AT_ONCE: Final = 3
+_MAX_IMMEDIATE_ATTEMPTS: Final = 3
 """Maximum number of back-to-back attempts when the responses show that an attempt has failed."""
 _RAW_BYTES_SECONDS: Final = 3.0
 """The timeout for signing raw bytes. A node waits 5 s."""
@@ -43,6 +43,8 @@ _CHECK_AFTER_SECONDS: Final = 0.002
 """The delay before validating new commitments, so that the current signature can finish first."""
 _FOR_SHARES: Final = 0
 """The request ID of an `Accept` that is sent only to get shares. The quorum does not wait for it."""
+_NO_ATTEMPT: Final = 0
+"""The attempt number of a request that asks only for new commitments."""
 
 
 @dataclass(eq=False, slots=True)
@@ -63,7 +65,8 @@ class _SigningSession:
     timer: Handle | None = None
     """The timer after which other replicas are asked."""
     signatures: tuple[bytes, ...] = ()
-    takes: list[OnSignature] = field(default_factory=list)
+    callbacks: list[OnSignature] = field(default_factory=list)
+    """Those waiting for the first message's signature. A vote has none until it is granted."""
 
 
 class SharedKey(SigningKey):
@@ -94,8 +97,8 @@ class SharedKey(SigningKey):
         self._check_scheduled = False
         self._connected = {me}
         self._restocking: set[str] = set()
-        self._expected: dict[HRS, bytes] = {}
-        self._extended: dict[bytes, bytes] = {}
+        self._expected_extensions: dict[HRS, bytes] = {}
+        self._extension_signatures: dict[bytes, bytes] = {}
         self._sessions: dict[bytes, _SigningSession] = {}
         self._attempts: dict[int, tuple[_SigningSession, ShareCollection, Attempt]] = {}
         self._attempt_number = 0
@@ -105,43 +108,46 @@ class SharedKey(SigningKey):
 
     def expect(self, hrs: HRS, request: SignRequest) -> None:
         if isinstance(request, SignVoteRequest) and wants_extension(request):
-            self._expected[hrs] = request.vote.extension
+            self._expected_extensions[hrs] = request.vote.extension
 
-    def sign(self, granted: Granted, take: OnSignature) -> None:
+    def sign(self, granted: Granted, on_signature: OnSignature) -> None:
         # The session started when the guards were asked, and ends together with the vote.
         if (session := self._sessions.get(granted.sign_bytes)) is not None:
-            session.takes.append(take)
+            session.callbacks.append(on_signature)
             self._finish(session)
 
-    def sign_extension(self, request: SignVoteRequest, granted: bytes, signature: bytes, take: OnSignature) -> None:
+    def sign_extension(
+        self, request: SignVoteRequest, granted: bytes, signature: bytes, on_signature: OnSignature
+    ) -> None:
         extension = request.vote.extension
         message = extension_of(granted, extension)
         if message is None:
             raise BrokenInvariantError("only a precommit for a block can have an extension")
-        if message in self._extended:
-            take(self._extended[message])
+        if message in self._extension_signatures:
+            on_signature(self._extension_signatures[message])
             return
         session = self._sessions.get(message)
         if session is None:
             _, hrs = chain_and_hrs_of(granted)
             precommit = SignedPrecommit(self._epochs.key_id, granted, signature)
             session = self._begin(_SigningSession(hrs, precommit, extension, (message,)))
-        session.takes.append(take)
+        session.callbacks.append(on_signature)
         self._request_shares(session)
 
-    def sign_raw_bytes(self, request: SignRawBytesRequest, take: OnSignature) -> None:
+    def sign_raw_bytes(self, request: SignRawBytesRequest, on_signature: OnSignature) -> None:
         """Sign raw bytes. This replica collects the shares itself, even if it is not the leader."""
         message = raw_sign_bytes(request)
-        session = self._sessions.get(message) or self._begin(_SigningSession(NEVER, request, None, (message,)))
-        session.takes.append(take)
+        session = self._sessions.get(message)
+        if session is None:
+            session = self._begin(_SigningSession(hrs=NEVER, about=request, extension=None, messages=(message,)))
+        session.callbacks.append(on_signature)
         self._request_shares(session)
 
     def forget(self, hrs: HRS) -> None:
-        self._expected.pop(hrs, None)
-        for session in [
-            session for session in self._sessions.values() if session.hrs == hrs and isinstance(session.about, Accept)
-        ]:
-            self._end(session)
+        self._expected_extensions.pop(hrs, None)
+        for session in tuple(self._sessions.values()):
+            if session.hrs == hrs and isinstance(session.about, Accept):
+                self._end(session)
 
     # -------------------------------------------------------------------------------- between the quorum and the guards
 
@@ -151,42 +157,49 @@ class SharedKey(SigningKey):
         if isinstance(message, Accept):
             session = self._sessions.get(message.sign_bytes) or self._begin(self._session_for(message))
             if session.question is None:
-                self._attempt(session)
+                self._start_attempt(session)
             if session.question is not None and member in session.members:
                 return replace(session.question, about=message)
-        if epoch is not None and self._lacks(member, epoch):
+        if epoch is not None and self._needs_commitments(member, epoch):
             self._restocking.add(member)
-            return Cosign(0, epoch.number, (), None, message)
+            return Cosign(_NO_ATTEMPT, epoch.number, signatories=(), extension=None, about=message)
         return message
 
     def take(self, member: str, answer: Cosigned) -> Answered | Peeked | None:
         """Process a guard's shares and commitments, and return the response that is meant for the quorum."""
-        answer_to_quorum = answer.answer
         self._restocking.discard(member)
         self._stock.add(member, answer.commitments)
         if answer.commitments and not self._check_scheduled:
             self._check_scheduled = True
             self._timer(_CHECK_AFTER_SECONDS, self._check_stock)
-        session, collection, attempt = self._attempts.get(answer.attempt, (None, None, None))
-        if session is not None and collection is not None and attempt is not None:
-            may = answer_to_quorum is None or (
-                isinstance(answer_to_quorum, Answered) and isinstance(answer_to_quorum.decision, Accepted)
-            )
-            if may and not answer.shares and not isinstance(session.about, SignRawBytesRequest):
-                # The replica has lost the nonces for its commitments.
-                self._stock.forget(member)
-            for liar in collection.take(attempt, member, answer.shares):
-                self._blame(liar)
-            if collection.signatures and not session.signatures:
-                session.signatures = collection.signatures
-                self._adapt_timeout(session, answer.attempt)
-            if attempt.failed and may:
-                self._request_shares(session)
-            self._finish(session)
+        if answer.attempt in self._attempts:
+            self._add_shares(member, answer)
         elif answer.commitments:
             for waiting in [session for session in self._sessions.values() if session.question is None]:
                 self._request_shares(waiting)
-        return None if answer_to_quorum is None or answer_to_quorum.rpc == _FOR_SHARES else answer_to_quorum
+        guard_response = answer.answer
+        if guard_response is None or guard_response.rpc == _FOR_SHARES:
+            return None
+        return guard_response
+
+    def _add_shares(self, member: str, answer: Cosigned) -> None:
+        session, collection, attempt = self._attempts[answer.attempt]
+        guard_response = answer.answer
+        is_accepted = isinstance(guard_response, Answered) and isinstance(guard_response.decision, Accepted)
+        guard_allows = guard_response is None or is_accepted
+        # A replica's configuration may forbid raw bytes.
+        expects_shares = guard_allows and not isinstance(session.about, SignRawBytesRequest)
+        if expects_shares and not answer.shares:
+            # The replica has lost the nonces for its commitments.
+            self._stock.forget(member)
+        for liar in collection.take(attempt, member, answer.shares):
+            self._blame(liar)
+        if collection.signatures and not session.signatures:
+            session.signatures = collection.signatures
+            self._adapt_timeout(session, answer.attempt)
+        if attempt.failed and guard_allows:
+            self._request_shares(session)
+        self._finish(session)
 
     def peer_up(self, member: str) -> None:
         self._connected.add(member)
@@ -212,15 +225,17 @@ class SharedKey(SigningKey):
 
     def _session_for(self, accept: Accept) -> _SigningSession:
         _, hrs = chain_and_hrs_of(accept.sign_bytes)
-        extension = self._expected.get(hrs)
-        message = None if extension is None else extension_of(accept.sign_bytes, extension)
-        messages = (accept.sign_bytes,) if message is None else (accept.sign_bytes, message)
-        return _SigningSession(hrs, replace(accept, rpc=_FOR_SHARES), extension if message else None, messages)
+        extension = self._expected_extensions.get(hrs)
+        extension_bytes = None if extension is None else extension_of(accept.sign_bytes, extension)
+        about = replace(accept, rpc=_FOR_SHARES)
+        if extension_bytes is None:
+            return _SigningSession(hrs, about, extension=None, messages=(accept.sign_bytes,))
+        return _SigningSession(hrs, about, extension, messages=(accept.sign_bytes, extension_bytes))
 
     def _begin(self, session: _SigningSession) -> _SigningSession:
         self._sessions[session.messages[0]] = session
         self._start_timer(session)
-        without_guards = [session for session in self._sessions.values() if not isinstance(session.about, Accept)]
+        without_guards = [other for other in self._sessions.values() if not isinstance(other.about, Accept)]
         if len(without_guards) > _MAX_STORED:
             self._end(without_guards[0])
         return session
@@ -234,17 +249,18 @@ class SharedKey(SigningKey):
 
     def _finish(self, session: _SigningSession) -> None:
         """Deliver the signatures once they are complete and the vote has been granted."""
-        if not session.signatures or not session.takes:
+        if not session.signatures or not session.callbacks:
             return
         self._end(session)
         if session.extension is not None:
-            self._extended[session.messages[-1]] = session.signatures[-1]
-            if len(self._extended) > _MAX_STORED:
-                del self._extended[next(iter(self._extended))]
-        for take in session.takes:
-            take(session.signatures[0])
+            self._extension_signatures[session.messages[-1]] = session.signatures[-1]
+            if len(self._extension_signatures) > _MAX_STORED:
+                oldest = next(iter(self._extension_signatures))
+                del self._extension_signatures[oldest]
+        for on_signature in session.callbacks:
+            on_signature(session.signatures[0])
 
-    def _attempt(self, session: _SigningSession) -> bool:
+    def _start_attempt(self, session: _SigningSession) -> bool:
         """Start an attempt unless one is already running and no other replica would be faster."""
         epoch = self._epochs.for_signing
         if epoch is None:
@@ -270,26 +286,32 @@ class SharedKey(SigningKey):
         if session.signatures:
             return
         self._start_timer(session)
-        if session.tries == _AT_ONCE:
+        if session.tries == _MAX_IMMEDIATE_ATTEMPTS:
             return
         session.tries += 1
-        if self._attempt(session) and session.question is not None:
+        if self._start_attempt(session) and session.question is not None:
             for member in session.members:
                 self._ask(member, session.question)
             return
         if (epoch := self._epochs.for_signing) is not None:
-            about = session.about
-            if isinstance(about, SignRawBytesRequest):
-                restock: Cosign = CosignRawBytes(0, epoch.number, (), None, replace(about, raw_bytes=b""))
-            else:
-                restock = Cosign(0, epoch.number, (), None, about)
-            lacking = [member for member in self._order() if self._lacks(member, epoch)]
-            self._restocking |= {member for member in lacking if self._ask(member, restock)}
+            self._request_commitments(session, epoch)
 
-    def _lacks(self, member: str, epoch: Epoch) -> bool:
+    def _request_commitments(self, session: _SigningSession, epoch: Epoch) -> None:
+        about = session.about
+        request_type = Cosign
+        if isinstance(about, SignRawBytesRequest):
+            request_type = CosignRawBytes
+            about = replace(about, raw_bytes=b"")  # Nothing is signed yet.
+        request = request_type(_NO_ATTEMPT, epoch.number, signatories=(), extension=None, about=about)
+        lacking = [member for member in self._order() if self._needs_commitments(member, epoch)]
+        asked = {member for member in lacking if self._ask(member, request)}
+        self._restocking |= asked
+
+    def _needs_commitments(self, member: str, epoch: Epoch) -> bool:
         """Return True if we need to ask this replica for new commitments."""
-        is_there = member in self._connected and member in epoch.holders
-        return is_there and member not in self._restocking and not self._stock.has(member, _PER_PRECOMMIT)
+        if member not in self._connected or member not in epoch.holders:
+            return False
+        return member not in self._restocking and not self._stock.has(member, _PER_PRECOMMIT)
 
     def _start_timer(self, session: _SigningSession) -> None:
         if session.timer is None:

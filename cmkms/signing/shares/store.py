@@ -109,8 +109,9 @@ class ShareStore:
         self.damage: list[str] = []
         """Human-readable descriptions of the files that could not be read."""
         self._paths: dict[bytes, Path] = {}
-        for unfinished in self._folder.glob(".share-*") if is_owner else ():
-            overwrite(unfinished)  # left by a process that was killed while writing a share
+        if is_owner:
+            for unfinished in self._folder.glob(".share-*"):
+                overwrite(unfinished)  # left by a process that was killed while writing a share
         for path in sorted(self._folder.glob("share-*")):
             try:
                 content = read_secret(path, _MAX_FILE_BYTES)
@@ -158,7 +159,8 @@ class ShareStore:
 
     def disown(self, epoch: Epoch) -> None:
         """Ignore a share that belongs to another replica. Its file is deleted when the next epoch is stored."""
-        self.damage.append(f"{self._paths.pop(epoch.id)} is another replica's share, or has been modified")
+        path = self._paths.pop(epoch.id)
+        self.damage.append(f"{path} is another replica's share, or has been modified")
         self.epochs = tuple(other for other in self.epochs if other is not epoch)
         self.staged -= {epoch.id}
 
@@ -210,7 +212,8 @@ class ShareStore:
     def drop_sealed(self, before: int) -> None:
         """Delete the stored shares of other replicas for epochs numbered below `before`."""
         for path in self._folder.glob(f"{_SEALED}*"):
-            if int(path.name.removeprefix(_SEALED).partition("-")[0]) < before:
+            number, _, _member = path.name.removeprefix(_SEALED).partition("-")
+            if int(number) < before:
                 remove_durably(path)
 
     def sealed(self) -> list[bytes]:
@@ -230,7 +233,8 @@ class ShareStore:
     def _add(self, epoch: Epoch, path: Path, *, staged: bool) -> None:
         self._paths[epoch.id] = path
         self.epochs = tuple(sorted((*self.epochs, epoch), key=lambda stored: stored.number))
-        self.staged |= {epoch.id} if staged else set()
+        if staged:
+            self.staged |= {epoch.id}
 
 
 def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
@@ -241,11 +245,13 @@ def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
         raise OperatorError(
             f"{key_file} is not a recovery key; expected a file written by `cmkms shares recovery-key`"
         ) from None
-    found = list[Epoch | None]()
+    shares = []
     for sealed in store.sealed():
         with suppress(ValueError, CryptoError):  # another holder could have sent anything
-            found.append(share_of_another(store.group, store.epochs, decode_epoch(store.group, box.decrypt(sealed))))
-    return [share for share in found if share is not None]
+            decrypted = decode_epoch(store.group, box.decrypt(sealed))
+            if share := share_of_another(store.group, store.epochs, decrypted):
+                shares.append(share)
+    return shares
 
 
 def share_files(home: Home, key_id: KeyId) -> list[Path]:
