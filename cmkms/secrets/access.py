@@ -36,7 +36,9 @@ class Published(Struct, Generic[_R], frozen=True):
 
 def file_revokes(signer: bytes, developer: bytes, in_file: Sized) -> bool:
     """Return True if a file ends a publication: it lists no developer, or has releases that a new one has signed."""
-    return not developer or (signer != developer and bool(in_file))
+    if not developer:
+        return True
+    return signer != developer and bool(in_file)
 
 
 def effective_releases(developer: bytes, in_file: tuple[_R, ...], published: Published[_R] | None) -> tuple[_R, ...]:
@@ -44,7 +46,9 @@ def effective_releases(developer: bytes, in_file: tuple[_R, ...], published: Pub
     if published is None or file_revokes(published.signer, developer, in_file):
         return in_file
     # The publication replaced whatever its key had signed in the file, so a revocation must not bring that back.
-    return () if published.is_revoked else published.releases or in_file
+    if published.is_revoked:
+        return ()
+    return published.releases or in_file
 
 
 class Grant(NamedTuple):
@@ -86,15 +90,16 @@ class Access(Struct, frozen=True):
 
     @property
     def is_revoked(self) -> bool:
-        published = self.published
-        return published is not None and (
-            published.is_revoked or file_revokes(published.signer, self.developer, self.in_file)
-        )
+        if self.published is None:
+            return False
+        return self.published.is_revoked or file_revokes(self.published.signer, self.developer, self.in_file)
 
     @property
     def is_published(self) -> bool:
         """Whether the effective releases are those of the publication."""
-        return self.published is not None and bool(self.releases) and self.releases == self.published.releases
+        if self.published is None or not self.releases:
+            return False
+        return self.releases == self.published.releases
 
     @property
     def grants(self) -> dict[Grant, str]:
@@ -164,18 +169,22 @@ class AccessReport(Struct, frozen=True):
 
     @property
     def other_configured(self) -> int:
-        return self.configured - sum(bool(access.developer or access.releases) for access in self.apps.values())
+        """The number of configured applications that the request did not name."""
+        requested = [access for access in self.apps.values() if access.developer or access.releases]
+        return self.configured - len(requested)
 
     @property
     def other_revoked(self) -> int:
         return self.revoked - sum(access.is_revoked for access in self.apps.values())
 
 
-def merge_by_server(found: Mapping[str, Iterable[_H]]) -> Iterator[tuple[_H, str]]:
+def merge_by_server(items_by_server: Mapping[str, Iterable[_H]]) -> Iterator[tuple[_H, str]]:
     """Yield each distinct item once, with a suffix that names its key servers unless all of them have it."""
     holders = dict[_H, list[str]]()
-    for server, items in sorted(found.items()):
+    for server, items in sorted(items_by_server.items()):
         for item in dict.fromkeys(items):
             holders.setdefault(item, []).append(server)
     for item, servers in holders.items():
-        yield item, "" if len(servers) == len(found) else f" (key server {', '.join(servers)})"
+        is_on_all = len(servers) == len(items_by_server)
+        suffix = "" if is_on_all else f" (key server {', '.join(servers)})"
+        yield item, suffix

@@ -92,10 +92,9 @@ class Part(Struct, frozen=True):
 
     def with_key(self, answer: KeyAnswer) -> Part:
         """Return this response with the master key fields filled in from the server's `KeyAnswer`."""
-        key = answer.master_public_key
-        threshold = answer.threshold
-        holders = answer.holders
-        return replace(self, master_public_key=key, threshold=threshold, holders=holders)
+        return replace(
+            self, master_public_key=answer.master_public_key, threshold=answer.threshold, holders=answer.holders
+        )
 
 
 class ShareState(StrEnum):
@@ -163,14 +162,13 @@ _T = TypeVar("_T", bound=ServerAnswer)
 
 def most_common_answer(answers: Mapping[str, _T], common: Callable[[_T], object]) -> dict[str, _T]:
     """Return the responses of the largest group of servers that agree, by URL."""
-    groups = list[tuple[object, dict[str, _T]]]()
-    for url, answer in answers.items():
-        what = common(answer)
-        group = next((group for other, group in groups if other == what), None)
-        if group is None:
-            groups.append((what, group := {}))
-        group[url] = answer
-    return max((group for _, group in groups), key=servers, default={})
+    # The compared values may be unhashable, so a group is keyed by the position at which its value first occurs.
+    values = [common(answer) for answer in answers.values()]
+    groups = dict[int, dict[str, _T]]()
+    for url, value in zip(answers, values, strict=True):
+        group = groups.setdefault(values.index(value), {})
+        group[url] = answers[url]
+    return max(groups.values(), key=servers, default={})
 
 
 def servers(answers: Mapping[str, ServerAnswer]) -> int:
@@ -203,7 +201,8 @@ class KeyAssembler:
         self._decrypt = cache(decrypt)
         self.wrong: dict[str, str] = {}
         """An error message for each server whose response contradicts the others, by URL."""
-        self.why = "no key server returned a partial key"
+        self.failure_reason = "no key server returned a partial key"
+        """Why `join` last returned None."""
         self.holders: Mapping[str, Holder] = {}
         """The shareholders, once enough servers agree on them."""
 
@@ -216,53 +215,71 @@ class KeyAssembler:
             others = {url: part for url, part in answers.items() if part.master_public_key.lower() != expected}
             self._blame(others, "returned a partial key for a different master key")
             answers = {url: part for url, part in answers.items() if url not in others}
-        same = most_common_answer(answers, lambda part: part.about_key)
-        if not self._is_enough(same, "on the master key"):
+        agreeing = most_common_answer(answers, lambda part: part.about_key)
+        if not self._check_agreement(agreeing, "on the master key"):
             return None
-        agreed = next(iter(same.values()))
+        agreed = next(iter(agreeing.values()))
         self.holders = agreed.holders
+        # Servers in another epoch are not at fault, because a resharing may be in progress.
         self._blame(
-            {url: part for url, part in answers.items() if url not in same and part.version == agreed.version},
+            {url: part for url, part in answers.items() if url not in agreeing and part.version == agreed.version},
             "reports a different master key from the others",
         )
-        partial_keys = {url: self._checked_part(part) for url, part in same.items()}
-        self._blame(
-            {url: part for url, part in same.items() if not partial_keys[url]}, "returned an invalid partial key"
-        )
-        good = {agreed.holders[same[url].operator].index: part for url, part in partial_keys.items() if part}
-        self.why = f"only {len(good)} key servers returned a valid partial key; {agreed.threshold} are needed"
-        if len(good) < max(1, agreed.threshold):
-            return None
-        key = combine(good)
-        if not self._fits(key, self._app_id, decoded(from_hex, agreed.master_public_key)):
-            self.why = "the key servers' partial keys do not combine into a valid key"
+        key = self._combine(agreeing, agreed)
+        if key is None:
             return None
         same_release = most_common_answer(
-            same, lambda part: (part.image_digest, part.public_env, self._decrypted(key, part.encrypted_env))
+            agreeing, lambda part: (part.image_digest, part.public_env, self._decrypted(key, part.encrypted_env))
         )
-        if not self._is_enough(
+        if not self._check_agreement(
             same_release, f"on the release of {self._app_id} (their configuration files may differ)"
         ):
             return None
-        self._blame({url: part for url, part in same.items() if url not in same_release}, "has a different release")
+        self._blame({url: part for url, part in agreeing.items() if url not in same_release}, "has a different release")
         release = next(iter(same_release.values()))
         return Joined(key, release.encrypted_env, release.public_env, release.image_digest)
 
-    def _is_enough(self, same: Mapping[str, Part], about: str) -> bool:
-        self.why = f"only {(count := servers(same))} of the key servers agree {about}; {self._needed} are needed"
+    def _combine(self, answers: Mapping[str, Part], agreed: Part) -> bytes | None:
+        """Combine the valid partial keys, or return None if they yield no key under the master key in `agreed`."""
+        partial_keys = dict[int, bytes]()
+        for url, part in answers.items():
+            if partial_key := self._checked_part(part):
+                partial_keys[agreed.holders[part.operator].index] = partial_key
+            else:
+                self._blame({url: part}, "returned an invalid partial key")
+        count = len(partial_keys)
+        if count < max(1, agreed.threshold):
+            self.failure_reason = (
+                f"only {count} key servers returned a valid partial key; {agreed.threshold} are needed"
+            )
+            return None
+        key = combine(partial_keys)
+        if not self._fits(key, self._app_id, decoded(from_hex, agreed.master_public_key)):
+            self.failure_reason = "the key servers' partial keys do not combine into a valid key"
+            return None
+        return key
+
+    def _check_agreement(self, agreeing: Mapping[str, Part], about: str) -> bool:
+        """Return True if enough servers agree, and otherwise record the reason."""
+        count = servers(agreeing)
+        if count < self._needed:
+            self.failure_reason = f"only {count} of the key servers agree {about}; {self._needed} are needed"
         return count >= self._needed
 
-    def _blame(self, answers: Mapping[str, Part], why: str) -> None:
-        self.wrong |= {url: f"key server {answer.operator} at {url} {why}" for url, answer in answers.items()}
+    def _blame(self, answers: Mapping[str, Part], reason: str) -> None:
+        self.wrong |= {url: f"key server {answer.operator} at {url} {reason}" for url, answer in answers.items()}
 
     def _checked_part(self, answer: Part) -> bytes:
         """Return a server's partial key if it verifies against the server's public share, otherwise `b""`."""
-        holder = answer.holders.get(answer.operator)
         try:
             part = self._unseal(base64.b64decode(answer.encrypted_partial_sig))
         except ValueError:
             return b""
-        return part if holder and self._fits(part, self._app_id, decoded(from_hex, holder.public_share)) else b""
+        holder = answer.holders.get(answer.operator)
+        if holder is None:
+            return b""
+        public_share = decoded(from_hex, holder.public_share)
+        return part if self._fits(part, self._app_id, public_share) else b""
 
     def _decrypted(self, key: bytes, encrypted: str) -> bytes | str:
         """Decrypt an environment for comparison, since encrypting the same plaintext twice gives different bytes."""

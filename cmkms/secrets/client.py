@@ -91,8 +91,8 @@ class Secrets:
 class _NoShareError(UnavailableError):
     """A key server has confirmed, in a signed response, that it has no share of the master key."""
 
-    def __init__(self, why: str, operator: str) -> None:
-        super().__init__(why)
+    def __init__(self, reason: str, operator: str) -> None:
+        super().__init__(reason)
         self.operator = operator
 
 
@@ -177,13 +177,13 @@ class KMSClient:
         """Return the master public key, or raise `UnavailableError` if too few key servers agree on it."""
         if self._pubkey:
             return self._pubkey
-        key = attrgetter("master_public_key")
-        found, polling = _run(self._agreed("GET", "/pubkey", KeyAnswer, key))
-        if found is None:
-            count = servers(most_common_answer(polling.answers, key))
-            few = f"only {count} of the key servers agree on the master public key; {self._needed} are needed"
-            raise _refusal(few, polling)
-        return _master_key(found[0].master_public_key)
+        master_key_of = attrgetter("master_public_key")
+        agreeing, polling = _run(self._poll_until_agreed("GET", "/pubkey", KeyAnswer, master_key_of))
+        if agreeing is None:
+            count = servers(most_common_answer(polling.answers, master_key_of))
+            shortfall = f"only {count} of the key servers agree on the master public key; {self._needed} are needed"
+            raise _refusal(shortfall, polling)
+        return _master_key(agreeing[0].master_public_key)
 
     def get_status(self) -> Mapping[str, ServerStatus | str]:
         """Return each key server's status, or the error that prevented fetching it, by URL."""
@@ -229,13 +229,13 @@ class KMSClient:
                 content = json.dumps({"image_digest": image_digest} if image_digest else {})
             return {"attestation_method": method, "attestation": to_base64(content.encode()), "attest_time": now}
 
-        found = _run(self._find_key("/secrets", app_id, proof))
-        if image_digest and found.image_digest not in {"", as_digest(image_digest)}:
+        joined = _run(self._find_key("/secrets", app_id, proof))
+        if image_digest and joined.image_digest not in {"", as_digest(image_digest)}:
             raise OperatorError(
-                f"{app_id}: the attestation is for image {found.image_digest}, not the expected {image_digest}"
+                f"{app_id}: the attestation is for image {joined.image_digest}, not the expected {image_digest}"
             )
-        env = self.open(app_id, found.key, found.encrypted_env) if found.encrypted_env else b""
-        return Secrets(found.key, found.encrypted_env, found.public_env, env)
+        env = self.open(app_id, joined.key, joined.encrypted_env) if joined.encrypted_env else b""
+        return Secrets(joined.key, joined.encrypted_env, joined.public_env, env)
 
     def get_app_key(self, app_id: str) -> bytes:
         caller = self._key
@@ -286,7 +286,8 @@ class KMSClient:
             warnings = prepared.warnings
             encrypted = self.encrypt(app_id, prepared.content)
             releases = prepared.comment + with_values(releases, "encrypted_env", [encrypted] * len(listed))
-        if (size := len(msgspec.json.encode(releases))) > MAX_PUBLICATION_BYTES:
+        size = len(msgspec.json.encode(releases))
+        if size > MAX_PUBLICATION_BYTES:
             raise OperatorError(
                 f"the releases and their secrets take {size} bytes, but the limit is {MAX_PUBLICATION_BYTES}; list "
                 "fewer images, since each has its own copy of the secrets"
@@ -294,15 +295,18 @@ class KMSClient:
         current = _run(self._find_inventory(app_id, SigningKey(key)))
         if prepared is not None and current is not None:
             refuse_malformed(prepared, current, key)
-        if warnings := [*warnings, *review(releases, current, key)]:
+        warnings = [*warnings, *review(releases, current, key)]
+        if warnings:
             warn(warnings)
         body = msgspec.json.encode(publish(releases, self._next_number(app_id), key))
         # Every acceptance counts, so treat all responses as one group.
-        same, polling = _run(self._agreed("POST", "/releases", PublicationAccepted, lambda _: None, body))
-        if not same:
-            few = f"only {servers(polling.answers)} key servers accepted the releases; {self._needed} are needed"
-            raise _refusal(f"{few}, and the releases will take effect if the others can fetch them", polling)
-        return len({answer.operator for answer in same})
+        agreeing, polling = _run(
+            self._poll_until_agreed("POST", "/releases", PublicationAccepted, lambda _: None, body)
+        )
+        if not agreeing:
+            shortfall = f"only {servers(polling.answers)} key servers accepted the releases; {self._needed} are needed"
+            raise _refusal(f"{shortfall}, and the releases will take effect if the others can fetch them", polling)
+        return len({answer.operator for answer in agreeing})
 
     def get_history(self, app_id: str) -> tuple[ReleaseChange, ...]:
         """Return the changes to an application's releases that a threshold of key servers report."""
@@ -311,10 +315,12 @@ class KMSClient:
     def get_history_and_access(self, app_id: str) -> tuple[tuple[ReleaseChange, ...], dict[str, Access]]:
         """Return the history, and the application's access on each key server that has responded, by server ID."""
         _check_name(app_id)
-        found, polling = _run(self._agreed("GET", history_path(app_id), ReleaseHistory, attrgetter("changes")))
+        agreeing, polling = _run(
+            self._poll_until_agreed("GET", history_path(app_id), ReleaseHistory, attrgetter("changes"))
+        )
         access = {answer.operator: answer.access for answer in polling.answers.values() if answer.access}
-        if found is not None:
-            return found[0].changes, access
+        if agreeing is not None:
+            return agreeing[0].changes, access
         histories = {answer.operator: answer.changes for answer in polling.answers.values()}.values()
         if len(histories) < self._needed:
             raise self._too_few(polling)
@@ -328,12 +334,15 @@ class KMSClient:
 
         The servers need not agree on the history, because publishing is also how a developer repairs a disagreement.
         """
-        found, polling = _run(self._agreed("GET", history_path(app_id), ReleaseHistory, lambda _: None))
-        if found is None:
+        histories, polling = _run(self._poll_until_agreed("GET", history_path(app_id), ReleaseHistory, lambda _: None))
+        if histories is None:
             raise self._too_few(polling)
         now = int(time.time())
-        latest = [latest_number(answer.changes) for answer in found]
-        return max(now, min(latest) + 1, *(number + 1 for number in latest if number < now + _CLOCK_SECONDS))
+        latest = [latest_number(answer.changes) for answer in histories]
+        plausible = [number for number in latest if number < now + _CLOCK_SECONDS]
+        # A number far in the future counts only if every responding server has reached it.
+        last_number = max(plausible, default=min(latest))
+        return max(now, last_number + 1)
 
     async def _find_inventory(self, app_id: str, key: SigningKey) -> Inventory | None:
         """Return what most key servers have for an application, or None if they are too old to say."""
@@ -356,7 +365,8 @@ class KMSClient:
             await polling.until(is_enough)
         if servers(polling.answers) + count_outdated() < self._needed:
             raise self._too_few(polling)
-        return next((answer.inventory for answer in most_common_answer(polling.answers, common).values()), None)
+        agreeing = list(most_common_answer(polling.answers, common).values())
+        return agreeing[0].inventory if agreeing else None
 
     def _too_few(self, polling: Polling[Any]) -> CmkmsError:
         return _refusal(f"only {servers(polling.answers)} key servers responded; {self._needed} are needed", polling)
@@ -371,38 +381,41 @@ class KMSClient:
                 return str(error)
             texts = {name: inert(value) for name, value in asdict(status).items() if isinstance(value, str)}
             holders = {inert(holder): inert(state) for holder, state in status.holders.items()}
-            apart = int(abs(time.time() - status.time)) if status.time else 0
-            return replace(status, **texts, holders=holders, apart=apart)
+            clock_skew = int(abs(time.time() - status.time)) if status.time else 0
+            return replace(status, **texts, holders=holders, apart=clock_skew)
 
         async with new_http(self._ca_file, proxies=True) as http:
-            return dict(zip(self._urls, await asyncio.gather(*map(ask, self._urls)), strict=True))
+            statuses = await asyncio.gather(*map(ask, self._urls))
+        return dict(zip(self._urls, statuses, strict=True))
 
     async def _find_access(self, apps: Sequence[str], urls: Sequence[str]) -> Mapping[str, AccessReport | CmkmsError]:
         async def ask(url: str) -> AccessReport | CmkmsError:
             reports = list[AccessReport]()
             try:
-                for start in range(0, len(apps) or 1, MAX_APPS_PER_REQUEST):
-                    request = AccessRequest([*apps[start : start + MAX_APPS_PER_REQUEST]], os.urandom(16).hex())
+                # Send one request even if there are no applications, because the report also counts the others.
+                for start in range(0, max(len(apps), 1), MAX_APPS_PER_REQUEST):
+                    batch = list(apps[start : start + MAX_APPS_PER_REQUEST])
+                    request = AccessRequest(batch, nonce=os.urandom(16).hex())
                     body = msgspec.json.encode(request)
                     report = await self._ask(http, "POST", f"{url}/access", AccessReport, request.nonce, content=body)
                     reports.append(report)
             except CmkmsError as error:
                 return error
-            return replace(reports[-1], apps={app: one for report in reports for app, one in report.apps.items()})
+            return replace(reports[-1], apps={app: access for report in reports for app, access in report.apps.items()})
 
         async with new_http(self._ca_file, proxies=True) as http:
             return dict(zip(urls, await asyncio.gather(*map(ask, urls)), strict=True))
 
-    async def _agreed(
+    async def _poll_until_agreed(
         self, method: str, path: str, kind: type[_Same], common: Callable[[_Same], object], body: bytes | None = None
     ) -> tuple[list[_Same] | None, Polling[_Same]]:
         """Query all key servers until enough agree. Return the matching responses (or None) and the `Polling`."""
 
         def decide(answers: Mapping[str, _Same]) -> list[_Same] | None:
-            same = most_common_answer(answers, common)
-            if servers(same) < self._needed:
+            agreeing = most_common_answer(answers, common)
+            if servers(agreeing) < self._needed:
                 return None
-            return list(same.values())
+            return list(agreeing.values())
 
         async with new_http(self._ca_file, proxies=True) as http:
             ask = partial(self._ask, http, method, answer_type=kind, content=body)
@@ -416,19 +429,22 @@ class KMSClient:
         pem = rsa_key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         digest = hashlib.sha256(pem).hexdigest()
         request = {"app_id": app_id, "rsa_pubkey_tmp": to_base64(pem)} | proof(digest)
-        joining = KeyAssembler(app_id, self._pubkey, lambda sealed: rsa_key.decrypt(sealed, RSA_PADDING))
+        assembler = KeyAssembler(app_id, self._pubkey, lambda sealed: rsa_key.decrypt(sealed, RSA_PADDING))
 
         def decide(answers: Mapping[str, Part]) -> Joined | _UnknownServers | None:
-            without = {error.operator for error in polling.errors.values() if isinstance(error, _NoShareError)}
-            needed = needed_answers(len(self._public_keys), len(without)) if without else self._needed
-            if found := joining.join(answers, needed):
-                return found
-            return _UnknownServers() if self._public_keys and {*joining.holders} - {*self._public_keys} else None
+            without_share = {error.operator for error in polling.errors.values() if isinstance(error, _NoShareError)}
+            needed = needed_answers(len(self._public_keys), len(without_share)) if without_share else self._needed
+            if joined := assembler.join(answers, needed):
+                return joined
+            if self._public_keys and assembler.holders.keys() - self._public_keys.keys():
+                return _UnknownServers()
+            return None
 
         async def ask(url: str) -> Part:
             part = await self._ask(http, "POST", url + path, Part, digest, json=request)
             if part.master_public_key:
                 return part
+            # Earlier releases describe the master key only in a separate response.
             key_answer = await self._ask(http, "GET", f"{url}/pubkey", KeyAnswer)
             if (key_answer.operator, key_answer.version) != (part.operator, part.version):
                 raise UnavailableError(f"{url}: a resharing is in progress")
@@ -436,23 +452,21 @@ class KMSClient:
 
         async with new_http(self._ca_file, proxies=True) as http:
             polling = Polling(self._urls, ask, self.patience)
-            found: Joined | _UnknownServers | None = await polling.until(decide)
-            if isinstance(found, _UnknownServers):
+            joined: Joined | _UnknownServers | None = await polling.until(decide)
+            if isinstance(joined, _UnknownServers):
                 await self._follow_new_servers()
                 return await self._find_key(path, app_id, proof)
-        if found is None:
-            raise _refusal("; ".join([joining.why, *joining.wrong.values()]), polling)
-        for wrong in (
-            *joining.wrong.values(),
-            *(error for error in polling.errors.values() if isinstance(error, PeerError)),
-        ):
-            _log.warning("%s; the remaining key servers were sufficient", wrong)
-        return found
+        if joined is None:
+            raise _refusal("; ".join([assembler.failure_reason, *assembler.wrong.values()]), polling)
+        peer_errors = [error for error in polling.errors.values() if isinstance(error, PeerError)]
+        for fault in (*assembler.wrong.values(), *peer_errors):
+            _log.warning("%s; the remaining key servers were sufficient", fault)
+        return joined
 
     async def _follow_new_servers(self) -> None:
         """Switch to the key servers that currently hold the shares, if enough of the known servers agree on them."""
-        found, polling = await self._agreed("GET", "/pubkey", KeyAnswer, lambda answer: answer.servers)
-        addresses = found[0].servers if found else {}
+        agreeing, polling = await self._poll_until_agreed("GET", "/pubkey", KeyAnswer, lambda answer: answer.servers)
+        addresses = agreeing[0].servers if agreeing else {}
         if not addresses or addresses.keys() <= self._public_keys.keys():
             raise _refusal(
                 "the master key has moved to other key servers, and too few servers agree on their URLs", polling
@@ -461,14 +475,14 @@ class KMSClient:
             "the configuration file is out of date and must be replaced; the key servers are now: %s",
             ", ".join(addresses),
         )
-        self._public_keys = {number: from_base64(address.public_key) for number, address in addresses.items()}
+        self._public_keys = {server_id: from_base64(address.public_key) for server_id, address in addresses.items()}
         self._urls = [http_address(address.url) for address in addresses.values()]
         self._needed = usual_threshold(len(addresses))
 
     async def _ask(
         self, http: httpx.AsyncClient, method: str, url: str, answer_type: type[_T], digest: str = "", **request: Any
     ) -> _T:
-        """Send one request to one server.
+        """Send one request to one server. `digest` is the nonce that the response's signature must cover, if any.
 
         Raises:
             UnavailableError: If a retry may help.
@@ -479,21 +493,22 @@ class KMSClient:
         try:
             if answer.status != httpx.codes.OK:
                 refusal = read_json_as(answer.body, dict[str, str])
-                why = inert(refusal["error"])
+                reason = inert(refusal["error"])
                 operator = refusal.get("operator", "")
+                # The only error that a server signs is that it has no share.
                 if digest and self._has_signed(operator, answer, digest):
-                    raise _NoShareError(f"{url}: {why}", operator)
+                    raise _NoShareError(f"{url}: {reason}", operator)
                 if answer.status == httpx.codes.NOT_FOUND:
-                    raise NotFoundError(why)
-                raise answer.retry_error(f"{url}: {why}") if answer.is_temporary else OperatorError(why)
+                    raise NotFoundError(reason)
+                raise answer.retry_error(f"{url}: {reason}") if answer.is_temporary else OperatorError(reason)
             parsed = read_json_as(answer.body, answer_type)
         except (ValueError, KeyError):
             if answer.is_temporary:
                 raise answer.retry_error(f"{url}: HTTP status {answer.status}") from None
             raise PeerError(f"{url}: not a valid key server response (HTTP status {answer.status})") from None
         if self._public_keys and not self._has_signed(parsed.operator, answer, digest):
-            why = f"the response is not signed with the configured key for key server {inert(parsed.operator)}"
-            raise PeerError(f"{url}: {why}")
+            reason = f"the response is not signed with the configured key for key server {inert(parsed.operator)}"
+            raise PeerError(f"{url}: {reason}")
         return parsed
 
     def _has_signed(self, operator: str, answer: HttpAnswer, digest: str) -> bool:
@@ -530,11 +545,11 @@ def _run(job: Coroutine[Any, Any, _R]) -> _R:
     return asyncio.run(job)
 
 
-def _refusal(few: str, polling: Polling[Any]) -> CmkmsError:
+def _refusal(shortfall: str, polling: Polling[Any]) -> CmkmsError:
     """Build the error for a failed query. If no key server responded, prefer the most common error."""
     errors = [*polling.errors.values()]
     if polling.answers or not errors:
-        return UnavailableError("; ".join([few, *sorted({str(error) for error in errors})]))
+        return UnavailableError("; ".join([shortfall, *sorted({str(error) for error in errors})]))
     commonest, count = Counter(str(error) for error in errors).most_common(1)[0]
     if count == 1 and all(isinstance(error, UnavailableError) for error in errors):
         return UnavailableError("; ".join(sorted(map(str, errors))))

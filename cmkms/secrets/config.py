@@ -74,7 +74,7 @@ def http_address(text: str) -> str:
     """Validate an HTTP URL and strip any trailing slash. Raises `ValueError` if it is invalid."""
     try:
         parts = urlsplit(text)
-        is_valid = parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0
+        is_valid = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
     except ValueError:
         is_valid = False
     if not is_valid:
@@ -142,7 +142,7 @@ class Service(Struct, frozen=True, dict=True):
     def digest(self) -> str:
         """A digest of the key servers, releases and token rules, for checking that all servers have the same file."""
         operators = [(server.id, server.url, server.public_key.hex()) for server in self.operators.values()]
-        releases = [release.statement().decode() for several in self.releases.values() for release in several]
+        releases = [release.statement().decode() for app_releases in self.releases.values() for release in app_releases]
         issuer = [self.tokens.issuer, self.tokens.audience] if self.tokens else []
         text = json.dumps([sorted(operators), sorted(releases), issuer, self.interval, self.recovery_key.hex()])
         return hashlib.sha256(text.encode()).hexdigest()[:16]
@@ -184,7 +184,8 @@ def _operators(content: _File, path: Path | None, chain_id: int) -> Mapping[str,
     operators = {}
     for server in content.operator:
         name = str(server.id)
-        if server.public_key is None and not (chain_id == DEV_CHAIN and is_local(server.url)):
+        may_use_trial_key = chain_id == DEV_CHAIN and is_local(server.url)
+        if server.public_key is None and not may_use_trial_key:
             raise ConfigError(
                 f"{path}: operator {name} has no public_key; `cmkms kms-server entry` prints it on that key server"
             )
@@ -201,34 +202,39 @@ def read_service(path: Path | None, chain_id: int, *, skip_unreadable: bool = Fa
     Without a file, the development chain defaults to three key servers and two applications. `skip_unreadable` accepts
     a developer's or an application's copy, which comes without the file of signed releases.
     """
-    content = read_table(path, _File) if path else _TRIAL if chain_id == DEV_CHAIN else _File()
+    defaults = _TRIAL if chain_id == DEV_CHAIN else _File()
+    content = read_table(path, _File) if path else defaults
     operators = _operators(content, path, chain_id)
     tokens = content.jwt
-    if tokens is not None and path is not None and "://" not in tokens.jwks:
-        tokens = tokens.model_copy(update={"jwks": str(path.parent / tokens.jwks)})
     releases = content.release
-    files = [path] if path else []
-    for file in files:
-        check_developers(releases, content.developers, file, all_signed=False)
-    signed = path.parent / content.releases if path and content.releases else None
-    unread = signed if signed and skip_unreadable and not os.access(signed, os.R_OK) else None
-    if signed and not unread:
-        files.append(signed)
-        more = read_table(signed, ReleaseFile).release
-        check_developers(more, content.developers, signed, all_signed=True)
-        releases += more
+    files = []
+    unread_file = None
+    if path:
+        files.append(path)
+        check_developers(releases, content.developers, path, all_signed=False)
+        if tokens is not None and "://" not in tokens.jwks:
+            tokens = tokens.model_copy(update={"jwks": str(path.parent / tokens.jwks)})
+    if path and content.releases:
+        signed_file = path.parent / content.releases
+        if skip_unreadable and not os.access(signed_file, os.R_OK):
+            unread_file = signed_file
+        else:
+            files.append(signed_file)
+            signed_releases = read_table(signed_file, ReleaseFile).release
+            check_developers(signed_releases, content.developers, signed_file, all_signed=True)
+            releases += signed_releases
     return Service(
-        operators,
-        by_application(releases, path, unambiguous=tokens is not None),
-        content.renew_seconds or _INTERVALS.get(chain_id, _INTERVALS[1]),
-        tokens,
-        tuple(address for network in content.trusted_proxies for address in _address_forms(network)),
-        content.recovery,
-        content.developers,
-        content.handed_over,
-        tuple(files),
-        tuple(warn_without_claims(releases)) if tokens else (),
-        unread_file=unread,
+        operators=operators,
+        releases=by_application(releases, path, unambiguous=tokens is not None),
+        interval=content.renew_seconds or _INTERVALS.get(chain_id, _INTERVALS[1]),
+        tokens=tokens,
+        trusted_proxies=tuple(address for network in content.trusted_proxies for address in _address_forms(network)),
+        recovery_key=content.recovery,
+        developers=content.developers,
+        handed_over=content.handed_over,
+        files=tuple(files),
+        warnings=tuple(warn_without_claims(releases)) if tokens else (),
+        unread_file=unread_file,
         is_trial=chain_id == DEV_CHAIN,
     )
 
@@ -246,5 +252,6 @@ def warn_without_claims(releases: Iterable[Release]) -> Iterator[str]:
 
 def _address_forms(network: IPv4Network | IPv6Network) -> list[str]:
     """Return a network and its IPv4-mapped form, which is how a dual-stack socket reports IPv4 clients."""
-    within = [f"::ffff:{network.network_address}/{96 + network.prefixlen}"] if network.version == 4 else []  # noqa: PLR2004
-    return [str(network), *within]
+    if isinstance(network, IPv6Network):
+        return [str(network)]
+    return [str(network), f"::ffff:{network.network_address}/{96 + network.prefixlen}"]

@@ -96,6 +96,7 @@ def key_part(share: Scalar, app_id: str) -> bytes:
 def fits(part: bytes, app_id: str, public: bytes) -> bool:
     """Return True if `part` was derived from the secret behind `public` (a public share or the master key)."""
     try:
+        # Check that e(part, generator) = e(H(app_id), public).
         return GT.pairing_check(
             [_point_of_g1(part), -_point_of(app_id)], [G2Point(), _point(G2.decode_element(public))]
         )
@@ -114,9 +115,9 @@ def agree(app_id: str, master_key: bytes) -> tuple[bytes, bytes]:
 
     The application recovers the secret with `agreed`. Raises `ValueError` if the master public key is invalid.
     """
-    chosen = _scalar(G2.random_scalar())
-    secret = GT.pairing(_point_of(app_id) * chosen, _point(G2.decode_element(master_key)))
-    return _element(G2Point() * chosen), bytes.fromhex(str(secret))
+    ephemeral = _scalar(G2.random_scalar())
+    secret = GT.pairing(_point_of(app_id) * ephemeral, _point(G2.decode_element(master_key)))
+    return _element(G2Point() * ephemeral), bytes.fromhex(str(secret))
 
 
 def agreed(app_key: bytes, public: bytes) -> bytes:
@@ -130,7 +131,8 @@ def agreed(app_key: bytes, public: bytes) -> bytes:
 def _point(element: Element) -> G2Point:
     point = _points.get(element)
     if point is None:
-        _cache(element, point := G2Point.from_compressed_bytes(element))
+        point = G2Point.from_compressed_bytes(element)
+        _cache(element, point)
     return point
 
 

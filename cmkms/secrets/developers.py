@@ -38,7 +38,8 @@ def accept_entry(
     if not _needs_approval(app_id, pinned, service):
         return service.developers.get(app_id, b""), listed
     # An unapproved file can withdraw all of the releases, but cannot change them.
-    return pinned, previous if listed else ()
+    releases = previous if listed else ()
+    return pinned, releases
 
 
 def _needs_approval(app_id: str, pinned: bytes, service: Service) -> bool:
@@ -74,7 +75,8 @@ class Developers:
             )
             if key:
                 developers[app] = key
-            if key != (listed_key := new.developers.get(app, b"")):
+            listed_key = new.developers.get(app, b"")
+            if key != listed_key:
                 unapproved[app] = listed_key
             if app in releases:
                 releases[app] = accepted
@@ -88,9 +90,12 @@ class Developers:
     def accept(self, app_id: str, key: bytes) -> None:
         """Pin `key` for an application. An empty key removes the need for signatures. May raise `CmkmsError`."""
         accepted = self._read()
-        if not accepted.pop(app_id, key):
+        any_key = accepted.pop(app_id, key)  # the pinned key, or else the new one
+        if not any_key:
             raise OperatorError(f"{app_id} has no developer key, here or in the configuration file; check the name")
-        self._write(accepted | ({app_id: key} if key else {}))
+        if key:
+            accepted[app_id] = key
+        self._write(accepted)
 
     def _read(self) -> dict[str, bytes]:
         try:

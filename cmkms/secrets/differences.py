@@ -37,21 +37,25 @@ def changes(old: Service, new: Service) -> Iterator[Difference]:
     for difference in differences("the developer key for", old.developers, new.developers):
         yield replace(difference, is_developer_key=True)
     for app in sorted({*old.releases, *new.releases}):
-        there, here = (by_image(some.releases.get(app, ())) for some in (old, new))
-        yield from differences(f"{app}: the release for", there, here)
+        old_releases = by_image(old.releases.get(app, ()))
+        new_releases = by_image(new.releases.get(app, ()))
+        yield from differences(f"{app}: the release for", old_releases, new_releases)
     settings: tuple[tuple[str, object, object], ...] = (
         ("the token issuer", old.tokens, new.tokens),
         ("the recovery key", old.recovery_key, new.recovery_key),
         ("the resharing interval", old.interval, new.interval),
         ("the trusted proxies", old.trusted_proxies, new.trusted_proxies),
     )
-    for what, before, after in settings:
+    for subject, before, after in settings:
         if before != after:
-            yield Difference(what, Edit.CHANGED)
+            yield Difference(subject, Edit.CHANGED)
 
 
-def differences(what: str, old: Mapping[str, object], new: Mapping[str, object]) -> Iterator[Difference]:
+def differences(subject: str, old: Mapping[str, object], new: Mapping[str, object]) -> Iterator[Difference]:
     for name in sorted({*old, *new}):
-        if old.get(name) != new.get(name):
-            edit = Edit.ADDED if name not in old else Edit.REMOVED if name not in new else Edit.CHANGED
-            yield Difference(f"{what} {name}", edit)
+        if name not in old:
+            yield Difference(f"{subject} {name}", Edit.ADDED)
+        elif name not in new:
+            yield Difference(f"{subject} {name}", Edit.REMOVED)
+        elif old[name] != new[name]:
+            yield Difference(f"{subject} {name}", Edit.CHANGED)

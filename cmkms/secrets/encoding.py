@@ -42,8 +42,8 @@ def decoded(decode: Callable[[str], bytes], text: object) -> bytes:
 
 def image_digest(text: str) -> str:
     """Normalize an image digest to the form that registries use: `sha256:` followed by lowercase hex."""
-    found = _SHA256.fullmatch(text.strip().lower())
-    return f"sha256:{found[1]}" if found else text
+    match = _SHA256.fullmatch(text.strip().lower())
+    return f"sha256:{match[1]}" if match else text
 
 
 def digest_of(value: object) -> str:

@@ -36,9 +36,9 @@ def read_environment(data: bytes) -> dict[str, str]:
         text = normalize_utf8(data).decode()
     except ValueError:
         raise OperatorError("the secrets are not UTF-8 text, which environment variables must be") from None
-    found = _from_json(text) if _is_json(text) else _from_lines(text)
-    check_variables(found)
-    return found
+    variables = _from_json(text) if _is_json(text) else _from_lines(text)
+    check_variables(variables)
+    return variables
 
 
 def resembles_variables(data: bytes, names: Iterable[str]) -> bool:
@@ -51,7 +51,7 @@ def resembles_variables(data: bytes, names: Iterable[str]) -> bool:
             return not any(isinstance(value, dict | list) for value in read_json(text).values())
         except ValueError:
             return True
-    lines = [line for line in text.splitlines() if line.strip()[:1] not in {"", "#", ";"}]
+    lines = [line for line in text.splitlines() if line.strip() and not line.lstrip().startswith(("#", ";"))]
     prefixes = tuple(names)
     if lines and _OTHER_FORMAT.match(lines[0]):
         return False
@@ -68,18 +68,25 @@ def warn_about_references(data: bytes) -> list[str]:
         text = normalize_utf8(data).decode()
     except OperatorError:
         return []
+    if _is_json(text):
+        return []
     places = [
         f"{_shown(line.key)} (line {_line_number(line)})"
-        for line in (() if _is_json(text) else parse_stream(StringIO(text)))
-        if line.key
-        and not _SINGLE_QUOTED.match(line.original.string)
-        and any(not found["bare"] or found["bare"] in variables for found in _REFERENCE.finditer(line.value or ""))
+        for line in parse_stream(StringIO(text))
+        if line.key and _has_reference(line, variables)
     ]
     warning = (
         f"references such as ${{NAME}} are not expanded, so the application gets them literally in {', '.join(places)}"
         "; write out each value, or put it in single quotes if that is intended"
     )
     return [warning] if places else []
+
+
+def _has_reference(line: Binding, variables: Mapping[str, str]) -> bool:
+    if _SINGLE_QUOTED.match(line.original.string):
+        return False
+    references = _REFERENCE.finditer(line.value or "")
+    return any(not reference["bare"] or reference["bare"] in variables for reference in references)
 
 
 def check_variables(variables: Mapping[str, str]) -> None:
@@ -109,7 +116,8 @@ def _shown(name: str) -> str:
 def _line_number(line: Binding) -> int:
     """Return the line on which a variable starts. The parser counts any blank lines before it as part of it."""
     text = line.original.string
-    return line.original.line + len(_LINE_BREAK.findall(text.removesuffix(text.lstrip())))
+    leading_whitespace = text.removesuffix(text.lstrip())
+    return line.original.line + len(_LINE_BREAK.findall(leading_whitespace))
 
 
 def _is_json(text: str) -> bool:
@@ -118,19 +126,20 @@ def _is_json(text: str) -> bool:
 
 def _from_json(text: str) -> dict[str, str]:
     try:
-        found = read_json(text)
+        document = read_json(text)
     except ValueError:
-        found = None
-    if not isinstance(found, dict) or not all(isinstance(value, _PLAIN) for value in found.values()):
+        document = None
+    if not isinstance(document, dict) or not all(isinstance(value, _PLAIN) for value in document.values()):
         raise OperatorError("the secrets start with { but are not a JSON object of strings")
-    return {name: value if isinstance(value, str) else json.dumps(value) for name, value in found.items()}
+    return {name: value if isinstance(value, str) else json.dumps(value) for name, value in document.items()}
 
 
 def _from_lines(text: str) -> dict[str, str]:
-    found = dict[str, str]()
+    variables = dict[str, str]()
     for line in parse_stream(StringIO(text)):
-        if line.error or (line.key is not None and line.value is None):
+        lacks_value = line.key is not None and line.value is None
+        if line.error or lacks_value:
             raise OperatorError(f"line {_line_number(line)} of the secrets is not in NAME=VALUE form")
         if line.key:
-            found[line.key] = line.value or ""
-    return found
+            variables[line.key] = line.value or ""
+    return variables

@@ -28,8 +28,8 @@ _TIME_DIGITS: Final = 4
 class BusyError(UnavailableError):
     """A server is busy, and has asked us to retry after `seconds`."""
 
-    def __init__(self, why: str, seconds: float) -> None:
-        super().__init__(why)
+    def __init__(self, reason: str, seconds: float) -> None:
+        super().__init__(reason)
         self.seconds = seconds
 
 
@@ -48,11 +48,11 @@ class HttpAnswer(Struct, frozen=True):
         """Return True if the key server with this key signed the response to the request with this nonce."""
         return verify(key, signed_reply(self.body, nonce), decoded(from_base64, self.headers.get(SIGNATURE_HEADER)))
 
-    def retry_error(self, why: str) -> UnavailableError:
+    def retry_error(self, reason: str) -> UnavailableError:
         """Return the error for a temporary failure, including the server's `Retry-After` if it sent one."""
-        after = self.headers.get("retry-after", "")
-        is_time = after.isdecimal() and len(after) <= _TIME_DIGITS
-        return BusyError(why, max(1, int(after))) if is_time else UnavailableError(why)
+        retry_after = self.headers.get("retry-after", "")
+        is_seconds = retry_after.isdecimal() and len(retry_after) <= _TIME_DIGITS
+        return BusyError(reason, max(1, int(retry_after))) if is_seconds else UnavailableError(reason)
 
 
 def new_http(ca_file: Path | None = None, *, proxies: bool = False) -> httpx.AsyncClient:
@@ -77,8 +77,8 @@ def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
         if ca_file is not None:
             context.load_verify_locations(ca_file)
     except (OSError, ssl.SSLError) as error:
-        why = error.strerror or "it contains no PEM certificate"
-        raise ConfigError(f"cannot use --ca-file {ca_file}: {why}") from None
+        reason = error.strerror or "it contains no PEM certificate"
+        raise ConfigError(f"cannot use --ca-file {ca_file}: {reason}") from None
     return context
 
 

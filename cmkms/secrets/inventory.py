@@ -54,9 +54,13 @@ class ReleaseOutline(Struct, frozen=True):
 
     @classmethod
     def of(cls, release: Release) -> Self:
-        names = frozenset(release.public_env)
-        keys = frozenset(release.keys)
-        return cls(release.image_digest, bool(release.encrypted_env), names, keys, release.claims)
+        return cls(
+            image_digest=release.image_digest,
+            has_secrets=bool(release.encrypted_env),
+            public_names=frozenset(release.public_env),
+            keys=frozenset(release.keys),
+            claims=release.claims,
+        )
 
 
 class Inventory(Struct, frozen=True):
@@ -103,4 +107,5 @@ class InventoryAnswer(Struct, frozen=True):
 
     @property
     def common(self) -> object:
-        return self.inventory.served, self.inventory.log and self.inventory.log.version
+        version = self.inventory.log.version if self.inventory.log else None
+        return self.inventory.served, version

@@ -46,12 +46,13 @@ class Polling(Generic[_T]):
         tasks = [asyncio.create_task(self._ask_one(url, decide)) for url in self._urls]
         try:
             for answered in asyncio.as_completed(tasks, timeout=self._timeout):
-                if (found := await answered) or self._is_final():
-                    return found
+                result = await answered
+                if result or self._is_final():
+                    return result
         except TimeoutError:
             silent = {*self._urls} - {*self.answers, *self.errors}
-            why = f"no response within {self._timeout:g} s"
-            self.errors |= {url: UnavailableError(f"{url}: {why}") for url in silent}
+            reason = f"no response within {self._timeout:g} s"
+            self.errors |= {url: UnavailableError(f"{url}: {reason}") for url in silent}
             return decide(self.answers)  # The last response may have only just arrived.
         finally:
             for task in tasks:
@@ -74,18 +75,21 @@ class Polling(Generic[_T]):
                 self.answers.pop(url, None)
                 self.errors[url] = error
                 if isinstance(error, PeerError):
-                    break
-            if found := decide(self.answers):
-                return found
+                    break  # A retry cannot fix an invalid or unauthenticated response.
+            if result := decide(self.answers):
+                return result
             if not self._is_final():
                 await asyncio.sleep(next(pauses))
         return None
 
     def _is_final(self) -> bool:
-        """Return True if retries cannot change the outcome. Servers disagree during a resharing or config rollout."""
-        errors = [error for error in self.errors.values() if not isinstance(error, PeerError)]
-        is_complete = len(self.answers) + len(self.errors) == len(self._urls)
-        common = [answer.common for answer in self.answers.values()]
-        if common:
-            return is_complete and not errors and all(what == common[0] for what in common)
-        return is_complete and not any(isinstance(error, UnavailableError) for error in errors)
+        """Return True if retries cannot change the result. Servers disagree during a resharing or config rollout."""
+        if len(self.answers) + len(self.errors) != len(self._urls):
+            return False
+        retried_errors = [error for error in self.errors.values() if not isinstance(error, PeerError)]
+        if not self.answers:
+            return not any(isinstance(error, UnavailableError) for error in retried_errors)
+        if retried_errors:
+            return False
+        first, *others = (answer.common for answer in self.answers.values())
+        return all(other == first for other in others)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from itertools import accumulate, pairwise
+from itertools import pairwise
 from typing import Annotated, Final, Self
 from urllib.parse import quote
 
@@ -57,10 +57,10 @@ class Publication(Struct, frozen=True, dict=True):
     @cached_property
     def parsed(self) -> tuple[Release, ...]:
         """The releases. Raises `ConfigError` if they are invalid."""
-        found = read_text(self.releases, ReleaseFile, "releases file").release
-        if any(release.app_id != self.app_id for release in found):
+        releases = read_text(self.releases, ReleaseFile, "releases file").release
+        if any(release.app_id != self.app_id for release in releases):
             raise ConfigError(f"releases file: all releases must be for {self.app_id}")
-        return found
+        return releases
 
     def is_signed_by(self, key: bytes) -> bool:
         signed = signed_fields("cmkms releases", self.app_id, self.number, self.releases)
@@ -134,6 +134,7 @@ class Revocation(Struct, frozen=True):
 
     def is_signed_by(self, key: bytes, app_id: str) -> bool:
         signed = self.statement.encode()
+        # The statement is a JSON array, whose first two items must be the purpose and this application.
         prefix = signed_fields("cmkms release", app_id).removesuffix(b"]")
         return signed.startswith(prefix) and verify(key, signed, self.signature)
 
@@ -182,7 +183,7 @@ def build_log(signers: Mapping[Publication, str], known: Iterable[ReleaseChange]
             the same number, the last one counts.
     """
     # Developers who publish at the same time may pick the same number, and all servers must choose the same winner.
-    ranked = sorted(signers, key=lambda one: (one.number, one.releases, one.signature))
+    ranked = sorted(signers, key=lambda publication: (publication.number, publication.releases, publication.signature))
     publications = {publication.number: publication for publication in ranked}
     *earlier, newest = publications.values()
     changes = {change.number: change for change in known if 0 < change.number <= newest.number}
@@ -190,11 +191,24 @@ def build_log(signers: Mapping[Publication, str], known: Iterable[ReleaseChange]
     for previous, number in pairwise([0, *sorted({*changes, *publications})]):
         if publication := publications.get(number):
             after = by_image(publication.parsed)
-            is_comparable = previous in publications or not previous or number not in changes
-            what = differences("the release for", before, after) if is_comparable else changes[number].what
-            changes[number] = ReleaseChange(number, signers[publication], tuple(map(str, what)))
+            is_first = previous == 0
+            is_comparable = is_first or previous in publications
+            if is_comparable or number not in changes:
+                edits = tuple(map(str, differences("the release for", before, after)))
+            else:
+                edits = changes[number].what
+            changes[number] = ReleaseChange(number, signers[publication], edits)
             before = after
-    sizes = accumulate(len(msgspec.json.encode(publication)) for publication in reversed(earlier[-_MAX_EARLIER:]))
-    kept = sum(size <= _MAX_EARLIER_BYTES for size in sizes)
     history = tuple(changes[number] for number in sorted(changes)[-_MAX_CHANGES:])
-    return PublicationLog(newest, history, tuple(earlier[len(earlier) - kept :]))
+    return PublicationLog(newest, history, _newest_that_fit(earlier))
+
+
+def _newest_that_fit(superseded: list[Publication]) -> tuple[Publication, ...]:
+    kept = list[Publication]()
+    total_bytes = 0
+    for publication in reversed(superseded[-_MAX_EARLIER:]):
+        total_bytes += len(msgspec.json.encode(publication))
+        if total_bytes > _MAX_EARLIER_BYTES:
+            break
+        kept.insert(0, publication)
+    return tuple(kept)

@@ -53,24 +53,24 @@ async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) ->
             answer = await fetch(http, "POST", url, max_bytes=_MAX_ANSWER_BYTES, seconds=_ANSWER_SECONDS, json=request)
             return read_listing(read_json(answer.body))
         except (CmkmsError, ValueError) as error:
-            why = str(error) if isinstance(error, CmkmsError) else f"{url}: the response is not JSON"
-            return UnavailableError(why.replace(url, _host(url)))
+            reason = str(error) if isinstance(error, CmkmsError) else f"{url}: the response is not JSON"
+            return UnavailableError(reason.replace(url, _host(url)))
 
     answers = await asyncio.gather(*map(ask, urls))
     listings = [answer for answer in answers if not isinstance(answer, UnavailableError)]
     for listing in listings:
         if 2 * listings.count(listing) > len(urls):
             return listing
-    why = Counter(str(answer) for answer in answers if isinstance(answer, UnavailableError)).most_common(1)
-    raise UnavailableError(
-        why[0][0] if why else (f"{', '.join(map(_host, urls))}: the endpoints disagree on the list of key servers")
-    )
+    if errors := Counter(str(answer) for answer in answers if isinstance(answer, UnavailableError)):
+        commonest, _ = errors.most_common(1)[0]
+        raise UnavailableError(commonest)
+    raise UnavailableError(f"{', '.join(map(_host, urls))}: the endpoints disagree on the list of key servers")
 
 
 def _host(url: str) -> str:
     """Return only a URL's scheme and host, because the rest may contain a provider's API key."""
-    found = re.match(r"(\w+://)(?:[^/?#]*@)?([^/?#]+)", url)
-    return found[1] + found[2] if found else "--rpc-url"
+    match = re.match(r"(\w+://)(?:[^/?#]*@)?([^/?#]+)", url)
+    return match[1] + match[2] if match else "--rpc-url"
 
 
 def read_listing(answer: Any) -> Mapping[str, Operator]:
@@ -85,7 +85,8 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
             raise UnavailableError(f"the registry lists {count} key servers; expected 1 to {_MAX_SERVERS}")
         # In the Solidity ABI, the count is followed by the entries' offsets, which are relative to this position.
         start += _WORD
-        operators = [_operator(data, start + _number(data, start + _WORD * index)) for index in range(count)]
+        offsets = [_number(data, start + _WORD * index) for index in range(count)]
+        operators = [_operator(data, start + offset) for offset in offsets]
     except (ValueError, KeyError, TypeError, AttributeError):
         raise UnavailableError(
             "the registry did not return a list of key servers; check that --registry is a contract that implements "
@@ -99,11 +100,13 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
 
 def _operator(data: bytes, at: int) -> Operator:
     """Decode a `(uint256 id, string url, bytes32 publicKey)` tuple."""
-    text = at + _number(data, at + _WORD)
-    url = _bytes(data, text + _WORD, _number(data, text)).decode()
+    # The second word is the offset of the URL, which is stored as a length followed by the text.
+    url_at = at + _number(data, at + _WORD)
+    url = _bytes(data, url_at + _WORD, size=_number(data, url_at)).decode()
     if not url.startswith(("http://", "https://")):
         raise ValueError("not an HTTP URL")
-    return Operator(str(_number(data, at)), url.rstrip("/"), _bytes(data, at + 2 * _WORD, _WORD))
+    public_key = _bytes(data, at + 2 * _WORD, size=_WORD)
+    return Operator(id=str(_number(data, at)), url=url.rstrip("/"), public_key=public_key)
 
 
 def _number(data: bytes, at: int) -> int:
@@ -114,7 +117,7 @@ def _number(data: bytes, at: int) -> int:
 
 
 def _bytes(data: bytes, at: int, size: int) -> bytes:
-    found = data[at : at + size]
-    if len(found) != size:
+    chunk = data[at : at + size]
+    if len(chunk) != size:
         raise ValueError("truncated data")
-    return found
+    return chunk

@@ -68,10 +68,10 @@ class Release(Table):
     @cached_property
     def summary(self) -> ReleaseSummary:
         return ReleaseSummary(
-            digest_of([self.app_id, self.image_digest]),
-            tuple(to_base64(key)[:_KEY_PREFIX] for key in self.keys),
-            digest_of([self.image_digest, self.claims]) if self.claims else "",
-            digest_of([self.image_digest, self.encrypted_env, self.public_env]),
+            image_id=digest_of([self.app_id, self.image_digest]),
+            keys=tuple(to_base64(key)[:_KEY_PREFIX] for key in self.keys),
+            claims=digest_of([self.image_digest, self.claims]) if self.claims else "",
+            secrets=digest_of([self.image_digest, self.encrypted_env, self.public_env]),
         )
 
 
@@ -94,20 +94,20 @@ def by_application(
         ConfigError: If an application has two releases for one image or, with `unambiguous`, if one attestation would
             match two applications.
     """
-    found = dict[str, tuple[Release, ...]]()
+    grouped = dict[str, tuple[Release, ...]]()
     owners = dict[str, str]()
     for release in releases:
-        others = found.get(release.app_id, ())
+        others = grouped.get(release.app_id, ())
         if any(release.image_digest == other.image_digest for other in others):
             raise ConfigError(f"{path}: two releases of {release.app_id} have the same image_digest")
-        found[release.app_id] = (*others, release)
+        grouped[release.app_id] = (*others, release)
         attested = json.dumps([release.image_digest, release.claims], sort_keys=True)
-        if unambiguous and owners.setdefault(attested, release.app_id) != release.app_id:
+        owner = owners.setdefault(attested, release.app_id)
+        if unambiguous and owner != release.app_id:
             raise ConfigError(
-                f"{path}: {owners[attested]} and {release.app_id} have the same image_digest, so their claims must "
-                "differ"
+                f"{path}: {owner} and {release.app_id} have the same image_digest, so their claims must differ"
             )
-    return found
+    return grouped
 
 
 def check_developers(
@@ -134,7 +134,8 @@ def sign_releases(path: Path, key: bytes) -> str:
 
 def with_values(text: str, name: str, values: Sequence[str]) -> str:
     """Set the string field `name` of each release in `text` to the corresponding value. May raise `ConfigError`."""
-    head, *tables = re.split(r"(?m)^(?=\[\[release\]\])", re.sub(rf"(?m)^{name} *=.*\n", "", text))
+    without_field = re.sub(rf"(?m)^{name} *=.*\n", "", text)
+    head, *tables = re.split(r"(?m)^(?=\[\[release\]\])", without_field)
     if len(tables) != len(values):
         raise ConfigError("releases file: each release must start with a [[release]] line")
     for number, value in enumerate(values):

@@ -64,13 +64,14 @@ def _is_undecryptable(release: Release) -> bool:
 def prepare_secrets(env: bytes, key: bytes) -> PreparedSecrets:
     """Prepare a file for publication. Anything other than variables is left exactly as it is."""
     if _BASE64.fullmatch(env):
-        return PreparedSecrets(env, "", [])
+        return PreparedSecrets(env, comment="", warnings=[])
     try:
         names = sorted(read_environment(env))
     except OperatorError as error:
         effect = "`cmkms kms-client run` will fail, so the application must parse the secrets itself"
-        return PreparedSecrets(env, "", [f"--env: {error}; {effect}"], error)
-    comment = f"{_NAMES_PREFIX}{to_base64(_box(key).encrypt(json.dumps(names).encode()))}\n"
+        return PreparedSecrets(env, comment="", warnings=[f"--env: {error}; {effect}"], syntax_error=error)
+    sealed_names = _box(key).encrypt(json.dumps(names).encode())
+    comment = f"{_NAMES_PREFIX}{to_base64(sealed_names)}\n"
     # Clients in other languages do not expect a byte order mark.
     return PreparedSecrets(normalize_utf8(env), comment, warn_about_references(env))
 
@@ -83,7 +84,9 @@ def refuse_malformed(secrets: PreparedSecrets, current: Inventory, key: bytes) -
     if log is None or not log.newest.releases.startswith(_NAMES_PREFIX):
         return
     names = _secret_names(log.newest.releases, key)  # None if a former developer listed them.
-    if names != frozenset() and resembles_variables(secrets.content, names or ()):
+    if names == frozenset():
+        return  # The current publication has no variables to lose.
+    if resembles_variables(secrets.content, names or ()):
         raise OperatorError(
             f"--env: {secrets.syntax_error}, so `cmkms kms-client run` would fail. Nothing was published; correct the "
             "file. If the application now parses another format, omit --env and set encrypted_env to the output of "
@@ -112,8 +115,8 @@ def review(text: str, current: Inventory | None, key: bytes) -> Iterator[str]:
     """
     releases = read_releases(text)
     new_names = _secret_names(text, key)
-    if defect := next(find_defects(filter(_is_undecryptable, releases)), None):
-        raise OperatorError(defect)
+    if undecryptable := [release for release in releases if _is_undecryptable(release)]:
+        raise OperatorError(next(find_defects(undecryptable)))
     yield from find_defects(releases)
     if new_names == frozenset():
         if current is None or _may_have_variables(current, releases[0], key):
@@ -121,7 +124,9 @@ def review(text: str, current: Inventory | None, key: bytes) -> Iterator[str]:
         yield "--env: the file defines no variables"
     if current is None:
         yield "the key servers run an earlier version of cmkms, so what this publication removes cannot be shown"
-        yield from (f"image {one.image_digest} will get no secrets" for one in releases if not one.encrypted_env)
+        for release in releases:
+            if not release.encrypted_env:
+                yield f"image {release.image_digest} will get no secrets"
     else:
         yield from _compare(current, releases, new_names, key)
 
@@ -129,11 +134,11 @@ def review(text: str, current: Inventory | None, key: bytes) -> Iterator[str]:
 def _may_have_variables(current: Inventory, empty: Release, key: bytes) -> bool:
     """Return True if the release `empty`, which was made from a file without variables, may replace some."""
     if current.log is None:
-        return any(one.has_secrets for one in current.served)
+        return any(release.has_secrets for release in current.served)
     if (names := _secret_names(current.log.newest.releases, key)) is not None:
         return bool(names)
     # Earlier releases listed no names, but the same file gives a ciphertext of the same length.
-    return any(len(one.encrypted_env) not in {0, len(empty.encrypted_env)} for one in current.log.newest.parsed)
+    return any(len(release.encrypted_env) not in {0, len(empty.encrypted_env)} for release in current.log.newest.parsed)
 
 
 def _compare(
@@ -142,8 +147,7 @@ def _compare(
     served = {outline.image_digest: outline for outline in current.served}
     images = by_image(releases)
     yield from (f"image {image} will no longer get its secrets" for image in served if image not in images)
-    old_names = _secret_names(current.log.newest.releases, key) if current.log else None
-    has_secrets = any(one.encrypted_env for one in releases)
+    has_secrets = any(release.encrypted_env for release in releases)
     for image, release in images.items():
         if not release.keys and current.methods == {"challenge"}:
             yield f"image {image} cannot authenticate: its release has no keys, and the key servers accept no tokens"
@@ -151,16 +155,20 @@ def _compare(
         if current.served:
             old = served.get(image, current.served[-1])
             is_omitted = "encrypted_env" not in release.model_fields_set
-            if old.has_secrets and is_omitted and (image in served or not has_secrets):
+            # A new image may go without secrets, provided that another release in the publication has some.
+            needs_secrets = old.has_secrets and (image in served or not has_secrets)
+            if needs_secrets and is_omitted:
                 raise OperatorError(
                     f"{release.app_id} has secrets, but image {image} would start without them. Pass them with --env "
                     f"FILE; {_WITHOUT_SECRETS}"
                 )
             yield from _losses(old, release, new_names or frozenset())
+    old_names = _secret_names(current.log.newest.releases, key) if current.log else None
     if old_names is not None and new_names is not None:
-        if removed := {name for one in releases for name in old_names - new_names if name not in one.public_env}:
+        dropped = old_names - new_names
+        if removed := {name for name in dropped if any(name not in release.public_env for release in releases)}:
             yield f"these secrets will be removed: {_listed(removed)}"
-    elif any(one.has_secrets for one in current.served) and has_secrets:
+    elif has_secrets and any(outline.has_secrets for outline in current.served):
         yield (
             f"all secrets will be replaced by {_listed(new_names) if new_names else 'the new ones'}; removed "
             "ones can be named only if both publications pass variables to --env and use the same developer key"

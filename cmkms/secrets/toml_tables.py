@@ -20,7 +20,7 @@ _KEY_BYTES: Final = 32
 _SIGNATURE_BYTES: Final = 64
 
 
-_WHY: Final = {
+_MESSAGES: Final = {
     "extra_forbidden": "unknown key",
     "missing": "required key is missing",
     "tuple_type": "expected a list in [ ], or repeated tables that each start with [[ ]]",
@@ -76,11 +76,11 @@ def read_text(text: str, form: type[_T], path: str) -> _T:
     try:
         return form.model_validate(read_toml(text))
     except ValidationError as error:
-        first = error.errors(include_input=False, include_url=False)[0]
+        first_error = error.errors(include_input=False, include_url=False)[0]
         where = ", ".join(
-            f"entry {part + 1}" if isinstance(part, int) else excerpt(redact(part)) for part in first["loc"]
+            f"entry {part + 1}" if isinstance(part, int) else excerpt(redact(part)) for part in first_error["loc"]
         )
-        why = _WHY.get(first["type"], first["msg"].removeprefix("Value error, "))
-        raise ConfigError(f"{path}: {where}: {why}") from None
+        reason = _MESSAGES.get(first_error["type"], first_error["msg"].removeprefix("Value error, "))
+        raise ConfigError(f"{path}: {where}: {reason}") from None
     except ValueError as error:
         raise ConfigError(f"{path}: {error}") from None

@@ -109,8 +109,8 @@ class _BusyError(ProofError):
 class _NoShareError(ProofError):
     """This key server has no share of the master key. Unlike other errors, this response is signed."""
 
-    def __init__(self, why: str, rsa_digest: str) -> None:
-        super().__init__(503, why)
+    def __init__(self, reason: str, rsa_digest: str) -> None:
+        super().__init__(503, reason)
         self.rsa_digest = rsa_digest
 
 
@@ -161,12 +161,13 @@ class _Routes:
         self._refusals = RepeatFilter()
         self._template, self._headers = load_template(Path(__file__).with_name("page.html"))
         self._lock = asyncio.Lock()
-        self._overload = _RateLimit(RATE, 0)
+        self._overload = _RateLimit(RATE, burst=0)
         """A limiter with no burst, so it refuses every request and staggers the retry times."""
 
     def all(self) -> list[Route]:
-        applications, everybody = (_RateLimit(self._rate, self._burst) for _ in range(2))
-        key_servers = _RateLimit(500, 1000)
+        applications = _RateLimit(self._rate, self._burst)
+        everybody = _RateLimit(self._rate, self._burst)
+        key_servers = _RateLimit(rate=500, burst=1000)
         return [
             Route("/secrets", self._limited(applications, self.secrets), methods=["POST"]),
             Route("/app/sign", self._limited(applications, self.app_sign), methods=["POST"]),
@@ -197,7 +198,7 @@ class _Routes:
         async with self._lock:
             await asyncio.sleep(0)  # Let the event loop send the previous response.
             if time.monotonic() - request.state.since > _QUEUE_SECONDS:
-                self._overload.take("")
+                self._overload.take(address="")  # This always raises `_BusyError`.
             with self._explaining_revocation(app_id):
                 yield
 
@@ -213,16 +214,16 @@ class _Routes:
                     raise ProofError(error.status, f"{error}: {access.describe()}") from None
             raise
 
-    def _limited(self, rate: _RateLimit, answer: Callable[[Request], Awaitable[Response]]) -> Callable[..., Any]:
+    def _limited(self, limiter: _RateLimit, handler: Callable[[Request], Awaitable[Response]]) -> Callable[..., Any]:
         async def limited(request: Request) -> Response:
             try:
-                rate.take(_address(request))
+                limiter.take(_address(request))
             except _BusyError:
                 # Drain the body, because a client that cannot finish sending its request may never see our response.
                 await _body(request, _MAX_BODY_BYTES)
                 raise
             try:
-                response = await answer(request)
+                response = await handler(request)
             except RecursionError:
                 raise ProofError(400, "the request is nested too deeply") from None
             self._metrics.count(request.scope["path"], response.status_code)
@@ -254,12 +255,13 @@ class _Routes:
         return self._reply(answer, sealing.digest)
 
     async def app_sign(self, request: Request) -> Response:
-        eigenx.check_signed(body := await _body(request, _MAX_BODY_BYTES))
+        body = await _body(request, _MAX_BODY_BYTES)
+        eigenx.check_signed(body)
         query = _read(_SignRequest, body)
         async with self._turn(request, query.app_id):
             sealing = SealingKey(query.rsa_pubkey_tmp)
             releases = self._releases(query.app_id)
-            release = check_challenge(releases, "", query.attest_time, sealing, query)
+            release = check_challenge(releases, digest="", at=query.attest_time, sealing=sealing, signed=query)
         part = self._part(release, sealing)
         _log.info("issued a partial key", app=release.app_id, proof=query.public_key, address=_address(request))
         return self._reply(part, sealing.digest)
@@ -268,22 +270,25 @@ class _Routes:
         releases = self._server.published.releases(app_id, self._server.service)
         if not releases:
             # In development mode, the application should keep retrying until its secrets have been encrypted.
-            is_pending = self._server.chain_id == DEV_CHAIN and not self._server.service.releases
-            is_pending &= app_id not in self._server.published.logs
+            is_unconfigured = not self._server.service.releases and app_id not in self._server.published.logs
+            is_pending = self._server.chain_id == DEV_CHAIN and is_unconfigured
             raise ProofError(503 if is_pending else 404, f"app_id: no release found for {app_id}")
         return releases
 
-    def _current(self, rsa_digest: str = "") -> Answers:
+    def _require_share(self, rsa_digest: str = "") -> Answers:
         """Return the responses for the current share, or raise `ProofError` if this server has none."""
         master = self._server.master
         if (answers := master.answers) is None:
-            why = master.loss or master.why or "it should receive one shortly"
-            raise _NoShareError(f"key server {self._server.id} has no share of the master key yet: {why}", rsa_digest)
+            reason = master.loss or master.why or "it should receive one shortly"
+            raise _NoShareError(
+                f"key server {self._server.id} has no share of the master key yet: {reason}", rsa_digest
+            )
         return answers
 
-    def _part(self, release: Release, sealing: SealingKey, write: Callable[[bytes], bytes] = bytes) -> dict[str, Any]:
-        answers = self._current(sealing.digest)
-        return {"encrypted_partial_sig": sealing.seal(write(answers.part(release.app_id)))} | answers.common
+    def _part(self, release: Release, sealing: SealingKey, encode: Callable[[bytes], bytes] = bytes) -> dict[str, Any]:
+        answers = self._require_share(sealing.digest)
+        partial_key = encode(answers.part(release.app_id))
+        return {"encrypted_partial_sig": sealing.seal(partial_key)} | answers.common
 
     def _reply(self, body: object, rsa_digest: str = "", status: int = 200) -> Response:
         data = msgspec.json.encode(body)
@@ -294,15 +299,15 @@ class _Routes:
     # --------------------------------------------------------------------------------------------------- for developers
 
     async def publish(self, request: Request) -> Response:
-        new = _read(Publication, await _body(request, MAX_PUBLICATION_BYTES))
+        publication = _read(Publication, await _body(request, MAX_PUBLICATION_BYTES))
         try:
-            if self._server.published.accept(new, self._server.service):
-                _log.info("a developer has changed the releases", app=new.app_id, number=new.number)
+            if self._server.published.accept(publication, self._server.service):
+                _log.info("a developer has changed the releases", app=publication.app_id, number=publication.number)
         except OperatorError as error:
             raise ProofError(403, str(error)) from None
         except CmkmsError as error:
             raise ProofError(503, str(error)) from None
-        return self._reply({"operator": self._server.id, "number": new.number})
+        return self._reply({"operator": self._server.id, "number": publication.number})
 
     async def inventory(self, request: Request) -> Response:
         query = _read(InventoryRequest, await _body(request, _MAX_BODY_BYTES))
@@ -322,11 +327,11 @@ class _Routes:
         revoked = log if log and log.revocation else None
         methods = {"challenge": True, "jwt": service.tokens is not None, "none": self._server.chain_id == DEV_CHAIN}
         inventory = Inventory(
-            {} if app_id else {app: one.digest for app, one in published.logs.items()},
-            None if revoked else log,
-            tuple(map(ReleaseOutline.of, published.releases(app_id, service))),
-            frozenset(method for method, is_accepted in methods.items() if is_accepted),
-            revoked,
+            digests={} if app_id else {app: app_log.digest for app, app_log in published.logs.items()},
+            log=None if revoked else log,
+            served=tuple(map(ReleaseOutline.of, published.releases(app_id, service))),
+            methods=frozenset(method for method, is_accepted in methods.items() if is_accepted),
+            revoked=revoked,
         )
         return self._reply({"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce)
 
@@ -343,20 +348,20 @@ class _Routes:
         service = self._server.service
         published = self._server.published
         apps = {app: published.access(app, service) for app in dict.fromkeys(query.apps)}
-        revoked = sum(bool(log.revocation) for log in published.logs.values())
-        return self._reply(AccessReport(self._server.id, apps, len(service.applications), revoked), query.nonce)
+        revoked = [log for log in published.logs.values() if log.revocation]
+        report = AccessReport(self._server.id, apps, configured=len(service.applications), revoked=len(revoked))
+        return self._reply(report, query.nonce)
 
     async def pubkey(self, _request: Request) -> Response:
-        answers = self._current()
-        operator = self._server.id
-        known = self._server.known_operators
+        answers = self._require_share()
+        operators = self._server.known_operators
         servers = {
-            server: {"url": known[server].url, "public_key": to_base64(known[server].public_key)}
+            server: {"url": operators[server].url, "public_key": to_base64(operators[server].public_key)}
             for server in answers.epoch.holders
-            if server in known
+            if server in operators
         }
         body = answers.common | {"chain_id": self._server.chain_id, "is_active": True, "servers": servers}
-        return self._reply(body | eigenx.readable_key(operator, answers.epoch.group_key))
+        return self._reply(body | eigenx.readable_key(self._server.id, answers.epoch.group_key))
 
     def _status(self) -> dict[str, Any]:
         server = self._server
@@ -393,7 +398,7 @@ class _Routes:
     async def readyz(self, _request: Request) -> Response:
         if loss := self._server.master.loss:
             raise ProofError(503, str(loss))
-        self._current()
+        self._require_share()
         if not self._server.catch_up.ready.is_set():
             raise ProofError(503, str(CatchingUp()))
         return PlainTextResponse(str(self._server.trouble or "ok"))  # Not 503, because we can still serve some.
@@ -411,8 +416,8 @@ class _Routes:
         except PeerError as error:
             raise ProofError(401, f"this endpoint is only for key servers: {error}") from None
         if (question.chain_id, question.recipient) != (server.chain_id, server.id):
-            why = f"this is key server {server.id} on chain {server.chain_id}"
-            raise ProofError(409, f"{why}, not {question.recipient} on chain {question.chain_id}")
+            reason = f"this is key server {server.id} on chain {server.chain_id}"
+            raise ProofError(409, f"{reason}, not {question.recipient} on chain {question.chain_id}")
         answer = question.seal_answer(server.key, server.answer(question))
         return Response(answer, media_type="application/octet-stream")
 
@@ -434,9 +439,9 @@ class _Routes:
 
     async def not_found(self, _request: Request, error: Exception) -> Response:
         status = error.status_code if isinstance(error, HTTPException) else 500
-        is_path = status == HTTPStatus.METHOD_NOT_ALLOWED
-        why = "method not allowed for this path" if is_path else "not found; applications should use POST /secrets"
-        return JSONResponse({"error": why}, status)
+        if status == HTTPStatus.METHOD_NOT_ALLOWED:
+            return JSONResponse({"error": "method not allowed for this path"}, status)
+        return JSONResponse({"error": "not found; applications should use POST /secrets"}, status)
 
 
 def _address(request: Request) -> str:
@@ -445,27 +450,30 @@ def _address(request: Request) -> str:
 
 def _page(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
     """Build the status page's template context from `/status`. The page is public, so it names no application."""
-    having = [*status["holders"].values()].count(ShareState.PRESENT)
-    spare = having - status["needed"]
-    is_good = bool(status["epoch"]) and spare >= 0 and not status["loss"]
-    title = "Applications can retrieve their secrets" if is_good else "Applications cannot retrieve their secrets"
-    lines = [status["loss"], status["trouble"], status["why"]]
-    if is_good and status["refuses_tokens"]:
+    holders = [*status["holders"].values()].count(ShareState.PRESENT)
+    tolerance = holders - status["needed"]
+    can_serve = bool(status["epoch"]) and tolerance >= 0
+    is_good = False
+    if status["loss"] or not can_serve:
+        title = "Applications cannot retrieve their secrets"
+    elif status["refuses_tokens"]:
         title = "Applications that use tokens cannot retrieve their secrets from this key server"
-        is_good = False
-    if is_good and status["catching_up"]:
+    elif status["catching_up"]:
         title = "This key server is catching up with the others"
-        is_good = False
+    elif differing:
+        title = "The key servers have different releases"
+    else:
+        title = "Applications can retrieve their secrets"
+        is_good = True
+    lines = [status["loss"], status["trouble"], status["why"]]
     if differing:
-        title = "The key servers have different releases" if is_good else title
-        is_good = False
         lines.append(
             f"The published releases on key server {', '.join(sorted(differing))} differ from the ones here. If this "
             "lasts more than a few seconds, run `cmkms kms-server doctor`."
         )
     if is_good:
-        more = f"{spare} more can fail" if spare else "no more can fail"
-        lines.insert(0, f"{having} key servers have a share and an application needs {status['needed']}, so {more}.")
+        more = f"{tolerance} more can fail" if tolerance else "no more can fail"
+        lines.insert(0, f"{holders} key servers have a share and an application needs {status['needed']}, so {more}.")
         age = duration(max(0, time.time() - status["since"]))
         lines.append(
             f"The shares (set {status['epoch']}) are {age} old and are renewed every {status['renew_seconds']} s."
@@ -496,8 +504,10 @@ def _read(form: type[_T], data: bytes) -> _T:
     try:
         return msgspec.json.decode(data, type=form)
     except ValueError as error:
-        why, _, where = str(error).partition(" - at `$.")
-        raise ProofError(400, f"{where.rstrip('`')}: {why}" if where else f"expected a JSON object: {why}") from None
+        # msgspec's messages have the form "REASON - at `$.FIELD`".
+        reason, _, field = str(error).partition(" - at `$.")
+        subject = field.rstrip("`") if field else "expected a JSON object"
+        raise ProofError(400, f"{subject}: {reason}") from None
 
 
 async def _attested(
@@ -505,7 +515,9 @@ async def _attested(
 ) -> tuple[Release, str]:
     """Verify an application's attestation, and return its release and the method used. May raise `ProofError`."""
     is_trial = server.chain_id == DEV_CHAIN
-    method = eigenx.METHODS.get(query.attestation_method, query.attestation_method) or ("none" if is_trial else "jwt")
+    method = eigenx.METHODS.get(query.attestation_method, query.attestation_method)
+    if not method:
+        method = "none" if is_trial else "jwt"
     try:
         attestation = from_base64(query.attestation)
     except ValueError:
@@ -521,9 +533,9 @@ async def _attested(
         case "none" if is_trial:
             release = check_unproven(releases, attestation)
         case "none":
-            why = "attestation_method none is accepted only on chain 31337"
-            raise ProofError(400, f"{why}; use an attestation, or a key listed in the release (--key-file)")
+            reason = "attestation_method none is accepted only on chain 31337"
+            raise ProofError(400, f"{reason}; use an attestation, or a key listed in the release (--key-file)")
         case _:
-            known = "jwt, challenge" + ", none" * is_trial
-            raise ProofError(400, f"unsupported attestation_method {method}; supported methods: {known}")
+            supported = "jwt, challenge, none" if is_trial else "jwt, challenge"
+            raise ProofError(400, f"unsupported attestation_method {method}; supported methods: {supported}")
     return release, method

@@ -48,8 +48,8 @@ _SUPPORTED: Final = "STABLE"
 class ProofError(CmkmsError):
     """A refused request. `status` is the HTTP status code."""
 
-    def __init__(self, status: int, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, status: int, reason: str) -> None:
+        super().__init__(reason)
         self.status = status
 
 
@@ -100,7 +100,8 @@ def check_challenge(
         raise ProofError(403, f"the release for {app_id} lists no keys, so signed requests are not accepted")
     if abs(int(time.time()) - at) > CHALLENGE_SECONDS:
         raise ProofError(401, f"attest_time: differs from this key server's clock by more than {CHALLENGE_SECONDS} s")
-    key, signature = (decoded(from_base64, text) for text in (signed.public_key, signed.signature))
+    key = decoded(from_base64, signed.public_key)
+    signature = decoded(from_base64, signed.signature)
     if not verify(key, statement(app_id, digest, at, sealing.digest), signature):
         raise ProofError(401, "the signature does not match public_key, app_id, attest_time and rsa_pubkey_tmp")
     with_key = [release for release in releases if key in release.keys]
@@ -115,8 +116,10 @@ def check_unproven(releases: Sequence[Release], attestation: bytes) -> Release:
         content = read_json(attestation)
     except ValueError:
         content = None
+    if not isinstance(content, dict):
+        return releases[-1]
     # `ImageDigest` is the name that the EigenX KMS uses; see docs/secrets/EIGENX.md.
-    digest = (content.get("image_digest") or content.get("ImageDigest")) if isinstance(content, dict) else None
+    digest = content.get("image_digest") or content.get("ImageDigest")
     return _release_for(releases, digest) if digest else releases[-1]
 
 
@@ -125,8 +128,8 @@ def _release_for(releases: Sequence[Release], digest: Any) -> Release:
     for release in releases:
         if release.image_digest == wanted:
             return release
-    which = wanted or "(none in the attestation)"
-    raise ProofError(403, f"attestation: {releases[-1].app_id} has no release for image digest {which}")
+    shown = wanted or "(none in the attestation)"
+    raise ProofError(403, f"attestation: {releases[-1].app_id} has no release for image digest {shown}")
 
 
 # --------------------------------------------------------------------------------------------------------------- tokens
@@ -134,7 +137,8 @@ def _release_for(releases: Sequence[Release], digest: Any) -> Release:
 
 def _header(token: bytes) -> dict[str, Any]:
     encoded = token.partition(b".")[0]
-    header = read_json(base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4)))
+    padding = b"=" * (-len(encoded) % 4)
+    header = read_json(base64.urlsafe_b64decode(encoded + padding))
     if not isinstance(header, dict):
         raise ValueError("not a JWT")  # noqa: TRY004 - the input is untrusted
     return header
@@ -192,7 +196,8 @@ async def check_token(
         raise ProofError(403, f"attestation: issued for application {claims['app_id']}, not {app_id}")
     release = _release_for(releases, claims.get("image_digest") or _claim(claims, "submods.container.image_digest"))
     is_supported = claims.get("swname") != _SPACE or _SUPPORTED in _as_set(_claim(claims, _SUPPORT))
-    if not is_supported and _SUPPORT not in release.claims and _unsupported.should_log(app_id, time.monotonic()):
+    is_unintended = not is_supported and _SUPPORT not in release.claims
+    if is_unintended and _unsupported.should_log(app_id, time.monotonic()):
         _log.warning(
             "accepted an enclave image that is not STABLE; to reject such images, add "
             "submods.confidential_space.support_attributes to the release's claims",
@@ -200,17 +205,24 @@ async def check_token(
         )
     for name, value in release.claims.items():
         wanted = _as_set(value)
-        found = _claim(claims, name)
-        if wanted and not (wanted <= _as_set(found) if isinstance(found, list) else wanted & _as_set(found)):
+        if wanted and not _satisfies(_claim(claims, name), wanted):
             raise ProofError(
                 403, f"attestation: claim {name} does not match {', '.join(sorted(wanted))}, which {app_id} requires"
             )
     return release
 
 
+def _satisfies(claim: Any, wanted: set[str]) -> bool:
+    """Return True if a list contains all of the wanted values, or if a string is one of them."""
+    if isinstance(claim, list):
+        return wanted <= _as_set(claim)
+    return bool(wanted & _as_set(claim))
+
+
 def _as_set(value: Any) -> set[str]:
     """Return a string or the strings in a list. A value of any other type matches nothing."""
-    return {one for one in (value if isinstance(value, list | tuple) else [value]) if isinstance(one, str)}
+    items = value if isinstance(value, list | tuple) else [value]
+    return {item for item in items if isinstance(item, str)}
 
 
 def _claim(claims: Any, path: str) -> Any:

@@ -23,7 +23,8 @@ _APPROVE: Final = "have every operator run `cmkms kms-server accept-developer`"
 
 def predict_access(reports: Reports, old: Service | None, new: Service) -> Iterator[Finding]:
     """Report who would gain or lose access under `new`. If no server reports, assume that they all have `old`."""
-    files = [*filter(None, (old, new))]
+    files = [old, new] if old else [new]
+    old_tokens = old.tokens if old else None
 
     def predict(report: AccessReport) -> Iterator[Finding]:
         for app, access in report.apps.items():
@@ -31,14 +32,15 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
         if count := report.other_configured:
             text = f"this file removes {_applications(count)}, and permanently revokes any published releases"
             yield Finding("doubt", "access", f"{text}; to see the names, pass the installed file with --against")
-        if old and old.tokens and new.tokens and _key_source(old.tokens) != _key_source(new.tokens):
+        if old_tokens and new.tokens and _key_source(old_tokens) != _key_source(new.tokens):
             yield Finding("doubt", "access", "whoever controls the new jwks can obtain any release's secrets")
 
     errors = "; ".join(_explain(url, error) for url, error in reports.items() if isinstance(error, CmkmsError))
     if any(isinstance(report, AccessReport) for report in reports.values()):
         if errors:
             yield Finding("doubt", "access", f"some key servers are not included: {errors}")
-        yield from [*_merged(reports, predict)] or [Finding("good", "access", "nobody gains or loses access")]
+        findings = list(_merged(reports, predict))
+        yield from findings or [Finding("good", "access", "nobody gains or loses access")]
     elif apps := sorted({app for file in files for app in file.applications}):
         effect = "only the files are compared" if old else "the effect of this file is unknown"
         reason = errors or "the file lists none, so pass --rpc-url and --registry"
@@ -57,6 +59,7 @@ def _key_source(tokens: TokenRules) -> str:
 def _predict(app: str, before: Access, new: Service, images: Mapping[str, str]) -> Iterator[Finding]:
     after = before.once_installed(app, new)
     approved = before.as_written(app, new)
+    stays_locked_out = before.is_revoked and _is_locked_out(after)
     if after.is_revoked and not before.is_revoked:
         yield Finding("doubt", app, f"this file permanently revokes the publication, {_explain_revocation(after)}")
     yield from _changes(app, before, after, images)
@@ -65,7 +68,7 @@ def _predict(app: str, before: Access, new: Service, images: Mapping[str, str]) 
         if approved.is_revoked and not after.is_revoked:
             yield Finding("doubt", app, f"that approval would end the publication, {_explain_revocation(approved)}")
         yield from _changes(f"{app}, only if approved", after, approved, images)
-    elif after.is_revoked and before.is_revoked and after.developer and not after.releases:
+    elif stays_locked_out and after.developer:
         yield Finding("doubt", app, after.describe())
     else:
         yield from _warn_if_overridden(app, after)
@@ -73,7 +76,8 @@ def _predict(app: str, before: Access, new: Service, images: Mapping[str, str]) 
 
 def _predict_without_report(app: str, before: Access, new: Service, images: Mapping[str, str]) -> Iterator[Finding]:
     """Cover both cases: that the developer has published, and that they have not."""
-    published = replace(before, published=Published(0, before.developer, ())).once_installed(app, new)
+    assumed = replace(before, published=Published(number=0, signer=before.developer, releases=()))
+    published = assumed.once_installed(app, new)
     if before.developer and published.is_revoked:
         successor = ", and its own releases take effect" if published.releases else ""
         yield Finding("doubt", app, f"this file permanently revokes any publication{successor}")
@@ -90,13 +94,20 @@ def _explain_revocation(access: Access) -> str:
 
 def _changes(about: str, before: Access, after: Access, images: Mapping[str, str]) -> Iterator[Finding]:
     # Editing a release is meant to change access. Anything else does so as a side effect, which may be a surprise.
-    is_side_effect = before.is_published or before.developer not in {b"", after.developer}
+    changes_developer = bool(before.developer) and before.developer != after.developer
+    is_side_effect = before.is_published or changes_developer
     old = before.grants
     new = after.grants
     for grant in old | new:
-        if old.get(grant) != new.get(grant):
-            effect = "gains access" if grant not in old else "loses access" if grant not in new else "gets new secrets"
-            yield Finding("doubt" if is_side_effect else "good", about, f"{_name(grant, images)} {effect}")
+        if grant not in old:
+            effect = "gains access"
+        elif grant not in new:
+            effect = "loses access"
+        elif old[grant] != new[grant]:
+            effect = "gets new secrets"
+        else:
+            continue
+        yield Finding("doubt" if is_side_effect else "good", about, f"{_name(grant, images)} {effect}")
 
 
 def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
@@ -129,7 +140,9 @@ def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
 def _verify(app: str, access: Access, service: Service) -> Iterator[Finding]:
     allowed = access.as_written(app, service)
     is_unapproved = access.listed != access.developer
-    if service.unread_file and allowed.developer and allowed.developer == access.developer:
+    has_same_developer = bool(allowed.developer) and allowed.developer == access.developer
+    if service.unread_file and has_same_developer:
+        # We cannot read the signed releases, so assume that they are the ones that the server has.
         allowed = replace(allowed, in_file=access.in_file)
     images = _image_names(app, access, [service])
     grants = allowed.grants
@@ -147,13 +160,20 @@ def _verify(app: str, access: Access, service: Service) -> Iterator[Finding]:
     else:
         yield from _warn_if_overridden(app, allowed)
     if not excess and (access.developer or access.published):
-        yield Finding("doubt" if access.is_revoked and not access.releases else "good", app, access.describe())
+        yield Finding("doubt" if _is_locked_out(access) else "good", app, access.describe())
 
 
 def locked_out(reports: Reports) -> set[str]:
     """Return the applications that a revocation has left without releases on any key server."""
-    apps = (pair for report in reports.values() if isinstance(report, AccessReport) for pair in report.apps.items())
-    return {app for app, access in apps if access.is_revoked and not access.releases}
+    apps = set[str]()
+    for report in reports.values():
+        if isinstance(report, AccessReport):
+            apps.update(app for app, access in report.apps.items() if _is_locked_out(access))
+    return apps
+
+
+def _is_locked_out(access: Access) -> bool:
+    return access.is_revoked and not access.releases
 
 
 def _warn_if_overridden(app: str, access: Access) -> Iterator[Finding]:
@@ -180,14 +200,16 @@ def _describe_unapproved(access: Access) -> str:
 
 
 def _merged(reports: Reports, examine: Callable[[AccessReport], Iterable[Finding]]) -> Iterator[Finding]:
-    found = {report.operator: examine(report) for report in reports.values() if isinstance(report, AccessReport)}
-    return (replace(finding, about=finding.about + where) for finding, where in merge_by_server(found))
+    findings = {report.operator: examine(report) for report in reports.values() if isinstance(report, AccessReport)}
+    return (replace(finding, about=finding.about + suffix) for finding, suffix in merge_by_server(findings))
 
 
 def _image_names(app: str, access: Access, files: Iterable[Service]) -> dict[str, str]:
     """Return the known images by ID. A key server names only those that its public history shows anyway."""
     names = {release.image_id: release.image for release in access.published.releases} if access.published else {}
-    return names | {one.summary.image_id: one.image_digest for file in files for one in file.releases.get(app, ())}
+    for file in files:
+        names |= {release.summary.image_id: release.image_digest for release in file.releases.get(app, ())}
+    return names
 
 
 def _name(grant: Grant, images: Mapping[str, str]) -> str:
@@ -202,4 +224,4 @@ def _explain(url: str, error: CmkmsError) -> str:
 
 
 def _applications(count: int) -> str:
-    return f"{count} application{'s' * (count != 1)}"
+    return "1 application" if count == 1 else f"{count} applications"

@@ -64,14 +64,14 @@ class CatchUp:
         self._log = log
         self._peers: dict[Operator, Mapping[str, PublicationLog]] = {}
         """The logs of each key server that responded to its last request, by application."""
-        self._current_at = time.monotonic()
+        self._up_to_date_at = time.monotonic()
         self._repeats = RepeatFilter()
         self.trouble: Problem | None = None
         self.ready = asyncio.Event()
         """Set once this server has caught up with all the others, or has stopped waiting for them."""
 
     async def run(self, current_service: Callable[[], Service]) -> None:
-        """Compare and fetch until cancelled. A key server that hangs does not delay the others."""
+        """Compare and fetch until canceled. A key server that hangs does not delay the others."""
         running = dict[Operator, asyncio.Task[None]]()
         compared = set[Operator]()
         deadline = time.monotonic() + _START_SECONDS
@@ -79,7 +79,9 @@ class CatchUp:
             while True:
                 service = current_service()
                 next_round = time.monotonic() + _ROUND_SECONDS
-                peers = {peer for peer in service.operators.values() if peer.id != self._me and service.developers}
+                peers = set[Operator]()
+                if service.developers:  # Only developers can publish.
+                    peers = {peer for peer in service.operators.values() if peer.id != self._me}
                 running = {peer: task for peer, task in running.items() if not task.done()}
                 running |= {peer: tasks.create_task(self._compare(peer, service)) for peer in peers - {*running}}
                 if running:
@@ -107,7 +109,7 @@ class CatchUp:
         for app in service.developers:
             peers = {peer.id: logs[app] for peer, logs in self._peers.items() if app in logs}
             if all(log is stored.get(app) for log in peers.values()):
-                continue
+                continue  # `_fetch_logs` reuses the stored object if the digests match.
             reason = (
                 "they are not signed by the developer key that this server accepts, or conflict with other releases"
             )
@@ -118,13 +120,13 @@ class CatchUp:
                 reason = str(error)
             latest = latest_number(self._published.changes(app))
             # One faulty server must not raise the alarm on all the others.
-            ahead = sum(log.newest.number > latest and not log.revocation for log in peers.values())
-            if ahead >= min(2, len(self._peers)):
+            ahead = [log for log in peers.values() if log.newest.number > latest and not log.revocation]
+            if len(ahead) >= min(2, len(self._peers)):
                 missing[app] = reason
         if not missing:
-            self._current_at = now
+            self._up_to_date_at = now
             self.trouble = None
-        elif now > self._current_at + _GRACE_SECONDS:
+        elif now > self._up_to_date_at + _GRACE_SECONDS:
             self.trouble = PublicationsMissing()
             if self._repeats.should_log(tuple(missing), now):
                 for app, reason in missing.items():
@@ -142,11 +144,14 @@ class CatchUp:
             self._log.debug("cannot compare publications", operator=peer.id, reason=str(error))
 
     async def _fetch_logs(self, peer: Operator, service: Service) -> dict[str, PublicationLog]:
-        digests = (await self._ask(peer, "")).digests
+        """Return a peer's logs by application, fetching only those whose digest we have not seen."""
+        digests = (await self._ask(peer, app_id="")).digests
+        previous = self._peers.get(peer, {})
+        by_digest = {log.digest: log for log in (*previous.values(), *self._published.logs.values())}
         logs = dict[str, PublicationLog]()
-        known = {log.digest: log for log in (*self._peers.get(peer, {}).values(), *self._published.logs.values())}
         for app in digests.keys() & service.developers.keys():
-            if log := known.get(digests[app]) or await self._fetch_log(peer, app):
+            log = by_digest.get(digests[app]) or await self._fetch_log(peer, app)
+            if log:
                 logs[app] = log
         return logs
 
@@ -168,7 +173,8 @@ class CatchUp:
         for app, log in self._published.logs.items():
             if log.revocation or app not in service.developers:
                 continue
-            history = read_json_as((await self._request("GET", peer.url + history_path(app))).body, ReleaseHistory)
+            response = await self._request("GET", peer.url + history_path(app))
+            history = read_json_as(response.body, ReleaseHistory)
             latest = latest_number(history.changes)
             for publication in log.signers:
                 if publication.number > latest and publication.is_signed_by(service.developers[app]):

@@ -31,10 +31,10 @@ def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
     open_private_dir(folder)
     home = open_home(folder / "node-1")
     release = _Release(folder, app_id, env_file, port)
-    with lock_home(home, 1):  # A server that is already running must keep its configuration.
+    with lock_home(home, node_id=1):  # A server that is already running must keep its configuration.
         release.write()
     threading.Thread(target=release.follow, daemon=True).start()
-    return run(Options(1, DEV_CHAIN, home.path, config=release.config, make_at=0), create_app)
+    return run(Options(node_id=1, chain_id=DEV_CHAIN, home=home.path, config=release.config, make_at=0), create_app)
 
 
 class _Release:
@@ -59,20 +59,21 @@ class _Release:
     def follow(self) -> None:
         """Re-encrypt the secrets whenever their file changes, and log either how to fetch them or the error."""
         client = KMSClient(config=self.config)
-        served = object()
-        trouble = ""
+        served_version = object()  # differs from any version of the file
+        last_error = ""
         while True:
-            if (version := file_version(self._env_file)) != served:
+            if (version := file_version(self._env_file)) != served_version:
                 try:
                     content = read_bounded(self._env_file, _MAX_ENV_BYTES)
                     count = len(read_environment(content))
                     self.write(client.encrypt(self._app_id, content))
                 except (CmkmsError, OSError) as error:
-                    if trouble != (trouble := str(error)):
-                        self._log.warning("cannot load the secrets file", file=str(self._env_file), reason=trouble)
+                    if str(error) != last_error:
+                        last_error = str(error)
+                        self._log.warning("cannot load the secrets file", file=str(self._env_file), reason=last_error)
                 else:
-                    served = version
-                    trouble = ""
+                    served_version = version
+                    last_error = ""
                     for warning in warn_about_references(content):
                         self._log.warning(warning)
                     command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id

@@ -62,9 +62,11 @@ async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | N
 def survey(client: KMSClient) -> Mapping[str, ServerStatus | str]:
     """Return each key server's status, after giving servers that differ a moment to converge."""
     deadline = time.monotonic() + _SETTLE_SECONDS
-    while _is_settling(reported := client.get_status()) and time.monotonic() < deadline:
+    while True:
+        reported = client.get_status()
+        if not _is_settling(reported) or time.monotonic() >= deadline:
+            return reported
         time.sleep(0.5)
-    return reported
 
 
 def _is_settling(reported: Mapping[str, ServerStatus | str]) -> bool:
@@ -77,11 +79,13 @@ def find_outliers(reported: Mapping[str, ServerStatus | str]) -> dict[str, str]:
     holders = {url: status for url, status in reported.items() if isinstance(status, ServerStatus) and status.epoch}
     epochs = Counter(status.epoch for status in holders.values())
     digests = Counter(status.published for status in holders.values() if status.published)
+    commonest_epoch = max(epochs, key=lambda epoch: (epochs[epoch], epoch), default=None)  # The newer wins a tie.
+    commonest_digest = max(digests, key=lambda digest: digests[digest], default=None)
     outliers = dict[str, str]()
     for url, status in holders.items():
-        if status.epoch != max(epochs, key=lambda epoch: (epochs[epoch], epoch)):
+        if status.epoch != commonest_epoch:
             outliers[url] = "its share is from a different renewal than the others'; check that all servers are online"
-        elif status.published and status.published != digests.most_common(1)[0][0]:
+        elif status.published and status.published != commonest_digest:
             outliers[url] = (
                 "its published releases differ from the others'; check its log, its connection to the others and "
                 "[developers] in its file, then have the developer publish again"
@@ -96,7 +100,7 @@ def diagnose_servers(
     statuses = {url: status for url, status in reported.items() if isinstance(status, ServerStatus)}
     outliers = find_outliers(reported)
     for url, status in reported.items():
-        yield _server(url, status, service, outliers.get(url))
+        yield _diagnose_server(url, status, service, outliers.get(url))
     if silent := [status.operator for status in statuses.values() if service.developers and not status.published]:
         text = f"key server {', '.join(silent)} does not report which published releases it has; upgrade cmkms there"
         yield Finding("doubt", "releases", text)
@@ -107,37 +111,51 @@ def diagnose_servers(
             "be unable to retrieve their secrets"
         )
         yield Finding("bad", "files", text)
-    having, needed = count_shares(reported)
-    count = f"{having} of {len(reported)} key servers have a share" + " and agree" * bool(outliers)
-    if refuses_tokens := any(status.refuses_tokens for status in statuses.values()):
-        count += " and can verify tokens"
-    can = "can retrieve their secrets" + f" (except {', '.join(sorted(locked_out))})" * bool(locked_out)
-    if having < needed:
-        what_to_do = "start the ones that are offline, or remove the lost ones from the configuration file"
-        text = (
-            f"{count}, but {needed} are needed; {'fix the errors above' if outliers or refuses_tokens else what_to_do}"
-        )
-        yield Finding("bad", "applications", f"cannot retrieve their secrets{' with a token' * refuses_tokens}: {text}")
-    elif others or silent:
-        text = f"{count}, and {needed} are needed"
-        yield Finding("doubt", "applications", f"{can} if the servers' releases agree: {text}")
-    elif having == needed:
-        yield Finding("doubt", "applications", f"{can}, but no more key servers can fail: {count}")
-    else:
-        yield Finding("good", "applications", f"{can}: {count}, and {needed} are needed")
+    yield _diagnose_availability(reported, locked_out, releases_may_differ=bool(others or silent))
+
+
+def _diagnose_availability(
+    reported: Mapping[str, ServerStatus | str], locked_out: Collection[str], *, releases_may_differ: bool
+) -> Finding:
+    outliers = find_outliers(reported)
+    refuses_tokens = any(status.refuses_tokens for status in reported.values() if isinstance(status, ServerStatus))
+    usable, needed = count_shares(reported)
+    tally = f"{usable} of {len(reported)} key servers have a share"
+    if outliers:
+        tally += " and agree"
+    if refuses_tokens:
+        tally += " and can verify tokens"
+    if usable < needed:
+        effect = "cannot retrieve their secrets with a token" if refuses_tokens else "cannot retrieve their secrets"
+        if outliers or refuses_tokens:
+            remedy = "fix the errors above"
+        else:
+            remedy = "start the ones that are offline, or remove the lost ones from the configuration file"
+        return Finding("bad", "applications", f"{effect}: {tally}, but {needed} are needed; {remedy}")
+    effect = "can retrieve their secrets"
+    if locked_out:
+        effect += f" (except {', '.join(sorted(locked_out))})"
+    if releases_may_differ:
+        text = f"{effect} if the servers' releases agree: {tally}, and {needed} are needed"
+        return Finding("doubt", "applications", text)
+    if usable == needed:
+        return Finding("doubt", "applications", f"{effect}, but no more key servers can fail: {tally}")
+    return Finding("good", "applications", f"{effect}: {tally}, and {needed} are needed")
 
 
 def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
     """Return the number of key servers that can serve any application together, and the number that it needs."""
     outliers = find_outliers(reported)
     statuses = [status for url, status in reported.items() if isinstance(status, ServerStatus) and url not in outliers]
-    thresholds = Counter(status.threshold for status in statuses if status.epoch)
-    having = sum(not status.refuses_tokens for status in statuses if status.epoch)
-    needed = needed_answers(len(reported), len(statuses) - thresholds.total())
-    return having, max(needed, *(threshold for threshold, _ in thresholds.most_common(1)), 1)
+    holders = [status for status in statuses if status.epoch]
+    usable = [status for status in holders if not status.refuses_tokens]
+    thresholds = [status.threshold for status in holders]
+    commonest_threshold = max(thresholds, key=thresholds.count, default=1)
+    needed = needed_answers(len(reported), without_share=len(statuses) - len(holders))
+    return len(usable), max(needed, commonest_threshold, 1)
 
 
-def _server(url: str, status: ServerStatus | str, service: Service, difference: str | None) -> Finding:
+def _diagnose_server(url: str, status: ServerStatus | str, service: Service, difference: str | None) -> Finding:
     if isinstance(status, str):
         return Finding(
             "bad", url, f"{status}; check that `cmkms kms-server` is running there and that its port is reachable"
@@ -157,6 +175,7 @@ def _server(url: str, status: ServerStatus | str, service: Service, difference: 
         )
     age = max(0, time.time() - status.since)
     if age > _RENEWALS * service.interval:
-        why = status.why or f"see its log ({', '.join(f'{it} {has}' for it, has in status.holders.items())})"
-        return Finding("doubt", url, f"{name}: the shares are {duration(age)} old and overdue for renewal: {why}")
+        holders = ", ".join(f"{holder} {state}" for holder, state in status.holders.items())
+        reason = status.why or f"see its log ({holders})"
+        return Finding("doubt", url, f"{name}: the shares are {duration(age)} old and overdue for renewal: {reason}")
     return Finding("good", url, f"{name} has a share ({duration(age)} old) and runs cmkms {status.release}")

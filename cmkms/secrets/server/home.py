@@ -14,13 +14,13 @@ from cmkms.core.files import make_private_dir, write_durably
 def open_home(path: Path, *, create: bool = True) -> Home:
     """Return the home at `path`, or raise `OperatorError` if it belongs to another user or another service."""
     home = Home(path)
-    found = classify_folder(path)
-    if found.kind is DirectoryKind.CLOSED and found.closed == path:
-        raise OperatorError(f"{found.description}. Run {as_user(found.owner)}")
-    if found.kind is DirectoryKind.DANGLING:
-        raise OperatorError(found.description)
-    if found.kind not in {*NEW, DirectoryKind.KEY_SERVER} and not is_missing(home.config_file):
-        raise OperatorError(f"{found.description}; a key server needs its own directory, so choose another --home")
+    directory = classify_folder(path)
+    if directory.kind is DirectoryKind.CLOSED and directory.closed == path:
+        raise OperatorError(f"{directory.description}. Run {as_user(directory.owner)}")
+    if directory.kind is DirectoryKind.DANGLING:
+        raise OperatorError(directory.description)
+    if directory.kind not in {*NEW, DirectoryKind.KEY_SERVER} and not is_missing(home.config_file):
+        raise OperatorError(f"{directory.description}; a key server needs its own directory, so choose another --home")
     if not create and is_missing(home.key_servers_file):
         raise OperatorError(f"{path} is not a key server's home directory; mount its disk or correct --home")
     for folder in (home.path, home.data_dir, home.priv_dir):

@@ -116,8 +116,9 @@ class Options:
         """Return the address to listen on. `own` is this server's entry in the list of key servers."""
         if self.chain_id != DEV_CHAIN:
             return HostPort(self.host, self.port or _PORT)
-        listed = urlsplit(own.url).port if own else None
-        return HostPort(self.host or "127.0.0.1", self.port or listed or trial_port(self.node_id))
+        listed_port = urlsplit(own.url).port if own else None
+        default_port = listed_port or trial_port(self.node_id)
+        return HostPort(self.host or "127.0.0.1", self.port or default_port)
 
 
 def run(options: Options, create_app: Callable[[Server], ASGIApp]) -> int:
@@ -160,7 +161,8 @@ def _read_key(options: Options, home: Home) -> SigningKey:
             create_identity(home.identity_file)
         key = SigningKey(load_identity(home.identity_file).seed)
     public = to_base64(bytes(key.verify_key))
-    if "".join(options.public_key.split()) not in {"", public}:
+    stated = "".join(options.public_key.split())
+    if stated and stated != public:
         raise ConfigError(f"--p2p-public-key: does not match the private key, whose public key is {public}")
     return key
 
@@ -183,8 +185,8 @@ class Server:
         self._next_reload_at = math.inf
         """When to reload the configuration file even if it has not changed."""
         self._refusals = RepeatFilter()
-        self._disk_trouble = RepeatFilter()
-        self._troubles: dict[type[Problem], Problem] = {}
+        self._disk_errors = RepeatFilter()
+        self._problems: dict[type[Problem], Problem] = {}
         self._developers = Developers(home.developers_file)
         self.published = PublishedReleases(home.releases_file)
         self._listed: Mapping[str, Operator] = {}
@@ -226,21 +228,22 @@ class Server:
         self._peer_errors: dict[str, RepeatFilter] = {}
         self._stop = asyncio.Event()
         self._is_listed = asyncio.Event()
-        """`_is_listed` is set once the list of key servers is known."""
+        """Set once the list of key servers is known."""
         self._exit_code = 0
 
     @property
     def trouble(self) -> Problem | None:
         """Any problem other than a missing share. It is public, so it names no application."""
         issuer = self.token_keys.trouble(self.service.tokens)
-        problems = (*self._troubles.values(), *filter(None, [issuer, self.catch_up.trouble]))
+        candidates = (*self._problems.values(), issuer, self.catch_up.trouble)
+        problems = tuple(problem for problem in candidates if problem)
         return Degraded(problems) if problems else None
 
     def _report(self, problem: Problem) -> None:
-        self._troubles.setdefault(type(problem), Ongoing(problem, datetime.now(UTC)))
+        self._problems.setdefault(type(problem), Ongoing(problem, datetime.now(UTC)))
 
     def _resolve(self, kind: type[Problem]) -> None:
-        self._troubles.pop(kind, None)
+        self._problems.pop(kind, None)
 
     # ---------------------------------------------------------------------------------------------------- configuration
 
@@ -277,8 +280,8 @@ class Server:
         else:
             self._resolve(DeveloperKeyChanged)
         for app, listed_key in service.unapproved_developers.items():
-            accept = "sudo", "-u", user_name(os.geteuid()), "cmkms", "kms-server", "accept-developer"
-            where = (
+            command = "sudo", "-u", user_name(os.geteuid()), "cmkms", "kms-server", "accept-developer"
+            options = (
                 "--config",
                 str(self._options.config),
                 "--chain-id",
@@ -296,7 +299,7 @@ class Server:
                 app=app,
                 what_to_do=(
                     f"{remedy}; or, at the developer's request, run this on every host: "
-                    f"{join([*accept, *where, '--', app])}"
+                    f"{join([*command, *options, '--', app])}"
                 ),
             )
         return service
@@ -306,9 +309,10 @@ class Server:
         watched = *self.service.files, self._developers.path
         versions = [file_version(path) for path in watched]
         now = time.monotonic()
-        if versions == self._file_versions and now < self._next_reload_at:
+        has_changed = versions != self._file_versions
+        if not has_changed and now < self._next_reload_at:
             return
-        if has_changed := versions != self._file_versions:
+        if has_changed:
             self._refusals.resolve()
         is_first = self._file_versions is None
         last = self.service
@@ -316,7 +320,9 @@ class Server:
         self._next_reload_at = math.inf
         try:
             service = self._read_service()
-            if has_changed and last.developers.keys() - service.developers.keys():
+            dropped_developers = last.developers.keys() - service.developers.keys()
+            if has_changed and dropped_developers:
+                # A revocation is permanent, so make sure that the file is not just half written.
                 self._next_reload_at = now + _SETTLE_SECONDS
                 return
             self.service = self._accept_changes(service)
@@ -342,16 +348,16 @@ class Server:
         """Return every key server that has ever been listed. A resharing may still need a removed server."""
         try:
             listed = read_json(read_bounded(self._home.key_servers_file, _MAX_KNOWN_BYTES))
-            return {number: Operator(number, url, bytes.fromhex(key)) for number, (url, key) in listed.items()}
+            return {server_id: Operator(server_id, url, bytes.fromhex(key)) for server_id, (url, key) in listed.items()}
         except (OSError, ValueError, TypeError, AttributeError, CmkmsError):
             return {}
 
     def _save_known(self) -> None:
-        known = self.known_operators = {**self.known_operators, **self.service.operators}
-        if known != self._saved or is_missing(self._home.key_servers_file):
-            data = {number: (server.url, server.public_key.hex()) for number, server in known.items()}
+        self.known_operators = {**self.known_operators, **self.service.operators}
+        if self.known_operators != self._saved or is_missing(self._home.key_servers_file):
+            data = {name: (server.url, server.public_key.hex()) for name, server in self.known_operators.items()}
             write_durably(self._home.key_servers_file, json.dumps(data).encode())
-            self._saved = known
+            self._saved = self.known_operators
 
     def _save(self) -> None:
         """Write what is only in memory so far. After a failure, the next tick tries again."""
@@ -360,13 +366,13 @@ class Server:
             self.published.save()
         except DiskError as error:
             is_saved = False
-            if self._disk_trouble.should_log(str(error), time.monotonic()):
+            if self._disk_errors.should_log(str(error), time.monotonic()):
                 self._log.error("cannot write a revocation to disk", reason=str(error))
         try:
             self._save_known()
         except DiskError as error:
             is_saved = False
-            if self._disk_trouble.should_log(str(error), time.monotonic()):
+            if self._disk_errors.should_log(str(error), time.monotonic()):
                 self._log.error("cannot write the list of key servers to disk", reason=str(error))
         if is_saved:
             self._resolve(DiskNotWritable)
@@ -464,12 +470,12 @@ class Server:
 
     async def _follow_registry(self) -> None:
         """Poll the registry for the list of key servers. If it is unreachable, keep the last list."""
-        trouble = RepeatFilter()
+        repeats = RepeatFilter()
         while True:
             try:
                 listed = await read_registry(self._http, self._options.rpc_url, self._options.registry)
             except UnavailableError as error:
-                if trouble.should_log(str(error), time.monotonic()):
+                if repeats.should_log(str(error), time.monotonic()):
                     self._log.warning("cannot query the registry", reason=str(error))
                 self._report(RegistryUnreachable())
                 listed = self._listed
@@ -489,16 +495,18 @@ class Server:
         """Periodically log an error if the master key is lost. A server without a share has to ask the others."""
         while True:
             if self.master.current is None:
-                statuses = await asyncio.gather(*(self._ask_loss(server) for server in self.service.operators.values()))
+                statuses = await asyncio.gather(
+                    *(self._fetch_status(server) for server in self.service.operators.values())
+                )
                 # One faulty server must not raise the alarm, so all servers that have a share must agree.
-                having = [status for status in statuses if status is not None and status.epoch]
-                is_lost = having and all(status.loss for status in having)
-                self.master.reported_loss = Verbatim(having[0].loss) if is_lost else None
+                holders = [status for status in statuses if status is not None and status.epoch]
+                is_lost = holders and all(status.loss for status in holders)
+                self.master.reported_loss = Verbatim(holders[0].loss) if is_lost else None
             if loss := self.master.loss:
                 self._log.error(str(loss))
             await asyncio.sleep(_LOSS_SECONDS)
 
-    async def _ask_loss(self, operator: Operator) -> ServerStatus | None:
+    async def _fetch_status(self, operator: Operator) -> ServerStatus | None:
         try:
             return read_json_as(await self._fetch("GET", f"{operator.url}/status"), ServerStatus)
         except (CmkmsError, ValueError):
@@ -508,10 +516,11 @@ class Server:
 
     def _link(self, other: str) -> Link:
         if other not in self._links:
-            up = self.master.peer_up
-            down = self.master.peer_down
-            handle = self.master.received
-            self._links[other] = Link(partial(up, other), partial(down, other), partial(handle, other))
+            self._links[other] = Link(
+                up=partial(self.master.peer_up, other),
+                down=partial(self.master.peer_down, other),
+                handle=partial(self.master.received, other),
+            )
         return self._links[other]
 
     def _send(self, other: str, data: bytes) -> None:
@@ -523,7 +532,8 @@ class Server:
     async def _poll(self, operator: Operator) -> None:
         """Poll another key server once, and then wait until the next poll is due."""
         try:
-            await asyncio.sleep(await self._exchange(operator, self._link(operator.id)))
+            delay = await self._exchange(operator, self._link(operator.id))
+            await asyncio.sleep(delay)
         finally:
             del self._polls[operator.id]
 
@@ -536,7 +546,8 @@ class Server:
             answer = question.open_answer(operator, body)
             link.receive(answer)
         except PeerError as error:
-            if self._peer_errors.setdefault(operator.id, RepeatFilter()).should_log(str(error), time.monotonic()):
+            repeats = self._peer_errors.setdefault(operator.id, RepeatFilter())
+            if repeats.should_log(str(error), time.monotonic()):
                 self._log.warning("another key server refused a request", operator=operator.id, reason=str(error))
         except UnavailableError as error:
             self._log.debug("another key server did not respond", operator=operator.id, reason=str(error))

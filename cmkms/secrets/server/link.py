@@ -101,8 +101,8 @@ class Link:
         self._up = up
         self._down = down
         self._handle = handle
-        self._name = os.urandom(_NAME_BYTES)
-        self._their_name = _NO_LINK
+        self._local_id = os.urandom(_NAME_BYTES)
+        self._remote_id = _NO_LINK
         self._received = 0
         self._queue = deque[bytes](maxlen=_MAX_QUEUED)
         self._sent = 0
@@ -111,29 +111,32 @@ class Link:
 
     def send(self, data: bytes) -> None:
         """Queue a message until the other server polls. The message is dropped if the link is down."""
-        if self._their_name != _NO_LINK:
+        if self._remote_id != _NO_LINK:
             self._queue.append(data)
             self._sent += 1
 
     def ask(self, chain_id: int, sender: str, recipient: str) -> Question:
         self.is_unknown = False
-        return Question(chain_id, sender, recipient, os.urandom(16), self._their_name, self._received)
+        return Question(chain_id, sender, recipient, os.urandom(16), self._remote_id, self._received)
 
     def answer(self, question: Question) -> Answer:
         """Respond to the other server's poll. A replayed request has no effect."""
-        self.is_unknown |= question.link != self._name
         first = self._sent - len(self._queue)
-        while question.link == self._name and self._queue and first < question.received:
-            self._queue.popleft()
-            first += 1
-        return Answer(self._name, first, tuple(islice(self._queue, _BATCH)))
+        if question.link == self._local_id:
+            # Drop the messages that the other server has acknowledged.
+            while self._queue and first < question.received:
+                self._queue.popleft()
+                first += 1
+        else:
+            self.is_unknown = True
+        return Answer(self._local_id, first, tuple(islice(self._queue, _BATCH)))
 
     def receive(self, answer: Answer) -> None:
         """Process the other server's response. Propagates any `PeerError` from `handle`."""
-        if answer.link != self._their_name:
+        if answer.link != self._remote_id:
             # The other server has restarted or reset the link.
             self._end()
-            self._their_name = answer.link
+            self._remote_id = answer.link
             self._received = 0
             self._up()
         for number, data in enumerate(answer.messages, answer.first):
@@ -143,12 +146,12 @@ class Link:
 
     def reset(self) -> None:
         """Take the link down because the other server is unresponsive. A new link ID makes both sides start over."""
-        if self._their_name != _NO_LINK:
-            self._name = os.urandom(_NAME_BYTES)
+        if self._remote_id != _NO_LINK:
+            self._local_id = os.urandom(_NAME_BYTES)
             self._end()
 
     def _end(self) -> None:
         self._queue.clear()
-        if self._their_name != _NO_LINK:
-            self._their_name = _NO_LINK
+        if self._remote_id != _NO_LINK:
+            self._remote_id = _NO_LINK
             self._down()

@@ -87,8 +87,11 @@ class FileList(SavedPeers):
         We keep the normal threshold as long as it still tolerates one failure, so that nobody can lower the threshold
         by keeping a server offline.
         """
-        usual = self.threshold(len(self.members))
-        return usual if self._override == usual else max(min(usual, count - 1), usual_threshold(count))
+        normal = self.threshold(len(self.members))
+        if normal == self._override:
+            return normal  # An override is never adjusted.
+        tolerating_one_failure = min(normal, count - 1)
+        return max(tolerating_one_failure, usual_threshold(count))
 
     def unfit(self, members: tuple[str, ...]) -> Problem | None:  # noqa: ARG002
         """Return None, because every key server is authenticated by its key in the configuration file."""
@@ -97,7 +100,8 @@ class FileList(SavedPeers):
     def takers(self, there: Iterable[str]) -> tuple[str, ...]:
         """Return the servers that receive shares. We report and wait for any whose file differs."""
         connected = tuple(member for member in self.members if member in {*there})
-        return connected if len(connected) > self.threshold_among(len(connected)) else self.members
+        tolerates_failure = len(connected) > self.threshold_among(len(connected))
+        return connected if tolerates_failure else self.members
 
     def agrees(self, member: str) -> bool:
         """Return False if `member` lists different servers. `MasterKey.objection` compares the thresholds."""
@@ -142,7 +146,9 @@ class MasterKey(Sharing):
         """Initialize the key. `make_at` is the Unix time to generate it if missing (default: the next interval)."""
         self._file = FileList(me, operators, store, threshold_override)
         super().__init__(KEY_NAME, self._file, store, ports, interval)
-        self._make_at = ports.wall() // interval * interval + interval if make_at is None else make_at
+        if make_at is None:
+            make_at = ports.wall() // interval * interval + interval
+        self._make_at = make_at
         self.reported_loss: Problem | None = None
         """The `loss` reported by other key servers. It is used only for display."""
         self._answers: Answers | None = None
@@ -157,18 +163,20 @@ class MasterKey(Sharing):
 
         Adding servers can raise the threshold beyond the number of the old ones, so those count too while we join.
         """
-        if self._ports.clock() < self._joining_until and frozenset() < self._first_dealers <= servers:
+        is_joining = bool(self._first_dealers) and self._ports.clock() < self._joining_until
+        if is_joining and self._first_dealers <= servers:
             return True
         epoch = self.current
         if epoch is None:
             return False
         return len(servers & epoch.holders.keys()) >= max(epoch.threshold, usual_threshold(len(epoch.holders)))
 
-    def _finish(self, outcome: Made | Failed) -> None:
-        if isinstance(outcome, Made) and self.current is None and self._session is not None:
+    def _finish(self, result: Made | Failed) -> None:
+        is_first_share = isinstance(result, Made) and self.current is None
+        if is_first_share and self._session is not None:
             self._first_dealers = frozenset(dealer.id for dealer in self._session.plan.dealers)
             self._joining_until = self._ports.clock() + _JOINING_SECONDS
-        super()._finish(outcome)
+        super()._finish(result)
 
     def back_up_to(self, recovery_key: bytes) -> None:
         """Set the recovery key. A new one protects the current share at once, not only after the next resharing."""
@@ -183,8 +191,10 @@ class MasterKey(Sharing):
     @property
     def answers(self) -> Answers | None:
         epoch = self._serving_epoch
-        if epoch is None or self._answers is None or self._answers.epoch is not epoch:
-            self._answers = None if epoch is None else Answers(self._me, epoch)
+        if epoch is None:
+            self._answers = None
+        elif self._answers is None or self._answers.epoch is not epoch:
+            self._answers = Answers(self._me, epoch)
         return self._answers
 
     @property
@@ -194,69 +204,87 @@ class MasterKey(Sharing):
         If a key server fails during a resharing, some of the others may have switched to the new shares while the rest
         have not.
         """
-        epochs = (self.current, *filter(self._holdings.is_used, reversed(self._store.epochs)))
-        return next((epoch for epoch in epochs if epoch and self._count_users(epoch) >= epoch.threshold), self.current)
+        used = [epoch for epoch in reversed(self._store.epochs) if self._holdings.is_used(epoch)]
+        for epoch in (self.current, *used):
+            if epoch and self._count_users(epoch) >= epoch.threshold:
+                return epoch
+        return self.current
 
     def _count_users(self, epoch: Epoch) -> int:
         """Return the number of servers that are using their share from `epoch`, including the local server."""
-        return sum(
-            member == self._me
-            or any(stored.id == epoch.id and not stored.staged for stored in self._holdings.of(member))
-            for member in self._holdings.having(epoch)
-        )
+        count = 0
+        for member in self._holdings.having(epoch):
+            in_use = [stored.id for stored in self._holdings.of(member) if not stored.staged]
+            if member == self._me or epoch.id in in_use:
+                count += 1
+        return count
 
     @property
     def others(self) -> set[str]:
         """The servers to connect to: those that are listed, plus any that still hold shares."""
         holders = {holder for epoch in self._store.epochs for holder in epoch.holders}
-        is_concerned = self._me in self.listed.members or holders
-        return {*self.listed.members, *holders} - {self._me} if is_concerned else set()
+        if self._me not in self.listed.members and not holders:
+            return set()
+        return {*self.listed.members, *holders} - {self._me}
 
     def status(self) -> MasterKeyStatus:
-        having = () if self.current is None else self._holdings.having(self.current)
-        known = dict.fromkeys(self._holdings.connected, ShareState.MISSING) | dict.fromkeys(having, ShareState.PRESENT)
-        states: dict[str, str] = {
-            server: known.get(server, ShareState.OFFLINE) for server in sorted({*self.listed.members, *self.others})
-        }
-        without = sum(server in self._holdings.connected and server not in having for server in self.listed.members)
-        answers = needed_answers(len(self.listed.members), without)
-        needed = 0 if self.current is None else max(self.current.threshold, answers)
-        return MasterKeyStatus(**asdict(replace(super().status(), holders=states)), needed=needed)
+        holders = () if self.current is None else self._holdings.having(self.current)
+        states = dict[str, str]()
+        for server in sorted({*self.listed.members, *self.others}):
+            if server in holders:
+                states[server] = ShareState.PRESENT
+            elif server in self._holdings.connected:
+                states[server] = ShareState.MISSING
+            else:
+                states[server] = ShareState.OFFLINE
+        needed = 0
+        if self.current is not None:
+            without_share = [server for server in self.listed.members if states[server] == ShareState.MISSING]
+            needed = max(self.current.threshold, needed_answers(len(self.listed.members), len(without_share)))
+        status = replace(super().status(), holders=states)
+        return MasterKeyStatus(**asdict(status), needed=needed)
 
     @property
     def loss(self) -> Problem | None:
         """The problem to report if it is certain that too few shares of the key remain."""
         connected = self._holdings.connected
         members = self.listed.members
-        exists = self.key or any(self._keys.values())
-        if not exists or self._me not in members or not {*members, *self.others} <= {*connected}:
+        key_exists = bool(self.key) or any(self._keys.values())
+        if not key_exists or self._me not in members:
             return None
+        if {*members, *self.others} - {*connected}:
+            return None  # An offline server may still have shares.
         if not any(self._holdings.of(server) for server in connected):
             return AllSharesLost()
         if not self._store.epochs:
             return self.reported_loss
-        having = {epoch.number: self._holdings.having(epoch) for epoch in self._store.epochs}
-        others = {stored.number for server in connected for stored in self._holdings.of(server)} - {*having}
-        if others or any(len(having[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
+        holders = {epoch.number: self._holdings.having(epoch) for epoch in self._store.epochs}
+        reported_epochs = {stored.number for server in connected for stored in self._holdings.of(server)}
+        if reported_epochs - holders.keys():
+            return None  # We cannot assess an epoch in which we have no share.
+        if any(len(holders[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
             return None
         newest = self._store.epochs[-1]
-        lost = KeyRecoverable if self.recovery_key else KeyLost
-        return lost(newest.threshold, tuple(having[newest.number]))
+        problem_type = KeyRecoverable if self.recovery_key else KeyLost
+        return problem_type(newest.threshold, tuple(holders[newest.number]))
 
     def objection(self, plan: DealingPlan) -> Problem | None:
-        if problem := self.listed.objection_to(tuple(member.id for member in plan.members), plan.threshold):
+        members = tuple(member.id for member in plan.members)
+        if problem := self.listed.objection_to(members, plan.threshold):
             return problem
-        if plan.threshold != (threshold := self._file.threshold_among(len(plan.members))):
+        threshold = self._file.threshold_among(len(members))
+        if plan.threshold != threshold:
             return OverrideDiffers(threshold, plan.threshold)
-        if self._is_full(tuple(member.id for member in plan.members)):
+        if self._is_full(members):
             return ShareLimitReached()
         return super().objection(plan)
 
-    def _objection_to_key(self, plan: DealingPlan, known: bytes) -> Problem | None:
+    def _objection_to_key(self, plan: DealingPlan, known_key: bytes) -> Problem | None:
         """Accept a key that at least half of the servers hold, since no operator enters the public key here."""
-        if known or not plan.group_key:
-            return super()._objection_to_key(plan, known)
-        if len(plan.dealers) >= max(2, -(-len(plan.members) // 2)):
+        if known_key or not plan.group_key:
+            return super()._objection_to_key(plan, known_key)
+        half_rounded_up = (len(plan.members) + 1) // 2
+        if len(plan.dealers) >= max(2, half_rounded_up):
             return None
         return TooFewVouch(tuple(dealer.id for dealer in plan.dealers))
 
@@ -278,17 +306,19 @@ class MasterKey(Sharing):
         routine resharing needs all servers, because otherwise every failure would leave fewer shares.
         """
         source = self._holdings.source
-        is_joined = source is None or any(
+        has_newcomer = source is None or any(
             member in self.listed.members and not self._holdings.has(member, source)
             for member in self._holdings.connected
         )
-        return self.listed.takers(self._holdings.connected) if is_joined else self.listed.members
+        return self.listed.takers(self._holdings.connected) if has_newcomer else self.listed.members
 
     def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:  # noqa: ARG002
-        plan = super()._plan_next(takers := self._takers())
+        """Plan a resharing. `members` is ignored, because key servers may leave out one that is offline."""
+        recipients = self._takers()
+        plan = super()._plan_next(recipients)
         if isinstance(plan, Problem):
             return plan
-        return replace(plan, threshold=self._file.threshold_among(len(takers)))
+        return replace(plan, threshold=self._file.threshold_among(len(recipients)))
 
     def tick(self, operators: Mapping[str, Operator], interval: float) -> None:
         """Advance any DKG or resharing. Call this several times a second.
@@ -309,9 +339,9 @@ class MasterKey(Sharing):
         """Log when `--threshold-override` starts or stops applying. The current value is persisted on disk."""
         marker = self._store.marker
         needed = f"{current.threshold} of {len(current.holders)}"
-        if current.threshold == self._override != marker.threshold:
+        if current.threshold == self._override and marker.threshold != self._override:
             self._log.warning("--threshold-override is now in effect", needed=needed)
             self._write(lambda: self._store.mark(replace(marker, threshold=self._override, why="--threshold-override")))
-        elif marker.threshold not in {0, current.threshold}:
+        elif marker.threshold and marker.threshold != current.threshold:
             self._log.warning("--threshold-override is no longer in effect", needed=needed)
             self._write(lambda: self._store.mark(replace(marker, threshold=0, why="")))

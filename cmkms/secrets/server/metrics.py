@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from http import HTTPStatus
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Metric, disable_created_metrics, generate_latest
@@ -18,9 +19,16 @@ from cmkms.secrets.server.master_key import MasterKey
 
 _PATHS: Final = ("/secrets", "/app/sign")
 _RESULTS: Final = ("answered", "refused", "busy", "failed")
-_REFUSED = 400
-_BUSY = 429
-_FAILED = 500
+
+
+def _result_of(status: int) -> str:
+    if status == HTTPStatus.TOO_MANY_REQUESTS:
+        return "busy"
+    if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return "failed"
+    if status >= HTTPStatus.BAD_REQUEST:
+        return "refused"
+    return "answered"
 
 
 class KeyServerMetrics(Collector):
@@ -45,17 +53,16 @@ class KeyServerMetrics(Collector):
 
     def count(self, path: str, status: int) -> None:
         if path in _PATHS:
-            bad = "busy" if status == _BUSY else "failed" if status >= _FAILED else "refused"
-            self._requests.labels(path, bad if status >= _REFUSED else "answered").inc()
+            self._requests.labels(path, _result_of(status)).inc()
 
     def counts(self) -> dict[str, int]:
-        samples = [
-            sample for metric in self._requests.collect() for sample in metric.samples if sample.name.endswith("_total")
-        ]
-        return {
-            result: int(sum(sample.value for sample in samples if sample.labels["result"] == result))
-            for result in _RESULTS
-        }
+        """Return the number of requests with each result, summed over all paths."""
+        counts: dict[str, int] = dict.fromkeys(_RESULTS, 0)
+        for metric in self._requests.collect():
+            for sample in metric.samples:
+                if sample.name.endswith("_total"):
+                    counts[sample.labels["result"]] += int(sample.value)
+        return counts
 
     def expose(self) -> bytes:
         return generate_latest(self._registry)

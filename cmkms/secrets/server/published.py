@@ -14,6 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -50,10 +51,11 @@ class PublishedReleases:
         self._revocations_path = path.with_name(REVOCATIONS_FILE)
         stored = _read(path, dict[str, PublicationLog])
         self._revocations = _read(self._revocations_path, dict[str, dict[int, Revocation]])
-        self._logs = {
-            app: replace(log, revocation=self._revocations.get(app, {}).get(log.newest.number, log.revocation))
-            for app, log in stored.items()
-        }
+        self._logs = dict[str, PublicationLog]()
+        for app, log in stored.items():
+            # Restore any revocation that an earlier build has dropped from the log.
+            revocation = self._revocations.get(app, {}).get(log.newest.number, log.revocation)
+            self._logs[app] = replace(log, revocation=revocation)
         self._is_saved = self._logs == stored and self._revocations == self._revocations_of(self._logs)
 
     @property
@@ -74,7 +76,9 @@ class PublishedReleases:
         access = Access.from_file(app_id, service)
         published = None
         if log := self._logs.get(app_id):
-            summaries = tuple(replace(one.summary, image=one.image_digest) for one in log.published.releases)
+            summaries = tuple(
+                replace(release.summary, image=release.image_digest) for release in log.published.releases
+            )
             published = Published(log.newest.number, log.signer, summaries, bool(log.revocation))
         return replace(
             access,
@@ -110,7 +114,7 @@ class PublishedReleases:
             raise OperatorError(
                 f"the key servers already have newer releases for {new.app_id} (number {last.newest.number})"
             )
-        log = self._extended(new.app_id, {new: signer}, ())
+        log = self._extended(new.app_id, {new: signer}, changes=())
         if log.revocation:
             raise OperatorError(f"this publication for {new.app_id} has been revoked; publish the releases again")
         return self._store(log)
@@ -127,12 +131,7 @@ class PublishedReleases:
         `can_vouch` tells whether a set of key servers is enough for rule 2. May raise `DiskError`.
         """
         local = self._logs.get(app_id)
-        new = dict[Publication, str]()
-        for (publication, signer), holders in _holders(peers, lambda log: log.signers.items()).items():
-            if publication.app_id == app_id and not (local and publication in local.signers):
-                with suppress(OperatorError):
-                    is_vouched_for = can_vouch(holders) and publication.parsed
-                    new[publication] = signer if is_vouched_for else self._verify(publication, service)
+        new = self._new_publications(app_id, peers, service, can_vouch)
         changes = [
             change
             for change, holders in _holders(peers, lambda log: log.changes).items()
@@ -146,11 +145,35 @@ class PublishedReleases:
             if revocation or log.revocation:
                 return self._store(replace(log, revocation=log.revocation or revocation))
             # Our file may be the outdated one, so a publication that conflicts with it is left for later, not revoked.
-            return not revocation_by_config(log, service) and self._store(log)
+            if revocation_by_config(log, service):
+                return False
+            return self._store(log)
         finally:
             # Even if the newer log could not be stored, we know that ours is outdated.
-            if local and self._logs[app_id] is local and (revocation or log.newest.number > local.newest.number):
-                self._revoke(local, revocation or Revocation())
+            if local and self._logs[app_id] is local:
+                is_superseded = log.newest.number > local.newest.number
+                if revocation or is_superseded:
+                    self._revoke(local, revocation or Revocation())
+
+    def _new_publications(
+        self,
+        app_id: str,
+        peers: Mapping[str, PublicationLog],
+        service: Service,
+        can_vouch: Callable[[AbstractSet[str]], bool],
+    ) -> dict[Publication, str]:
+        """Return the peers' publications that we lack and that count under rule 1 or 2, each with its signer."""
+        stored = self._logs[app_id].signers if app_id in self._logs else {}
+        new = dict[Publication, str]()
+        for (publication, signer), holders in _holders(peers, lambda log: log.signers.items()).items():
+            if publication.app_id != app_id or publication in stored:
+                continue
+            with suppress(OperatorError):  # It is malformed, or fails verification.
+                if can_vouch(holders) and publication.parsed:
+                    new[publication] = signer
+                else:
+                    new[publication] = self._verify(publication, service)
+        return new
 
     def _verify(self, new: Publication, service: Service) -> str:
         """Return the pinned key in hex if it has signed these releases and they are valid, or raise `OperatorError`."""
@@ -160,9 +183,11 @@ class PublishedReleases:
         if not new.is_signed_by(developer):
             raise OperatorError(f"the releases for {new.app_id} are not signed by its developer")
         others = {*service.releases, *self._logs} - {new.app_id}
+        check_conflicts = partial(by_application, path=Path("releases file"), unambiguous=service.tokens is not None)
+        check_conflicts(new.parsed)
         # The other applications' releases are not this developer's to fix, so they are not compared with each other.
-        for rest in ((), *(self.releases(app, service) for app in others)):
-            by_application([*rest, *new.parsed], Path("releases file"), unambiguous=service.tokens is not None)
+        for app in others:
+            check_conflicts([*self.releases(app, service), *new.parsed])
         return developer.hex()
 
     def _extended(
@@ -170,17 +195,24 @@ class PublishedReleases:
     ) -> PublicationLog:
         """Return the stored log with these additions. Only a higher number lifts its revocation."""
         last = self._logs.get(app_id)
-        log = build_log({**(last.signers if last else {}), **signers}, [*self.changes(app_id), *changes])
-        return replace(log, revocation=last.revocation) if last and log.newest.number == last.newest.number else log
+        if last is None:
+            return build_log(signers, changes)
+        log = build_log({**last.signers, **signers}, [*last.changes, *changes])
+        if log.newest.number == last.newest.number:
+            return replace(log, revocation=last.revocation)
+        return log
 
     def _store(self, log: PublicationLog) -> bool:
         """Write a log, and return True if it has new releases to serve."""
         last = self._logs.get(log.newest.app_id)
         if log != last:
             self._write(self._logs | {log.newest.app_id: log})
-            if log.revocation and not (last and last.revocation):
+            was_revoked = last is not None and bool(last.revocation)
+            if log.revocation and not was_revoked:
                 _log_revocation(log)
-        return not log.revocation and (last is None or log.version != last.version)
+        if log.revocation:
+            return False
+        return last is None or log.version != last.version
 
     def _revoke(self, log: PublicationLog, revocation: Revocation | None) -> None:
         if revocation and not log.revocation:
@@ -189,9 +221,11 @@ class PublishedReleases:
             _log_revocation(log)
 
     def _write(self, logs: dict[str, PublicationLog]) -> None:
-        if len(data := msgspec.json.encode(logs)) > _MAX_BYTES:
+        data = msgspec.json.encode(logs)
+        if len(data) > _MAX_BYTES:
             raise DiskError(f"the published releases of all applications would exceed {_MAX_BYTES} bytes")
-        if (revocations := self._revocations_of(logs)) != self._revocations:
+        revocations = self._revocations_of(logs)
+        if revocations != self._revocations:
             write_durably(self._revocations_path, msgspec.json.encode(revocations))
             self._revocations = revocations
         write_durably(self._path, data)
@@ -200,13 +234,13 @@ class PublishedReleases:
 
     def _revocations_of(self, logs: Mapping[str, PublicationLog]) -> dict[str, dict[int, Revocation]]:
         """Return the revocations in these logs' histories. Only that of the newest publication needs its proof."""
-        found = defaultdict[str, dict[int, Revocation]](dict)
+        by_app = defaultdict[str, dict[int, Revocation]](dict)
         for app, log in logs.items():
-            if known := self._revocations.get(app):
-                found[app] = {change.number: Revocation() for change in log.changes[:-1] if change.number in known}
+            if recorded := self._revocations.get(app):
+                by_app[app] = {change.number: Revocation() for change in log.changes[:-1] if change.number in recorded}
             if log.revocation:
-                found[app][log.newest.number] = log.revocation
-        return {app: some for app, some in found.items() if some}
+                by_app[app][log.newest.number] = log.revocation
+        return {app: revocations for app, revocations in by_app.items() if revocations}
 
 
 def _read(path: Path, form: type[dict[str, _T]]) -> dict[str, _T]:

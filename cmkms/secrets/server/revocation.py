@@ -35,21 +35,40 @@ def revocation_by_peers(
     log: PublicationLog, local: PublicationLog | None, peers: Collection[PublicationLog], service: Service
 ) -> Revocation | None:
     """Apply rules 2 to 4 to `log`, which is the `local` log with whatever counts from the `peers` added."""
+    if revocation := _proven_revocation(log, local, peers, service):
+        return revocation
+    holders = [peer for peer in peers if peer.newest.number >= log.newest.number]
+    revokers = [peer for peer in holders if peer.revocation]
+    if not revokers:
+        return None
+    servers = len(service.operators)
+    if servers - len(revokers) < usual_threshold(servers):
+        return Revocation()  # rule 3
+    is_just_fetched = local is None or local.newest.number < log.newest.number
+    if is_just_fetched and 2 * len(revokers) >= len(holders):
+        return Revocation()  # rule 4
+    return None
+
+
+def _proven_revocation(
+    log: PublicationLog, local: PublicationLog | None, peers: Collection[PublicationLog], service: Service
+) -> Revocation | None:
+    """Apply rule 2."""
     app_id = log.newest.app_id
     number = log.newest.number
     developer = service.developers[app_id]
-    for other in filter(None, (local, *peers)):
-        is_relevant = log.signer != developer and (other.signer == log.signer or other.newest.number >= number)
-        if is_relevant and other.revocation and other.revocation.is_signed_by(developer, app_id):
-            return other.revocation
+    if log.signer != developer:
+        for other in (local, *peers):
+            if other is None or not other.revocation:
+                continue
+            is_relevant = other.signer == log.signer or other.newest.number >= number
+            if is_relevant and other.revocation.is_signed_by(developer, app_id):
+                return other.revocation
     # We would not serve a publication by a former or an unapproved key, but it still shows that ours is outdated.
     keys = {log.signer, developer, service.unapproved_developers.get(app_id) or developer}
-    later = (one for peer in peers for one in peer.signers if one.app_id == app_id and one.number > number)
-    if any(publication.is_signed_by(key) for publication in later for key in keys):
-        return Revocation()
-    holders = [peer for peer in peers if peer.newest.number >= number]
-    revoked = sum(bool(peer.revocation) for peer in holders)
-    servers = len(service.operators)
-    is_fetched = local is None or local.newest.number < number
-    is_enough = servers - revoked < usual_threshold(servers) or (is_fetched and 2 * revoked >= len(holders))
-    return Revocation() if revoked and is_enough else None
+    for peer in peers:
+        for publication in peer.signers:
+            is_later = publication.app_id == app_id and publication.number > number
+            if is_later and any(publication.is_signed_by(key) for key in keys):
+                return Revocation()
+    return None

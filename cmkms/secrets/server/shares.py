@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from operator import attrgetter
 from pathlib import Path
 
 from cmkms.config.files import is_missing
@@ -59,16 +58,17 @@ def recover_shares(
     store = open_shares(Home(survivor), operator, passphrase, group)
     if not store.epochs:
         raise OperatorError(f"{survivor} contains no share; expected the --home of key server {operator}")
-    found = dict[str, Epoch]()
+    newest = dict[str, Epoch]()
     for share in open_kept(store, key_file):
-        [owner] = [operator for operator, index in share.holders.items() if index == share.index]
-        found[owner] = max(share, found.get(owner, share), key=attrgetter("number"))
-    if not found:
+        [owner] = [holder for holder, index in share.holders.items() if index == share.index]
+        if owner not in newest or share.number >= newest[owner].number:
+            newest[owner] = share
+    if not newest:
         raise OperatorError(
             f"{survivor} contains no share for the recovery key {key_file}; check that `recovery` was set in the "
             "configuration file"
         )
-    return {owner: _write(out / f"node-{owner}", epoch, Home(survivor), group) for owner, epoch in found.items()}
+    return {owner: _write(out / f"node-{owner}", epoch, Home(survivor), group) for owner, epoch in newest.items()}
 
 
 def _write(path: Path, epoch: Epoch, survivor: Home, group: Group) -> Path:

@@ -63,7 +63,7 @@ class TokenKeys:
         return IssuerKeysStale() if rules and rules.jwks in self._failed else None
 
     async def run(self, current_rules: Callable[[], TokenRules | None]) -> None:
-        """Refresh the keys until cancelled, so that an outage is known before an application needs them."""
+        """Refresh the keys until canceled, so that an outage is known before an application needs them."""
         while True:
             if rules := current_rules():
                 try:
@@ -81,7 +81,8 @@ class TokenKeys:
                 return key
             if self.are_missing(rules) and rules.jwks in self._failed:
                 raise UnavailableError(self._failed[rules.jwks])
-        return (await self.refresh(rules, _REFETCH_SECONDS)).get((key_id, algorithm))
+        keys = await self.refresh(rules, _REFETCH_SECONDS)
+        return keys.get((key_id, algorithm))
 
     async def refresh(self, rules: TokenRules, max_age: float = 0) -> _Keys:
         """Return the keys, reloading a file if it has changed, or a URL if the cache is older than `max_age`.
@@ -89,33 +90,34 @@ class TokenKeys:
         Raises:
             UnavailableError: If they cannot be read, and none are cached.
         """
-        where = rules.jwks
+        source = rules.jwks
         async with self._lock:
-            cached = self._cached.get(where)
+            cached = self._cached.get(source)
             now = self._clock()
-            version = "" if "://" in where else file_version(Path(where))
-            if cached and (self._file_version == version if version else now - self._fetched_at < max_age):
+            version = None if "://" in source else file_version(Path(source))
+            is_fresh = (version == self._file_version) if version else (now - self._fetched_at < max_age)
+            if cached and is_fresh:
                 return cached
             self._fetched_at = now
             self._file_version = version
             try:
-                keys = _usable(read_json(normalize_utf8(await self._load(where))))
+                keys = _usable(read_json(normalize_utf8(await self._load(source))))
             except (CmkmsError, OSError, ValueError) as error:
-                reason = f"cannot read the keys for {rules.issuer} from {where}: {error}"
-                self._failed = {where: reason}
+                reason = f"cannot read the keys for {rules.issuer} from {source}: {error}"
+                self._failed = {source: reason}
                 if not cached:
                     raise UnavailableError(reason) from None
                 if self._repeats.should_log(reason, now):
                     _log.warning("cannot fetch the token issuer's keys; using the cached ones", reason=reason)
                 return cached
-            self._cached = {where: keys}
+            self._cached = {source: keys}
             self._failed = {}
             return keys
 
-    async def _load(self, where: str) -> bytes:
-        if "://" not in where:
-            return read_bounded(Path(where), _MAX_BYTES)
-        answer = await fetch(self._http, "GET", where, max_bytes=_MAX_BYTES, seconds=_REQUEST_SECONDS)
+    async def _load(self, source: str) -> bytes:
+        if "://" not in source:
+            return read_bounded(Path(source), _MAX_BYTES)
+        answer = await fetch(self._http, "GET", source, max_bytes=_MAX_BYTES, seconds=_REQUEST_SECONDS)
         if answer.status != httpx.codes.OK:
             raise ValueError(f"HTTP status {answer.status}")
         return answer.body
@@ -123,13 +125,15 @@ class TokenKeys:
 
 def _usable(key_set: Any) -> _Keys:
     """Parse a JSON Web Key Set, or raise `ValueError`. A key with no `alg` is used for every compatible one."""
-    found: _Keys = {}
+    keys: _Keys = {}
     entries = key_set.get("keys") if isinstance(key_set, dict) else None
-    for entry in entries if isinstance(entries, list) else ():
+    if not isinstance(entries, list):
+        entries = []
+    for entry in entries:
         for algorithm in _ALGORITHMS:
             if isinstance(entry, dict) and entry.get("alg", algorithm) == algorithm:
                 with suppress(jwt.PyJWTError, ValueError, TypeError):
-                    found.setdefault((entry.get("kid"), algorithm), jwt.PyJWK(entry, algorithm))
-    if not found:
+                    keys.setdefault((entry.get("kid"), algorithm), jwt.PyJWK(entry, algorithm))
+    if not keys:
         raise ValueError("expected a JSON Web Key Set with public keys")
-    return found
+    return keys
