@@ -21,6 +21,7 @@ from cmkms.problems.host import DiskSlow, ReplicaPaused
 from cmkms.problems.inclusion import ChainUnseen
 from cmkms.problems.manual import remedy_for
 from cmkms.problems.network import RelayRejects, ReplicasTooFar
+from cmkms.problems.signing import NodeQuiet
 
 STALLS: Final = frozenset({DiskSlow.code, ReplicaPaused.code})
 """Problems that stop the whole process for a while."""
@@ -217,6 +218,8 @@ class Facts:
     @property
     def has_notice(self) -> bool:
         """Whether there is a problem outside cmkms other than jail."""
+        if self.chain.code == NodeQuiet.code and self.inclusion.state == "not-due":
+            return False  # The node has nothing to ask for.
         return bool(self.chain.notice) and not self.chain.jail
 
     @property

@@ -1,6 +1,7 @@
 """How a replica reports node problems (no connection, wrong chain, height too far ahead) and maintenance."""
 
 import asyncio
+import json
 from itertools import count
 
 import pytest
@@ -132,3 +133,18 @@ async def test_skipped_height_can_be_confirmed_but_its_refusal_does_not_suggest_
 
     assert (await replica.invoke("chain", "allow-height", CHAIN, "5", "--confirm", CHAIN)).exit_code == 0
     await node.sign_vote(vote(5))
+
+
+async def test_lost_relay_ends_the_steady_period_and_keeps_doctors_code(replica, node, relay):
+    await replica.start(never_signed=True)
+    await node.sign_vote(vote(1))
+    before = await replica.chain_status()
+
+    relay.kill_9()
+    await replica.wait_for_status(lambda chain: not chain["steady_since"])
+    findings = json.loads((await replica.invoke("doctor", "--json")).stdout)
+    assert next(finding["code"] for finding in findings if finding["about"] == "signing") == "no-node"
+
+    relay.start()
+    await replica.wait_for_status(lambda chain: chain["steady_since"] > before["steady_since"] > "")
+    assert (await replica.chain_status())["since"] == before["since"]

@@ -122,3 +122,11 @@ def test_doctor_keeps_both_released_codes_for_a_problem(state, codes):
 def test_long_block_warns_but_passes_the_check():
     verdict = verdict_in("A long block")
     assert (verdict.tone, verdict.passes_check, "sentries" in verdict.advice) == ("doubt", True, False)
+
+
+@pytest.mark.parametrize("state", ["A long block", "A halted chain"])
+def test_quiet_node_is_not_suspected_while_no_vote_is_due(state):
+    """After two minutes without a block, the sentry's report counts as out of date."""
+    status = ALL_STATES[state](Cluster()).node("served", seconds=200).view(quiet=200, on_chain=None).status()
+    assert status.chains[0].code == "node-quiet"
+    assert summary(status) == verdict_in(state)
