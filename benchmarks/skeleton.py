@@ -17,7 +17,7 @@ import uvloop
 from nacl.bindings import crypto_sign, crypto_sign_seed_keypair
 
 from benchmarks.floor_harness import ACCEPT_BYTES, ANSWER_BYTES, CONNECT_SECONDS, REQUEST_BYTES, Shape, Slots
-from cmkms.cluster.peers.tls import Credentials
+from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.keys.identity import Identity
 
 __all__ = ["SKELETON"]
@@ -117,7 +117,7 @@ class Asked(Counted):
 async def _follow(listener: socket.socket, number: int, path: Path, sync: bool) -> None:
     """Serve the leader until the process is terminated."""
     slots = Slots(path, sync=sync)
-    tls = Credentials(IDENTITIES[number]).accepting([IDENTITIES[0].public_key])
+    tls = TlsCredentials(IDENTITIES[number]).accepting([IDENTITIES[0].public_key])
     server = await asyncio.get_running_loop().create_server(lambda: Follower(slots), sock=listener, ssl=tls)
     await _forever(server)
 
@@ -127,7 +127,7 @@ async def _lead(listener: socket.socket, others: Sequence[tuple[str, int]], path
     loop = asyncio.get_running_loop()
     leader = Leader(Slots(path, sync=sync))
     for (host, port), identity in zip(others, IDENTITIES[1:], strict=True):
-        tls = Credentials(IDENTITIES[0]).dialling(identity.public_key)
+        tls = TlsCredentials(IDENTITIES[0]).dialing(identity.public_key)
         _, followed = await loop.create_connection(
             lambda: Followed(leader), host, port, ssl=tls, server_hostname="", ssl_handshake_timeout=CONNECT_SECONDS
         )

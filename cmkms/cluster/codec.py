@@ -43,8 +43,9 @@ _VERSION: Final = b"\x01"
 _MAX_NAME: Final = 64
 
 REGULAR: Final = b"\x00"
+"""pysyncobj's command type for a change to the view."""
 _NO_OP: Final = b"\x01"
-"""The pysyncobj command types that we allow. Types 2 (membership) and 3 (code version) would be unpickled."""
+"""The only other command type that we allow. Types 2 (membership) and 3 (code version) would be unpickled."""
 
 
 def _check_command(command: bytes) -> bytes:

@@ -68,17 +68,32 @@ class UncountedCustody:
 
     def interpret(self, own: Custody, claims: Mapping[str, GuardStatus]) -> list[Custody]:
         """Return the custodies that the members report, placing those without a counter relative to `own`."""
+        is_reclaim_announced = any(claim.announces_reclaim for claim in claims.values())
         reported = []
         for member, claim in claims.items():
-            if (custody := claim.custody) is not None:
+            if claim.custody is not None:
+                custody: Custody | None = claim.custody
+            elif claim.is_ours:
+                custody = self._infer_reclaim(own, member, claim)
+            else:
+                custody = self._infer_export(own, member, is_reclaim_announced=is_reclaim_announced)
+            if custody is not None:
                 reported.append(custody)
-            elif not claim.is_ours:
-                is_stale = own.is_ours and member in self._unaware
-                if not is_stale and not any(other.announces_reclaim for other in claims.values()):
-                    reported.append(Custody(own.counter, Holder.EXPORTED))
-            elif claim.announces_reclaim and self._followed.get(member) == own:
-                reported.append(Custody(own.counter + 1))
         return reported
+
+    def _infer_reclaim(self, own: Custody, member: str, claim: GuardStatus) -> Custody | None:
+        """Return the reclaim that a signing member announces, or None if there is none or it could predate `own`."""
+        has_followed_us = self._followed.get(member) == own
+        if claim.announces_reclaim and has_followed_us:
+            return Custody(own.counter + 1)
+        return None
+
+    def _infer_export(self, own: Custody, member: str, *, is_reclaim_announced: bool) -> Custody | None:
+        """Return the export that a stopped member implies, or None if it has merely yet to follow a reclaim."""
+        has_missed_our_reclaim = own.is_ours and member in self._unaware
+        if has_missed_our_reclaim or is_reclaim_announced:
+            return None
+        return Custody(own.counter, Holder.EXPORTED)
 
     def reclaimed(self, members: Iterable[str]) -> None:
         """Record that the local guard has resumed signing, which `members` may not know yet."""

@@ -107,18 +107,23 @@ class Election:
         self._chance = chance
         self._linked: set[str] = set()
         self._refused: set[str] = set()
+        """The voters whose ports were found closed."""
         self.role: Leaderless | Follower | Leader = Leaderless()
         self._quiet_until = now + timing.election_min if restarted and len(members) > 1 else now
+        """Until then, this member acts as if it had just heard from a leader (rule 3)."""
         self._due_at = inf
+        """When the next campaign is scheduled, or infinity if none is."""
         self._not_before = now
         self._asked_term = 0
+        """The term of the pre-vote in progress, or 0 if there is none."""
         self._asked_at = -inf
         self._granted: dict[str, float] = {}
+        """When each member granted its pre-vote for that term."""
         self._successor: str | None = None
         self.delays: dict[str, float] = {}
         """How long each member's latest acknowledgments took, as of the last time that it followed this one."""
-        if self._connected():
-            self._schedule_first(now)
+        if self._reaches_majority():
+            self._schedule_by_rank(now)
 
     @property
     def linked(self) -> tuple[str, ...]:
@@ -147,22 +152,24 @@ class Election:
         if isinstance(role := self.role, Leader):
             # A new voter knows of no other leader and waits longer than a lease before campaigning, so treat it as
             # having just acknowledged. Otherwise the lease would lapse when several members join at once.
-            known = role.acknowledged | dict.fromkeys({*self._members} - {*before}, now)
-            role.acknowledged = {member: sent for member, sent in known.items() if member in self._members}
+            new_voters = {*self._members} - {*before}
+            acknowledged = role.acknowledged | dict.fromkeys(new_voters, now)
+            role.acknowledged = {member: sent for member, sent in acknowledged.items() if member in self._members}
             self._confirm(role)
-        if self._followed not in {None, *self._members}:
+        is_leader_removed = self._followed is not None and self._followed not in self._members
+        if is_leader_removed:
             self.role = Leaderless()
-            self._schedule_first(now)
-        elif self._due_at == inf and self._connected():
-            self._schedule_first(now)
+            self._schedule_by_rank(now)
+        elif self._due_at == inf and self._reaches_majority():
+            self._schedule_by_rank(now)
 
     def link_up(self, member: str, now: float) -> None:
         self._linked.add(member)
         self._refused.discard(member)
-        if self.gone == member:
+        if self.gone == member:  # It is back, so stop telling the others that it has exited.
             self.role = Leaderless()
-        if self._due_at == inf and self._connected():
-            self._schedule_first(now)
+        if self._due_at == inf and self._reaches_majority():
+            self._schedule_by_rank(now)
 
     def link_down(self, member: str, now: float, *, goodbye: bool) -> None:
         """Handle a voter's disconnection. A goodbye implies that its port is closed too."""
@@ -226,8 +233,10 @@ class Election:
     def acknowledge(self, member: str, term: int, sent: float, now: float) -> None:
         """Count `member`'s acknowledgment of a message from `term` that was sent at `sent` on the local clock."""
         role = self.role
+        if not isinstance(role, Leader) or term != role.term:
+            return
         delay = now - sent
-        if not isinstance(role, Leader) or term != role.term or member not in self._members or delay < 0:
+        if member not in self._members or delay < 0:
             return
         role.acknowledged[member] = max(sent, role.acknowledged.get(member, sent))
         self._confirm(role)
@@ -259,8 +268,10 @@ class Election:
     def has_lost_majority(self, now: float) -> bool:
         """Return True if this leader must step down, since its heartbeats may keep the others from campaigning."""
         role = self.role
-        timing = self.timing
-        return isinstance(role, Leader) and now > max(role.since, role.confirmed + timing.tick) + timing.election_max
+        if not isinstance(role, Leader):
+            return False
+        unconfirmed_since = max(role.since, role.confirmed + self.timing.tick)
+        return now > unconfirmed_since + self.timing.election_max
 
     @property
     def followers(self) -> list[str]:
@@ -276,12 +287,15 @@ class Election:
     @property
     def due_at(self) -> float:
         """When this member should request pre-votes, unless it is the leader."""
-        if not self._connected():
+        if not self._reaches_majority():
             return inf
         return max(self._due_at, self._not_before, self._heard_until())
 
     def grants(self, candidate: str, refused: str, now: float) -> bool:
-        """Decide whether to grant `candidate` a pre-vote. `refused` is a member whose port it found closed, if any."""
+        """Decide whether to grant `candidate` a pre-vote, and if so, defer this member's own campaign.
+
+        `refused` is a member whose port the candidate found closed, if any.
+        """
         if self.defends_lease(now):
             return False
         if refused == self._followed:
@@ -290,9 +304,10 @@ class Election:
             return False
         # If two members campaign at once, the lower ID wins. Log length is irrelevant, because the log holds nothing
         # that is not also in the view.
-        if now < self._asked_at + self.timing.stagger and candidate > self._me:
+        is_campaigning = now < self._asked_at + self.timing.stagger
+        if is_campaigning and candidate > self._me:
             return False
-        self._defer(now, 1)
+        self._defer(now, steps=1)
         return True
 
     # -------------------------------------------------------------------------------------------------------- pre-votes
@@ -304,7 +319,7 @@ class Election:
         self._asked_term = term
         self._asked_at = now
         self._due_at = now + self._retry_delay()
-        return self._has_won(now)
+        return self._tally_pre_votes(now)
 
     def granted(self, member: str, term: int, now: float) -> bool:
         """Count a pre-vote, and return True if it completes a majority.
@@ -315,11 +330,12 @@ class Election:
         if term != self._asked_term or member not in self._members or self.hears_leader(now):
             return False
         self._granted[member] = now
-        return self._has_won(now)
+        return self._tally_pre_votes(now)
 
-    def _has_won(self, now: float) -> bool:
-        fresh = {member for member, at in self._granted.items() if now < at + self.timing.election_min}
-        if len(fresh - {self._me}) + 1 < self._majority:
+    def _tally_pre_votes(self, now: float) -> bool:
+        """End the pre-vote and return True if a majority, including this member, has granted it recently."""
+        fresh = {member for member, granted_at in self._granted.items() if now < granted_at + self.timing.election_min}
+        if len(fresh | {self._me}) < self._majority:
             return False
         self._granted.clear()
         self._asked_term = 0
@@ -334,13 +350,14 @@ class Election:
             return max(self._quiet_until, role.heard_at + self.timing.election_min)
         return self._quiet_until
 
-    def _connected(self) -> bool:
+    def _reaches_majority(self) -> bool:
         return len(self._linked) + 1 >= self._majority
 
-    def _schedule_first(self, now: float) -> None:
+    def _schedule_by_rank(self, now: float) -> None:
         self._due_at = max(now, self._quiet_until) + self._members.index(self._me) * self.timing.stagger
 
     def _check_leader_gone(self, now: float) -> None:
+        """Bring the campaign forward if the leader has disconnected and its port is closed (rules 2 and 4)."""
         leader = self._followed
         if leader is None or leader in self._linked or leader not in self._refused:
             return

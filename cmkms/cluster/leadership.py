@@ -41,11 +41,12 @@ from cmkms.core.errors import BrokenInvariantError, PeerError
 from cmkms.core.votes.names import KeyId
 
 _TERMS_A_SECOND: Final = 2
-_ENTRIES_A_SECOND: Final = 1000
-"""Upper bounds on how fast terms and the log could have grown since 1970.
+"""Upper bound on how fast terms could have grown since 1970.
 
-These bounds stop a member from exhausting the number space with an inflated value and give all replicas the same limit.
+It stops a member from exhausting the number space with an inflated value, and gives all replicas the same limit.
 """
+_ENTRIES_A_SECOND: Final = 1000
+"""The same bound for the log."""
 _MAX_TERMS_AHEAD: Final = 1000
 """A member's term may always exceed the local term by this much, regardless of the clock."""
 
@@ -181,12 +182,12 @@ class Leadership:
         if member not in self.members:
             return  # replicas can briefly disagree about who is a voter
         self._check(member, message)
-        term = self.term
+        term_before = self.term
         now = self._clock()
         if not self._new_terms.permits(member, now):
             return  # Raft tolerates lost messages
         self._run(lambda: self._handle(member, message))
-        if self.term != term:
+        if self.term != term_before:
             self._new_terms.take(member, now)
 
     def tick(self) -> None:
@@ -233,6 +234,9 @@ class Leadership:
                 self._calls.popleft()()
         finally:
             self._running = False
+        self._report_changes()
+
+    def _report_changes(self) -> None:
         state = self._current_state()
         if state == self._reported:
             return
@@ -250,14 +254,14 @@ class Leadership:
 
     def _change_voters(self, members: frozenset[str]) -> None:
         now = self._clock()
-        present = members | {self._me}
-        new = members - self.members
+        voters_and_self = members | {self._me}
+        added = members - self.members
         if self._raft.leads and self._me not in members:
             self._raft.step_down(self.term + 1)
         self.members = members
-        self._raft.set_voters(present)
-        self.election.set_voters(present, now, is_new=self._me in new)
-        for member in sorted(new & self._connected):
+        self._raft.set_voters(voters_and_self)
+        self.election.set_voters(voters_and_self, now, is_new=self._me in added)
+        for member in sorted(added & self._connected):
             self.election.link_up(member, now)
             self._raft.connect(member)
         self._campaign_when_due()
@@ -300,7 +304,7 @@ class Leadership:
                 self._raft.step_down(self.term + 1)
         elif self.election.has_lost_majority(now):
             self._raft.step_down(self.term + 1)
-            self.election.handed_over("", now)
+            self.election.handed_over("", now)  # There is no successor, but pause campaigning as after a transfer.
 
     def _campaign_when_due(self) -> None:
         """Request pre-votes if a campaign is due, or set a timer if it will be due before the next tick."""
@@ -309,7 +313,9 @@ class Leadership:
         now = self._clock()
         due_at = self.election.due_at
         if due_at > now:
-            if due_at < now + self.election.timing.tick and not now < self._wakes_at <= due_at:
+            is_due_before_tick = due_at < now + self.election.timing.tick
+            has_timer = now < self._wakes_at <= due_at
+            if is_due_before_tick and not has_timer:
                 self._wakes_at = due_at
                 self._timer(due_at - now, lambda: self._run(self._campaign_when_due))
             return
@@ -327,16 +333,16 @@ class Leadership:
     def _check(self, member: str, message: TermMessage) -> None:
         """Raise `PeerError` for a well-formed message that a correct replica would never send."""
         if isinstance(message, InstallView):
-            View.decode(message.view)
+            View.decode(message.view)  # This only validates it.
+            if message.first_index > _ENTRIES_A_SECOND * self._wall():
+                raise PeerError(f"{member}: reports an impossibly long log of {message.first_index} entries")
         if isinstance(message, AppendEntries) and not self._raft.has_room_for(message):
             raise PeerError(f"{member}: is filling the log with entries that it never commits")
-        newest = message.term
+        newest_term = message.term
         if isinstance(message, AnswerPreVote):
-            newest = max(newest, message.own_term)
-        if isinstance(message, InstallView) and message.first_index > _ENTRIES_A_SECOND * self._wall():
-            raise PeerError(f"{member}: reports an impossibly long log of {message.first_index} entries")
-        if newest > max(self.term + _MAX_TERMS_AHEAD, _TERMS_A_SECOND * self._wall()):
-            raise PeerError(f"{member}: sent term {newest}, but the latest known term is {self.term}")
+            newest_term = max(newest_term, message.own_term)
+        if newest_term > max(self.term + _MAX_TERMS_AHEAD, _TERMS_A_SECOND * self._wall()):
+            raise PeerError(f"{member}: sent term {newest_term}, but the latest known term is {self.term}")
 
     def _send_message(self, member: str, message: Message) -> bool:
         return self._send(member, encode(message))
@@ -374,19 +380,22 @@ class Leadership:
     def _handle_vote_request(self, candidate: str, request: RequestVote) -> None:
         now = self._clock()
         # A transfer is valid only for the next term; a late one is treated as an ordinary candidacy.
-        transfer = request.transfer and request.term == self.term + 1
-        if self.election.defends_lease(now) or (not transfer and self.election.hears_leader(now, candidate)):
+        is_transfer = request.transfer and request.term == self.term + 1
+        if self.election.defends_lease(now):
+            return
+        if not is_transfer and self.election.hears_leader(now, candidate):
             return
         if self._raft.vote(candidate, request):
             self.election.voted(now)
-        if transfer:
+        if is_transfer:
             self.election.leader_resigned()
 
-    def _handle_leadership_transfer(self, leader: str, request: TimeoutNow) -> None:
-        if self.leads:
-            self._on_request(leader)
+    def _handle_leadership_transfer(self, sender: str, request: TimeoutNow) -> None:
+        if self.leads:  # Sent to the leader, this message is a request to hand over (see `request_leadership`).
+            self._on_request(sender)
             return
-        if self.has_resigned or self._raft.leader != leader or request.term != self.term:
+        is_from_current_leader = self._raft.leader == sender and request.term == self.term
+        if self.has_resigned or not is_from_current_leader:
             return
         self.election.leader_resigned()
         self.was_transferred = True
@@ -402,7 +411,11 @@ class Leadership:
             return
         if answer.own_term > self.term:
             self._raft.step_down(answer.own_term)
-        elif answer.granted and answer.term == self.term + 1 and self.election.granted(member, answer.term, now):
+            return
+        if not answer.granted or answer.term != self.term + 1:
+            return
+        has_majority = self.election.granted(member, answer.term, now)
+        if has_majority:
             self._raft.campaign()
 
     # ------------------------------------------------------------------------------------------------------- leadership
@@ -447,11 +460,11 @@ class Leadership:
         now = self._clock()
         if not self._unsent or now < self._next_broadcast_at:
             return
-        leader = self._raft.leader
         if self._raft.leads and self._raft.has_room:
             for delta in self.view.deltas(self._unsent):
                 self._raft.propose(delta)
         else:
+            leader = self._raft.leader
             updates = ShareView(self.view.encode(self._unsent))
             if leader not in self.election.linked or not self._send_message(leader, updates):
                 return

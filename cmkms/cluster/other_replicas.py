@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -87,6 +87,13 @@ class OtherReplica(Struct):
         return before ^ self.served
 
 
+class RelayedPeer(NamedTuple):
+    """A peer without a direct session, and the replica that relays its status."""
+
+    via: str
+    peer: OtherReplica
+
+
 class OtherReplicas(Struct):
     """The set of all peers. `members` is the local peer list."""
 
@@ -103,8 +110,7 @@ class OtherReplicas(Struct):
     _connected: dict[str, OtherReplica] = field(default_factory=dict)
     _seen: set[str] = field(default_factory=set)
     """Every peer that has connected at least once."""
-    _reported: dict[str, tuple[str, OtherReplica]] = field(default_factory=dict)
-    """Peers without a direct session, each with the replica that relays its status."""
+    _reported: dict[str, RelayedPeer] = field(default_factory=dict)
 
     def __iter__(self) -> Iterator[OtherReplica]:
         return iter(tuple(self._connected.values()))
@@ -174,11 +180,17 @@ class OtherReplicas(Struct):
         A slow peer counts only if there is no majority without it. The last resort is a peer that has not been measured
         yet or has fallen silent, because nothing shows that it is near.
         """
+        needed = len(self.leadership.members) // 2  # This replica completes the majority.
+        voters = self.voters
+        if needed == 0 or len(voters) < needed:
+            return 0.0
         now = self.clock()
-        measured = ((other, round_trips.get(other.member, 0.0)) for other in self.voters)
-        ranked = sorted((not seconds or now - other.heard > SILENT_SECONDS, seconds) for other, seconds in measured)
-        needed = len(self.leadership.members) // 2
-        return max(seconds for _, seconds in ranked[:needed]) if 0 < needed <= len(ranked) else 0.0
+        ranked = []
+        for other in voters:
+            seconds = round_trips.get(other.member, 0.0)
+            is_last_resort = not seconds or now - other.heard > SILENT_SECONDS
+            ranked.append((is_last_resort, seconds))
+        return max(seconds for _, seconds in sorted(ranked)[:needed])
 
     @property
     def cut_off(self) -> bool:
@@ -190,55 +202,72 @@ class OtherReplicas(Struct):
 
         A guard that has been rolled back is omitted until its own replica reports it as unusable.
         """
-        return {
-            other.member: ObservedGuard(other.member, other.identity, claim)
-            for other in self._connected.values()
-            if (claim := other.guards.get(key_id)) is not None
-            and (claim.phase not in _COUNTED or self.trusts(other.member, key_id, claim.file_id))
-        }
+        guards = {}
+        for other in self._connected.values():
+            claim = other.guards.get(key_id)
+            if claim is None:
+                continue
+            is_rolled_back = claim.phase in _COUNTED and not self.trusts(other.member, key_id, claim.file_id)
+            if not is_rolled_back:
+                guards[other.member] = ObservedGuard(other.member, other.identity, claim)
+        return guards
 
     def statuses_to_relay(self) -> Iterator[tuple[str, RelayedStatus]]:
         """Yield `(receiver, status)` pairs that tell each peer about the replicas that it has no session with."""
         for receiver, status in self._recently_heard():
             for other in self:
-                if other.member not in {receiver, *status.hears} and other.status and other.node_info:
+                if other.member == receiver or other.member in status.hears:
+                    continue
+                if other.status and other.node_info:
                     reported = replace(other.status, guards=tuple(other.guards.values()))
                     yield receiver, RelayedStatus(other.member, other.release, reported, other.node_info)
 
     def report(self, by: str, reported: RelayedStatus) -> None:
         """Store a status that was relayed by the replica `by`."""
-        if reported.member in {*self.members, *self.leadership.members} - {self.me, by}:
-            guards = {claim.chain_id: claim for claim in reported.status.guards}
-            seen = OtherReplica(reported.member, b"", reported.release, self.clock(), guards, reported.status)
-            seen.update_node_info(reported.node_info)
-            self._reported[reported.member] = by, seen
+        third_parties = {*self.members, *self.leadership.members} - {self.me, by}
+        if reported.member not in third_parties:
+            return
+        peer = OtherReplica(
+            reported.member,
+            identity=b"",  # Only a session authenticates an identity.
+            release=reported.release,
+            heard=self.clock(),
+            guards={claim.chain_id: claim for claim in reported.status.guards},
+            status=reported.status,
+        )
+        peer.update_node_info(reported.node_info)
+        self._reported[reported.member] = RelayedPeer(by, peer)
 
-    def reported(self, member: str) -> tuple[str, OtherReplica] | None:
+    def reported(self, member: str) -> RelayedPeer | None:
         """Return a recent relayed status and the replica that relayed it, or None. For display only."""
-        found = None if member in self._connected else self._reported.get(member)
-        return found if found and self.clock() - found[1].heard <= _RELAYED_SECONDS else None
+        relayed = self._reported.get(member)
+        if relayed is None or member in self._connected:
+            return None
+        return relayed if self.clock() - relayed.peer.heard <= _RELAYED_SECONDS else None
 
     def nodes(self, chain_id: ChainId, own: tuple[NodeSeen, ...]) -> dict[str, tuple[NodeSeen, ...]]:
         """Return each replica's view of a chain's nodes, or nothing if an older release may be serving them."""
         if any(map(serves_unknown_nodes, self)):
             return {}
-        seen = [*self, *(found[1] for member in self._reported if (found := self.reported(member)))]
-        reported = {other.member: other.nodes.get(chain_id, ()) for other in seen if other.node_info is not None}
+        relayed = [self.reported(member) for member in self._reported]
+        peers = list(self) + [entry.peer for entry in relayed if entry is not None]
+        reported = {other.member: other.nodes.get(chain_id, ()) for other in peers if other.node_info is not None}
         return {self.me: own, **reported}
 
     def serving(self, chain_id: ChainId) -> list[str]:
         """Return the connected members that appear to be serving a node on this chain."""
-        return [
-            other.member
-            for other in filter(self.is_member, self)
-            if serves_unknown_nodes(other)
-            or (other.status is not None and other.status.nodes and chain_id in other.served)
-        ]
+        members = []
+        for other in filter(self.is_member, self):
+            has_nodes = other.status is not None and other.status.nodes > 0
+            serves_chain = has_nodes and chain_id in other.served
+            if serves_chain or serves_unknown_nodes(other):
+                members.append(other.member)
+        return members
 
     def is_able(self, member: str, key_id: KeyId) -> bool | None:
         """Return whether a peer reports reaching a quorum of a key's guards, or None if it has not reported."""
-        found = self.reported(member)
-        other = found[1] if found else self._connected.get(member)
+        relayed = self.reported(member)
+        other = relayed.peer if relayed else self._connected.get(member)
         if other is None or other.status is None:
             return None
         return key_id in other.status.able
@@ -261,6 +290,7 @@ class OtherReplicas(Struct):
         return NoLeader(Electing(), cut_off=False)
 
     def detour(self, route: ViaPeer) -> ViaPeer | None:
+        """Return a route to the same leader through a peer that has a session with it, if there is one."""
         for member, status in self._recently_heard():
             if member != route.leader and route.leader in status.hears:
                 return ViaPeer(member, route.leader, route.term)
@@ -278,16 +308,18 @@ class OtherReplicas(Struct):
 
     def _reported_route(self) -> ViaPeer | None:
         """Return a route, either direct or through a peer, to the leader that the peers report."""
-        found: ViaPeer | None = None
+        newest: ViaPeer | None = None
         for member, status in self._recently_heard():
             leader = status.leader
-            if leader in {"", self.me} or (found is not None and status.term <= found.term):
+            if leader in {"", self.me}:
+                continue
+            if newest is not None and status.term <= newest.term:
                 continue
             if leader in self._connected:
-                found = ViaPeer(leader, leader, status.term)
+                newest = ViaPeer(leader, leader, status.term)
             elif leader in status.hears:
-                found = ViaPeer(member, leader, status.term)
-        return found
+                newest = ViaPeer(member, leader, status.term)
+        return newest
 
     def _recently_heard(self) -> Iterator[tuple[str, Status]]:
         """Yield the status of each member that was heard from recently, sorted by ID."""
@@ -299,11 +331,11 @@ class OtherReplicas(Struct):
 def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, ...]:
     """Describe how a peer's chains differ from ours. `ours` maps each key ID to its key hash."""
     theirs = {claim.chain_id: claim.key_hash for claim in other.guards.values()}
-    here = {*map(chain_of, ours)}
-    there = {*map(chain_of, theirs)}
-    found = [f"chain {chain} is not configured on {other.member}" for chain in here - there]
-    found += [f"chain {quoted(chain)} is configured only on {other.member}" for chain in there - here]
-    found += [
+    our_chains = {*map(chain_of, ours)}
+    their_chains = {*map(chain_of, theirs)}
+    messages = [f"chain {chain} is not configured on {other.member}" for chain in our_chains - their_chains]
+    messages += [f"chain {quoted(chain)} is configured only on {other.member}" for chain in their_chains - our_chains]
+    messages += [
         (
             f"chain {chain_of(key_id)} has a different consensus key on {other.member}; every replica needs the "
             "same key file"
@@ -311,4 +343,4 @@ def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, 
         for key_id in ours.keys() & theirs.keys()
         if ours[key_id] != theirs[key_id]
     ]
-    return tuple(sorted(found))
+    return tuple(sorted(messages))

@@ -72,8 +72,8 @@ class _Transport(Transport):
 class Raft(SyncObj):
     """One member's Raft state machine, driven entirely by its caller.
 
-    `say(member, message)` sends a message. `led(leads)` is called from within a method when leadership is won or lost.
-    `apply(delta)` merges a committed change and must not raise on any input.
+    `send(member, message)` sends a message. `on_leadership(leads)` is called from within a method when leadership is
+    won or lost. `apply(delta)` merges a committed change and must not raise on any input.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
@@ -84,20 +84,20 @@ class Raft(SyncObj):
         terms: TermStore,
         view: LocalView,
         apply: Callable[[bytes], None],
-        say: Callable[[str, Message], bool],
-        led: Callable[[bool], None],
+        send: Callable[[str, Message], bool],
+        on_leadership: Callable[[bool], None],
     ) -> None:
         self._clock = clock
         self._terms = terms
         self._view = view
         self._apply = apply
-        self._send_out = say
-        self._on_leadership = led
+        self._send_out = send
+        self._on_leadership = on_leadership
         self._members: dict[str, Node] = {member: _Member(member) for member in members}
         self._me = self._members[me]
         self._acknowledging: AppendEntries | None = None
         self._transfer = False
-        self._voters: set[str] = set()
+        self._counted_voters: set[str] = set()
         others = [node for node in self._members.values() if node is not self._me]
         super().__init__(self._me, others, conf=_settings(self._changed), transport=_Transport(self._send))
         self._SyncObj__serializer = self
@@ -167,9 +167,9 @@ class Raft(SyncObj):
 
     def campaign(self, *, transfer: bool = False) -> None:
         """Become a candidate for the next term. Set `transfer` if the leader asked for this."""
-        self._voters.clear()
+        self._counted_voters.clear()
         self._transfer = transfer
-        self._SyncObj__raftElectionDeadline = 0.0
+        self._SyncObj__raftElectionDeadline = 0.0  # An expired deadline makes the tick start an election.
         self.tick()
 
     def vote(self, candidate: str, request: RequestVote) -> bool:
@@ -184,8 +184,8 @@ class Raft(SyncObj):
 
     def count_vote(self, member: str, vote: GrantVote) -> None:
         """Count a vote for the current term, at most once per member (audit finding S12)."""
-        if vote.term == self.term and member not in self._voters:
-            self._voters.add(member)
+        if vote.term == self.term and member not in self._counted_voters:
+            self._counted_voters.add(member)
             self._feed(member, {"type": "response_vote", "term": vote.term})
 
     def step_down(self, term: int) -> None:
@@ -235,11 +235,14 @@ class Raft(SyncObj):
 
     def acknowledged(self, member: str, message: Acknowledge) -> None:
         """Handle an acknowledgment, ignoring any from another term (audit finding S11)."""
-        if message.term != self.term or not self.leads or (message.success and message.next_index > self.end.index + 1):
+        if message.term != self.term or not self.leads:
+            return
+        is_beyond_log = message.next_index > self.end.index + 1
+        if message.success and is_beyond_log:
             return
         # A follower whose log does not match, for example after a restart, is sent the full view.
-        following = self._first_index if message.reset else message.next_index
-        answer = {"next_node_idx": following, "reset": message.reset, "success": message.success}
+        next_index = self._first_index if message.reset else message.next_index
+        answer = {"next_node_idx": next_index, "reset": message.reset, "success": message.success}
         self._feed(member, {"type": "next_node_idx", **answer})
 
     def _install(self, message: InstallView) -> AppendEntries:
@@ -284,11 +287,11 @@ class Raft(SyncObj):
     def _translate(self, message: dict[str, Any]) -> Message:
         match message:
             case {"type": "append_entries", "term": term, "serialized": (view, _, _)}:
-                first, second = (LogEntry(entry[2], entry[0]) for entry in self._log[:2])
+                first, second = (LogEntry(entry_term, command) for command, _, entry_term in self._log[:2])
                 return InstallView(term, self._clock(), message["commit_index"], self._first_index, first, second, view)
             case {"type": "append_entries", "term": term, "prevLogIdx": int(previous), "entries": entries}:
                 # The remaining entries follow later, because the follower acknowledges only what it received.
-                included = tuple(LogEntry(entry[2], entry[0]) for entry in entries[:MAX_ENTRIES])
+                included = tuple(LogEntry(entry_term, command) for command, _, entry_term in entries[:MAX_ENTRIES])
                 commit = message["commit_index"]
                 previous_term = message["prevLogTerm"]
                 return AppendEntries(term, self._clock(), commit, previous, previous_term, included)

@@ -95,7 +95,7 @@ class View:
     @property
     def names(self) -> set[KeyId]:
         """The IDs of the keys that have a signature, plus `LEASE` if there has been a leader."""
-        return {*self.states, *([LEASE] if self.lease else [])}
+        return {*self.states, LEASE} if self.lease else {*self.states}
 
     def last_issued(self, key_id: KeyId) -> SignState | None:
         """Return the last known signature for a key."""
@@ -103,15 +103,15 @@ class View:
 
     def encode(self, names: Iterable[KeyId] | None = None) -> bytes:
         """Encode the given entries of the view, or all of them by default."""
-        named = sorted(self.names if names is None else names)
-        leases = [self.lease] if self.lease is not None and LEASE in named else []
-        chains = [_Issued(key_id, self.states[key_id]) for key_id in named if key_id != LEASE]
+        entries = sorted(self.names if names is None else names)
+        leases = [self.lease] if self.lease is not None and LEASE in entries else []
+        chains = [_Issued(key_id, self.states[key_id]) for key_id in entries if key_id != LEASE]
         return _VERSION + _CONTENT.write(_Content(chains, leases))
 
     def deltas(self, names: Iterable[KeyId]) -> list[bytes]:
         """Encode the given entries in chunks of at most `MAX_DELTA_BYTES`."""
-        named = sorted(names)
-        return [self.encode(named[at : at + _CHAINS_IN_A_DELTA]) for at in range(0, len(named), _CHAINS_IN_A_DELTA)]
+        entries = sorted(names)
+        return [self.encode(entries[at : at + _CHAINS_IN_A_DELTA]) for at in range(0, len(entries), _CHAINS_IN_A_DELTA)]
 
     @staticmethod
     def decode(data: bytes) -> View:
@@ -125,8 +125,8 @@ class View:
 class LocalView(View):
     """A replica's own view, into which it merges the views of its peers.
 
-    `admit(key_id, state)` verifies a signature from a peer and returns the state to store, or None. `risen(key_id)` is
-    called after a merge has changed that key's entry.
+    `admit(key_id, state)` verifies a signature from a peer and returns the state to store, or None.
+    `on_advance(key_id)` is called after a merge has changed that key's entry.
     """
 
     def __init__(
@@ -136,26 +136,32 @@ class LocalView(View):
         self._admit = admit
         self._on_advance = on_advance
 
-    def merge(self, news: View | bytes) -> set[KeyId]:
+    def merge(self, updates: View | bytes) -> set[KeyId]:
         """Merge another view and return the names of the changed entries. Raises `PeerError` for invalid bytes."""
-        other = news if isinstance(news, View) else View.decode(news)
-        on_advance = [key_id for key_id, state in sorted(other.states.items()) if self._join(key_id, state)]
-        newer = other.lease is not None and (self.lease is None or other.lease > self.lease)
-        if newer:
+        other = updates if isinstance(updates, View) else View.decode(updates)
+        advanced = [key_id for key_id, state in sorted(other.states.items()) if self._store_if_newer(key_id, state)]
+        changed = set(advanced)
+        has_newer_lease = other.lease is not None and (self.lease is None or other.lease > self.lease)
+        if has_newer_lease:
             self.lease = other.lease
-        for key_id in on_advance:
+            changed.add(LEASE)
+        for key_id in advanced:
             self._on_advance(key_id)
-        return {*on_advance, *([LEASE] if newer else [])}
+        return changed
 
-    def _join(self, key_id: KeyId, state: SignState) -> bool:
-        known = self.states.get(key_id)
-        if known is not None and _order(state) <= _order(known):
+    def _store_if_newer(self, key_id: KeyId, state: SignState) -> bool:
+        current = self.states.get(key_id)
+        if not _is_newer(state, current):
             return False
-        admitted = self._admit(key_id, state)
-        if admitted is None or (known is not None and _order(admitted) <= _order(known)):
+        admitted = self._admit(key_id, state)  # It may return a different state, so compare again.
+        if admitted is None or not _is_newer(admitted, current):
             return False
         self.states[key_id] = admitted
         return True
+
+
+def _is_newer(state: SignState, current: SignState | None) -> bool:
+    return current is None or _order(state) > _order(current)
 
 
 def _order(state: SignState) -> tuple[tuple[int, HRS], bytes, bytes]:

@@ -80,7 +80,8 @@ def _encode(vote: TermVote) -> bytes:
 def _decode(data: bytes) -> TermVote:
     """Decode the output of `_encode`. Raises `PeerProtocolError` if the data is invalid."""
     body = data[:-4]
-    if not body.startswith(_HEAD) or data[-4:] != U32.write(zlib.crc32(body)):
+    checksum = data[-4:]
+    if not body.startswith(_HEAD) or checksum != U32.write(zlib.crc32(body)):
         raise PeerProtocolError("the file is corrupt")
     vote = _TERM_VOTE.unpack(body, "term and vote", len(_HEAD))
     return TermVote(vote.term, vote.voted_for or None)

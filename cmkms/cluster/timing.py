@@ -61,7 +61,8 @@ class Timing(Struct, frozen=True):
 
         `limit` is the leader's `stretch`. A follower that waited longer than that would only delay a failover.
         """
-        stretch = min(max(_ROUND_TRIPS * round_trip, _WRITES * write), _ROUND_TRIPS * MAX_ROUND_TRIP_SECONDS)
+        needed = max(_ROUND_TRIPS * round_trip, _WRITES * write)
+        stretch = min(needed, _ROUND_TRIPS * MAX_ROUND_TRIP_SECONDS)
         lease = max(ttl, min(stretch, limit))
         return cls(
             lease=lease,

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECONDS, SHUTDOWN_SECONDS, dial
-from cmkms.cluster.peers.tls import Credentials
+from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.common.dns import ResolveError
 from cmkms.core.sandbox_hints import explain_limit
 
@@ -43,7 +43,7 @@ async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Ca
     return protocol
 
 
-async def present_certificate(link: PeerLink, credentials: Credentials) -> None:
+async def present_certificate(link: PeerLink, credentials: TlsCredentials) -> None:
     """Present this replica's certificate to an untrusted peer and hang up.
 
     This lets the peer tell its own operator that the consensus keys differ.

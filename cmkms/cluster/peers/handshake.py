@@ -33,22 +33,24 @@ def check_hello(ours: Hello, theirs: Hello, member: str) -> None:
 
 
 def _check_id(ours: Hello, theirs: Hello, member: str) -> None:
-    named = theirs.member_id
-    if named == member:
+    """Raise unless the hello names the authenticated member. The cases differ only in their explanation."""
+    claimed_id = theirs.member_id
+    if claimed_id == member:
         return
-    if named == ours.member_id:
+    if claimed_id == ours.member_id:
         raise SessionDeclinedError(
-            f"the replica with the identity of {member} claims to be {named}, which is this replica's own ID"
+            f"the replica with the identity of {member} claims to be {claimed_id}, which is this replica's own ID"
         )
-    if named not in {member.id for member in ours.members}:
-        listed = ", ".join(member.id for member in ours.members)
+    our_ids = [entry.id for entry in ours.members]
+    if claimed_id not in our_ids:
+        listed = ", ".join(our_ids)
         raise SessionDeclinedError(
-            f"the replica with the identity of {member} claims to be {named!r}, but {ours.member_id} lists only "
+            f"the replica with the identity of {member} claims to be {claimed_id!r}, but {ours.member_id} lists only "
             f"{listed}"
         )
     raise SessionDeclinedError(
-        f"the replica with the identity of {member} claims to be {named}: either IDs or fingerprints are mixed up in "
-        "a peer list, or a home directory was copied"
+        f"the replica with the identity of {member} claims to be {claimed_id}: either IDs or fingerprints are mixed "
+        "up in a peer list, or a home directory was copied"
     )
 
 

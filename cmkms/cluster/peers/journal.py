@@ -68,9 +68,10 @@ class PeerJournal:
 
     def connection(self, member: str, state: str, detail: str) -> None:
         if state == LinkState.CONNECTED:
-            if member not in self._links or self._links[member].resolve():
+            is_first_event = member not in self._links
+            was_failure_logged = self._links[member].resolve()
+            if is_first_event or was_failure_logged:
                 self._log.info("peer connected", peer=member, addr=detail)
-            self._links[member].resolve()
             return
         # Include the detail in the key, so that a refusal for a new reason is logged again.
         times = self._links[member].should_log((state, detail), time.monotonic())
@@ -83,16 +84,16 @@ class PeerJournal:
             write = self._log.info
         write(f"peer {state}", peer=member, times=times, detail=detail[:MAX_DETAIL_CHARS])
 
-    def stranger(self, address: str, why: str) -> None:
-        if times := self._strangers.should_log(why, time.monotonic()):
+    def stranger(self, address: str, reason: str) -> None:
+        if times := self._strangers.should_log(reason, time.monotonic()):
             self._log.warning(
-                "rejected an unknown client on the peer port", addr=address, times=times, why=why[:MAX_DETAIL_CHARS]
+                "rejected an unknown client on the peer port", addr=address, times=times, why=reason[:MAX_DETAIL_CHARS]
             )
 
     def bug(self, member: str, error: Exception) -> None:
         """Log that a message was dropped because of a bug. Rate limited, because every message may hit the same bug."""
-        *_, (frame, line) = walk_tb(error.__traceback__)
+        *_, (frame, line) = walk_tb(error.__traceback__)  # The innermost frame identifies the bug.
         times = self._bugs.should_log((type(error), frame.f_code.co_filename, line), time.monotonic())
         if times:
-            what = "dropped a message because of a bug in cmkms; please report it"
-            self._log.error(what, peer=member, times=times, exc_info=error)
+            message = "dropped a message because of a bug in cmkms; please report it"
+            self._log.error(message, peer=member, times=times, exc_info=error)

@@ -69,10 +69,13 @@ def known_peers(
         addr = HostPort(contact.host, contact.port)
         peer = peers.get(contact.id, KnownPeer(contact.id, (), frozenset(), identities))
         is_member = contact.key in peer.keys or hashlib.sha256(contact.key).digest() in identities
-        joins = not (all_typed or contact.id in peers or contact.id in removed or identities)
+        is_new = contact.id not in peers and not identities
+        may_join = is_new and not all_typed and contact.id not in removed
+        if not is_member and not may_join:
+            continue
         has_another_id = any(contact.key in other.keys for other in peers.values() if other.id != contact.id)
         is_one_too_many = contact.id not in peers and len(peers) >= MAX_MEMBERS
-        if has_another_id or is_one_too_many or not (is_member or joins):
+        if has_another_id or is_one_too_many:
             continue
         addrs = peer.addrs if addr in peer.addrs else (*peer.addrs, addr)
         peers[contact.id] = KnownPeer(contact.id, addrs, peer.keys | {contact.key}, identities, pinned=peer.pinned)

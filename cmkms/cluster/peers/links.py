@@ -35,7 +35,7 @@ class PeerLink:
         """Whether the peer is running but rejects this replica."""
         self.host = host_named(peer.addr.host)
         self.peer = peer
-        self.known = known_peers((peer,), {}, ())[peer.id]
+        self.known = known_peers((peer,), signing={}, announced=())[peer.id]
         self._since = time.time()
         self._received_at: float | None = None
         self._release = ""
@@ -58,9 +58,9 @@ class PeerLink:
     @property
     def verified_key(self) -> bytes | None:
         """The peer's key from the current session or, failing that, from the roster. None if there is neither."""
-        return (
-            self.session.key if self.session is not None else next(filter(self.is_in_roster, sorted(self.keys)), None)
-        )
+        if self.session is not None:
+            return self.session.key
+        return min((key for key in self.keys if self.is_in_roster(key)), default=None)
 
     def is_in_roster(self, key: bytes) -> bool:
         """Return True if a current roster lists this identity key for the peer."""
@@ -79,7 +79,8 @@ class PeerLink:
     def try_next_address(self) -> None:
         addrs = self.known.addrs
         if len(addrs) > 1:
-            self._dial_at(addrs[(addrs.index(self.peer.addr) + 1) % len(addrs)])
+            next_index = (addrs.index(self.peer.addr) + 1) % len(addrs)
+            self._dial_at(addrs[next_index])
 
     def _dial_at(self, addr: HostPort) -> None:
         self.peer = replace(self.peer, addr=addr)
@@ -94,11 +95,11 @@ class PeerLink:
 
     def is_crossed_by(self, session: Session) -> bool:
         """Return True for a connection in the opposite direction from the usual one, while the peer is connected."""
-        return self.session is not None and session.dialled != self.dials
+        return self.session is not None and session.dialed != self.dials
 
     def connected(self, session: Session, boot: bytes, release: str) -> None:
         """Record a new session with the peer's process that has the boot ID `boot`."""
-        if self._boot not in {b"", boot}:
+        if self._boot and self._boot != boot:
             self._superseded.append(self._boot)
         self._boot = boot
         self._release = release
@@ -107,11 +108,11 @@ class PeerLink:
         self.rejects_us = False
         self._since = time.time()
 
-    def disconnected(self, why: str) -> None:
+    def disconnected(self, reason: str) -> None:
         if self.session is not None:
             self._received_at = self.session.received_at
         self.session = None
-        self.detail = why
+        self.detail = reason
         self._since = time.time()
 
     def status(self, now: float) -> PeerLinkStatus:

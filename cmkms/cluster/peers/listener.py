@@ -74,15 +74,15 @@ class Listener:
             sock, address = self.sock.accept()
         except (BlockingIOError, InterruptedError, ConnectionError):
             return
-        except OSError:
+        except OSError:  # Probably out of file descriptors. The socket stays readable, so pause instead of spinning.
             self._loop.remove_reader(self.sock.fileno())
             self._pause = self._loop.call_later(_EXHAUSTED_SECONDS, self._start_accepting)
             return
         if len(self._unknown) >= MAX_UNKNOWN_CALLERS:
             oldest = next(iter(self._unknown))
             oldest.cancel()
-            why = f"more than {MAX_UNKNOWN_CALLERS} connections have not sent a hello"
-            self._on_rejected(self._unknown.pop(oldest).host, why)
+            reason = f"more than {MAX_UNKNOWN_CALLERS} connections have not sent a hello"
+            self._on_rejected(self._unknown.pop(oldest).host, reason)
         caller = _UnknownCaller(sock, str(address[0]).removeprefix("::ffff:"))
         task = begin_job(self._admit(caller), self._fatal)
         self._unknown[task] = caller

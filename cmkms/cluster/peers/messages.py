@@ -625,23 +625,25 @@ class AcceptForm(Form[Accept]):
 
     def write(self, value: Accept) -> bytes:
         roster_id = value.roster_id
-        key = value.key_hash
-        data = value.sign_bytes
+        key_hash = value.key_hash
+        sign_bytes = value.sign_bytes
         chain_id = value.chain_id.encode()
-        if not len(roster_id.hash) == len(key) == DIGEST_BYTES:
+        if len(roster_id.hash) != DIGEST_BYTES or len(key_hash) != DIGEST_BYTES:
             raise ValueError("a hash has the wrong length")
-        head = _QUESTION.pack(value.rpc, value.term, roster_id.number, roster_id.hash, key, len(chain_id), len(data))
-        return head + chain_id + data
+        head = _QUESTION.pack(
+            value.rpc, value.term, roster_id.number, roster_id.hash, key_hash, len(chain_id), len(sign_bytes)
+        )
+        return head + chain_id + sign_bytes
 
     def read(self, data: bytes, at: int) -> tuple[Accept, int]:
-        rpc, term, number, hash_, key, name_bytes, sign_bytes = _QUESTION.unpack_from(data, at)
-        if name_bytes > MAX_CHAIN_ID_BYTES or sign_bytes > MAX_SIGN_BYTES:
-            raise ValueError(f"the chain ID ({name_bytes} bytes) or the sign-bytes ({sign_bytes} bytes) are too long")
-        name = at + _QUESTION.size
-        asked = name + name_bytes
-        end = asked + sign_bytes
-        key_id: KeyId = data[name:asked].decode()  # type: ignore[assignment]  # `KeyId()` would cost a call per vote
-        return Accept(rpc, term, key_id, key, RosterId(number, hash_), data[asked:end]), end
+        rpc, term, roster_number, roster_hash, key_hash, id_size, vote_size = _QUESTION.unpack_from(data, at)
+        if id_size > MAX_CHAIN_ID_BYTES or vote_size > MAX_SIGN_BYTES:
+            raise ValueError(f"the chain ID ({id_size} bytes) or the sign-bytes ({vote_size} bytes) are too long")
+        id_at = at + _QUESTION.size
+        vote_at = id_at + id_size
+        end = vote_at + vote_size
+        key_id: KeyId = data[id_at:vote_at].decode()  # type: ignore[assignment]  # `KeyId()` would cost a call per vote
+        return Accept(rpc, term, key_id, key_hash, RosterId(roster_number, roster_hash), data[vote_at:end]), end
 
 
 class AnsweredForm(Form[Answered]):
@@ -657,7 +659,7 @@ class AnsweredForm(Form[Answered]):
 
     def write(self, value: Answered) -> bytes:
         roster_id = value.roster_id
-        place = value.hrs
+        hrs = value.hrs
         file_id = value.file_id
         chain_id = value.chain_id.encode()
         if (
@@ -670,9 +672,9 @@ class AnsweredForm(Form[Answered]):
             value.rpc,
             roster_id.number,
             roster_id.hash,
-            place.height,
-            place.round,
-            place.step,
+            hrs.height,
+            hrs.round,
+            hrs.step,
             value.digest,
             len(file_id),
             file_id,
@@ -682,22 +684,22 @@ class AnsweredForm(Form[Answered]):
         return head + chain_id + self._decision.write(value.decision)
 
     def read(self, data: bytes, at: int) -> tuple[Answered, int]:
-        rpc, number, hash_, height, round_, step, digest, file_id_bytes, file_id, sequence, name_bytes = (
+        rpc, roster_number, roster_hash, height, round_, step, digest, file_id_size, file_id, sequence, id_size = (
             _ANSWER.unpack_from(data, at)
         )
-        if file_id_bytes != FILE_ID_BYTES:
-            if file_id_bytes or any(file_id):
-                raise ValueError(f"invalid file ID of {file_id_bytes} bytes")
+        if file_id_size != FILE_ID_BYTES:
+            if file_id_size or any(file_id):  # A missing ID must be padded with zeros.
+                raise ValueError(f"invalid file ID of {file_id_size} bytes")
             file_id = b""
-        if name_bytes > MAX_CHAIN_ID_BYTES:
-            raise ValueError(f"the chain ID is too long ({name_bytes} bytes)")
-        name = at + _ANSWER.size
-        end = name + name_bytes
-        key_id: KeyId = data[name:end].decode()  # type: ignore[assignment]  # as in `AcceptForm`
+        if id_size > MAX_CHAIN_ID_BYTES:
+            raise ValueError(f"the chain ID is too long ({id_size} bytes)")
+        id_at = at + _ANSWER.size
+        end = id_at + id_size
+        key_id: KeyId = data[id_at:end].decode()  # type: ignore[assignment]  # as in `AcceptForm`
         decision, end = self._decision.read(data, end)
-        place = HRS(height, round_, _STEPS[step])
-        roster_id = RosterId(number, hash_)
-        return Answered(rpc, key_id, roster_id, place, digest, file_id, check_counter(sequence), decision), end
+        hrs = HRS(height, round_, _STEPS[step])
+        roster_id = RosterId(roster_number, roster_hash)
+        return Answered(rpc, key_id, roster_id, hrs, digest, file_id, check_counter(sequence), decision), end
 
 
 REFUSED_BECAUSE: Final = enumeration(
@@ -768,6 +770,8 @@ ANSWER: Final = OneOf[Answer | NotLeader](
 # -------------------------------------------------------------------------------------------------------- message types
 
 _HELLO: Final = 1
+_HELLO_PREFIX_BYTES: Final = 3
+"""The message type and the two protocol versions."""
 FIRST_OPTIONAL: Final = 128
 
 MESSAGES: Final = OneOf[Message](
@@ -883,4 +887,6 @@ def versions_of(frame: bytes) -> tuple[int, int] | None:
 
     These fields are at the same offset in every version of the protocol.
     """
-    return (frame[1], frame[2]) if frame[:1] == bytes((_HELLO,)) and frame[2:] else None
+    if frame[:1] != bytes((_HELLO,)) or len(frame) < _HELLO_PREFIX_BYTES:
+        return None
+    return frame[1], frame[2]

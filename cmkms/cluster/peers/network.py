@@ -37,7 +37,7 @@ from cmkms.cluster.peers.messages import (
     encode,
 )
 from cmkms.cluster.peers.session import Session
-from cmkms.cluster.peers.tls import Credentials
+from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.peers.turns import Turns
 from cmkms.common.allowance import Allowance
@@ -75,7 +75,7 @@ class PeerHandlers(Protocol):
     def peer_up(self, member: str, identity: bytes, hello: Hello) -> None:
         """Handle a new session. `identity` is the SHA-256 of the public key that TLS authenticated."""
 
-    def peer_down(self, member: str, why: str) -> None:
+    def peer_down(self, member: str, reason: str) -> None:
         """Handle the end of a session. Called exactly once for each `peer_up`."""
 
     def peer_refused(self, member: str) -> None:
@@ -132,12 +132,12 @@ class PeerNetwork:
         self.journal = journal
         self.patience = 0.0
         """See `SessionOwner.patience`."""
-        self._credentials = Credentials(identity, identity_store.authorities if identity_store else ())
-        self._own = peers
+        self._credentials = TlsCredentials(identity, identity_store.authorities if identity_store else ())
+        self._peer_list = peers
         self._removed = removed
         self._all_typed = all_typed
         self._links = {peer.id: PeerLink(peer, dials=me < peer.id) for peer in peers if peer.id != me}
-        self._signing: Mapping[str, frozenset[bytes]] = {}
+        self._roster_members: Mapping[str, frozenset[bytes]] = {}
         """The identities of the current rosters' members, by ID."""
         self._identity_store = identity_store
         self._announced = {} if identity_store is None else {"": identity_store.contacts.known}
@@ -202,35 +202,40 @@ class PeerNetwork:
         list only from a hello, or has to compare lists because no key is active. That happens one peer at a time, to
         keep a majority connected.
         """
-        self._own = peers
+        self._peer_list = peers
         self._removed = removed
         for peer in peers:
             if peer.id not in {self._me, *self._links}:
-                self._links[peer.id] = PeerLink(peer, dials=self._me < peer.id)
-                self._dial_forever(self._links[peer.id])
-        known = self._refresh_peers()
+                self._add_link(peer)
+        known_ids = self._refresh_peers()
         self.set_authorities(authorities)
-        for link, session in [(link, link.session) for link in self._links.values() if link.session is not None]:
-            if link.id in known and link.is_known_by(session.key) and session.accepts_peer_list and self._signing:
-                continue
-            session.end("the peer list has changed")
-            deadline = self.clock() + RECONNECT_SECONDS
-            while link.session is None and link.is_in_roster(session.key) and self.clock() < deadline:  # noqa: ASYNC110
-                await asyncio.sleep(REDIAL_SECONDS[0])
-            await asyncio.sleep(SETTLE_SECONDS + (session.round_trip or 0.0))
+        connected = [(link, link.session) for link in self._links.values() if link.session is not None]
+        for link, session in connected:
+            is_still_known = link.id in known_ids and link.is_known_by(session.key)
+            needs_new_hello = not session.accepts_peer_list or not self._roster_members
+            if needs_new_hello or not is_still_known:
+                await self._restart_session(link, session)
+
+    async def _restart_session(self, link: PeerLink, session: Session) -> None:
+        """End a session, and give its peer time to reconnect if it is a roster member."""
+        session.end("the peer list has changed")
+        deadline = self.clock() + RECONNECT_SECONDS
+        while link.session is None and link.is_in_roster(session.key) and self.clock() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(REDIAL_SECONDS[0])
+        await asyncio.sleep(SETTLE_SECONDS + (session.round_trip or 0.0))
 
     def set_authorities(self, authorities: tuple[Identity, ...]) -> None:
         """Use these CAs for future handshakes."""
         if self._identity_store is not None:
-            self._credentials = Credentials(self._identity, authorities)
+            self._credentials = TlsCredentials(self._identity, authorities)
             self._identity_store.authorities = authorities
         self._accept_context = None
         self._load_first_use_keys()
 
     def set_signers(self, identities: Mapping[str, frozenset[bytes]]) -> None:
         """Also connect to these roster members. `identities` maps each ID to the SHA-256 of its identity keys."""
-        if identities != self._signing:
-            self._signing = identities
+        if identities != self._roster_members:
+            self._roster_members = identities
             self._refresh_peers()
 
     def send(self, member: str, message: Message) -> bool:
@@ -290,7 +295,7 @@ class PeerNetwork:
 
     def _account_of(self, member: str) -> str | None:
         """Return the ID that a peer's work is charged to. Unlisted non-members can be invented, so they share None."""
-        return member if member in self._signing or any(peer.id == member for peer in self._own) else None
+        return member if member in self._roster_members or any(peer.id == member for peer in self._peer_list) else None
 
     def member_with(self, key: bytes) -> str | None:
         """Return the member with this public key, or None for a new identity that the consensus key has certified.
@@ -310,10 +315,11 @@ class PeerNetwork:
             raise SessionDeclinedError(
                 f"{session.member} is no longer known, because the replica that announced it has disconnected"
             )
-        if session.called not in {"", hello.member_id} and not link.is_known_by(session.key):
+        dialed_another_member = session.called not in {"", hello.member_id}
+        if dialed_another_member and not link.is_known_by(session.key):
             raise SessionDeclinedError(_wrong_address(session, hello.member_id))
-        current = link.session
-        if current is not None and current.key != session.key and not link.is_in_roster(session.key):
+        has_other_identity = link.session is not None and link.session.key != session.key
+        if has_other_identity and not link.is_in_roster(session.key):
             raise SessionDeclinedError(_duplicate_name(link.id, session))
         if hello.boot == self._boot:
             raise SessionDeclinedError(
@@ -324,14 +330,14 @@ class PeerNetwork:
             raise PeerError(f"{link.id} is already connected")
         if not link.is_superseded(hello.boot):
             return
-        why = (
+        reason = (
             f"two processes have the identity of {link.id}: the one at {session.address} was replaced but is running "
             "again; stop one of them, and never start a copy of a home directory"
         )
-        self.journal.connection(link.id, LinkState.TWIN, why)
+        self.journal.connection(link.id, LinkState.TWIN, reason)
         for message in self._handlers.twin(link.id, hello.boot):
             session.send(message)
-        raise SessionDeclinedError(why)
+        raise SessionDeclinedError(reason)
 
     def established(self, session: Session, hello: Hello) -> None:
         """Register the member's session, replacing any other.
@@ -346,15 +352,15 @@ class PeerNetwork:
         link.connected(session, hello.boot, hello.release)
         self.journal.connection(link.id, LinkState.CONNECTED, session.address)
         self._handlers.peer_up(link.id, hashlib.sha256(session.key).digest(), hello)
-        if not self._broadcast_contacts():
+        if not self._broadcast_contacts():  # The new peer needs them even if they are unchanged.
             session.send(self._contacts)
 
     def received(self, session: Session, message: Message) -> None:
-        if not isinstance(message, Contacts):
-            self._handlers.received(session.member, message)
-        else:
+        if isinstance(message, Contacts):
             self._deferred[session.member] = message
             self._apply_contacts(session.member)
+        else:
+            self._handlers.received(session.member, message)
 
     def keep_alive(self, session: Session) -> None:
         # A session that is still being established has not replaced the link's current one yet. On that session, the
@@ -366,60 +372,82 @@ class PeerNetwork:
         link = self._links.get(session.member or session.called)
         if link is None:
             self.journal.stranger(session.address, session.why)
-            return
-        if link.session is not session:
-            if link.is_crossed_by(session) and not session.declined:
-                return
-            link.rejects_us = session.declined or not session.was_established
-            self._report_failure(link, LinkState.REFUSED if session.declined else LinkState.UNREACHABLE, session.why)
-            return
+        elif link.session is session:
+            self._session_lost(link, session)
+        else:
+            self._attempt_failed(link, session)
+
+    def _attempt_failed(self, link: PeerLink, session: Session) -> None:
+        """Report the end of a connection that is not the link's current session."""
+        if link.is_crossed_by(session) and not session.declined:
+            return  # Both sides dialed, and the other connection was kept.
+        link.rejects_us = session.declined or not session.was_established
+        self._report_failure(link, LinkState.REFUSED if session.declined else LinkState.UNREACHABLE, session.why)
+
+    def _session_lost(self, link: PeerLink, session: Session) -> None:
         link.disconnected(session.why)
         self._deferred.pop(link.id, None)
-        state = LinkState.LEFT if session.departing or self._stopping else LinkState.ENDED
-        self.journal.connection(link.id, LinkState.REFUSED if session.declined else state, session.why)
+        if session.declined:
+            state = LinkState.REFUSED
+        elif session.departing or self._stopping:
+            state = LinkState.LEFT
+        else:
+            state = LinkState.ENDED
+        self.journal.connection(link.id, state, session.why)
         self._handlers.peer_down(link.id, session.why)
         if not self._stopping:
             self._spawn(self._probe(link))
-            if link.id not in self._signing:
+            if link.id not in self._roster_members:
                 self._announced.pop(link.id, None)
             self._refresh_peers()
 
     # --------------------------------------------------------------------------------------------------------- contacts
 
-    def _refresh_peers(self, arriving: str = "") -> Container[str]:
-        """Add links to new peers, remove those that are neither known nor connected, and return the known IDs."""
-        announcers = sorted(self._announced, key=lambda announcer: announcer not in self._signing)
+    def _credible_contacts(self, arriving: str) -> list[Contact]:
+        """Return the announced contacts that count, starting with those from roster members."""
+        announcers = sorted(self._announced, key=lambda announcer: announcer not in self._roster_members)
+        connected = set(self.sessions)
+        if arriving:
+            connected.add(arriving)
         # Accept a non-member only from a connected announcer, because it may have been removed in the meantime.
-        connected = self.sessions.keys() | {arriving} - {""}
-        contacts = [
+        return [
             contact
             for announcer in announcers
             for contact in self._announced[announcer]
-            if announcer in connected or contact.id in self._signing
+            if announcer in connected or contact.id in self._roster_members
         ]
-        peers = known_peers(self._own, self._signing, contacts, self._removed, all_typed=self._all_typed())
+
+    def _add_link(self, peer: Peer) -> None:
+        self._links[peer.id] = PeerLink(peer, dials=self._me < peer.id)
+        self._dial_forever(self._links[peer.id])
+
+    def _refresh_peers(self, arriving: str = "") -> Container[str]:
+        """Add links to new peers, remove those that are neither known nor connected, and return the known IDs.
+
+        `arriving` names a peer that is still in its handshake, but whose announcements already count.
+        """
+        contacts = self._credible_contacts(arriving)
+        peers = known_peers(self._peer_list, self._roster_members, contacts, self._removed, all_typed=self._all_typed())
         for link in [*self._links.values()]:
             if link.id not in peers and link.session is None:
                 del self._links[link.id]
         del peers[self._me]
-        for known in peers.values():
-            if known.id not in self._links:
-                peer = Peer(known.id, known.addrs[0], min(known.keys).hex())
-                self._links[known.id] = PeerLink(peer, dials=self._me < known.id)
-                self._dial_forever(self._links[known.id])
-            self._links[known.id].update(known)
+        for peer in peers.values():
+            if peer.id not in self._links:
+                self._add_link(Peer(peer.id, peer.addrs[0], pin=min(peer.keys).hex()))
+            self._links[peer.id].update(peer)
         self._accept_context = None
         self._broadcast_contacts()
         return peers.keys()
 
     def _apply_contacts(self, member: str) -> None:
         """Act on a peer's latest announcement, unless it has changed its contacts too often."""
-        known = self._deferred[member].known
-        if known == self._announced.get(member):
+        contacts = self._deferred[member].known
+        if contacts == self._announced.get(member):
             del self._deferred[member]
         elif self._announcements.take(self._account_of(member), self.clock()):
             del self._deferred[member]
-            self._announced[member] = known
+            self._announced[member] = contacts
             self._refresh_peers()
 
     def settle_contacts(self) -> None:
@@ -429,19 +457,26 @@ class PeerNetwork:
         if self._identity_store is not None:
             self._identity_store.write_contacts()
 
-    def _broadcast_contacts(self) -> bool:
-        """Send the current contacts to all peers. Return False if they have not changed."""
-        own = [(peer.id, peer.addr, self._own_key) for peer in self._own if peer.id == self._me]
-        others = [
-            (link.id, link.peer.addr, key) for link in self._links.values() if (key := link.verified_key) is not None
-        ]
+    def _current_contacts(self) -> Contacts:
+        """Return the contacts of this replica and of the peers whose keys are verified, sorted by ID."""
+        own = [_contact_of(peer, self._own_key) for peer in self._peer_list if peer.id == self._me]
+        others = []
+        for link in self._links.values():
+            key = link.verified_key
+            if key is not None:
+                others.append(_contact_of(link.peer, key))
         # The list is bounded, so put roster members first.
-        others.sort(key=lambda other: (other[0] not in self._signing, other))
-        listed = sorted([*own, *others[: MAX_MEMBERS - len(own)]])
-        contacts = Contacts(tuple(Contact(name, addr.host, addr.port, key) for name, addr, key in listed))
-        signing = tuple(contact for contact in contacts.known if contact.id in self._signing)
-        if self._identity_store is not None and signing and len(signing) == len(self._signing):
-            self._identity_store.set_contacts(Contacts(signing))
+        others.sort(key=lambda contact: (contact.id not in self._roster_members, contact.id))
+        listed = own + others[: MAX_MEMBERS - len(own)]
+        return Contacts(tuple(sorted(listed, key=lambda contact: contact.id)))
+
+    def _broadcast_contacts(self) -> bool:
+        """Store the members' contacts, and send all contacts to all peers. Return False if they have not changed."""
+        contacts = self._current_contacts()
+        members = tuple(contact for contact in contacts.known if contact.id in self._roster_members)
+        has_every_member = bool(members) and len(members) == len(self._roster_members)
+        if self._identity_store is not None and has_every_member:
+            self._identity_store.set_contacts(Contacts(members))
         if contacts == self._contacts:
             return False
         self._contacts = contacts
@@ -453,9 +488,10 @@ class PeerNetwork:
 
     def _load_first_use_keys(self) -> None:
         store = self._identity_store
-        listed = [peer for peer in self._own if peer.id != self._me]
-        is_open = not listed or any(peer.pin is None for peer in listed)
-        self._trust_on_first_use = store if is_open and store and store.authorities else None
+        listed = [peer for peer in self._peer_list if peer.id != self._me]
+        admits_unpinned = not listed or any(peer.pin is None for peer in listed)
+        has_authority = store is not None and bool(store.authorities)
+        self._trust_on_first_use = store if admits_unpinned and has_authority else None
         for link in self._links.values():
             # Load the stored key even if the consensus key is in a device or has not been loaded yet.
             link.first_use_key = None if store is None or link.pinned else store.known(link.id)
@@ -467,34 +503,36 @@ class PeerNetwork:
         An identity that is not known yet has been certified by the consensus key. `signs` is True if the peer's hello
         reports an active guard.
         """
-        recognised = session.member
+        recognized_as = session.member
         session.member = member
-        if not recognised:
+        if not recognized_as:
             self._identify_new(session, member, signs=signs)
-        elif recognised != member:
-            raise SessionDeclinedError(_wrong_address(session, recognised))
+        elif recognized_as != member:
+            raise SessionDeclinedError(_wrong_address(session, recognized_as))
 
     def _identify_new(self, session: Session, member: str, *, signs: bool) -> None:
-        who = f"the replica at {session.address}"
+        caller = f"the replica at {session.address}"
         if session.key == self._own_key:
             raise SessionDeclinedError(
-                f"{who} has the identity of {self._me}: either that is this replica's own address, or its home was "
+                f"{caller} has the identity of {self._me}: either that is this replica's own address, or its home was "
                 "copied. If it was copied, create a new home on that host with `cmkms init`, and copy only the "
                 "consensus key and config.toml into it"
             )
         if member == self._me:
-            raise SessionDeclinedError(f"{who} also claims to be {member}; give each replica a unique ID")
-        if signs and {*self._signing} <= {self._me} and member not in {*self._links, *self._removed}:
+            raise SessionDeclinedError(f"{caller} also claims to be {member}; give each replica a unique ID")
+        knows_no_other_member = {*self._roster_members} <= {self._me}
+        is_stranger = member not in self._links and member not in self._removed
+        if signs and knows_no_other_member and is_stranger:
             # Either this replica is new and has just met its first roster member, or it is running standalone because
             # it has lost its peer list.
-            port = next(peer.addr.port for peer in self._own if peer.id == self._me)
+            port = next(peer.addr.port for peer in self._peer_list if peer.id == self._me)
             self._announced[member] = (Contact(member, session.address, port, session.key),)
             self._refresh_peers(arriving=member)
             return
         link = self._links.get(member)
         if link is None:
             raise SessionDeclinedError(
-                f"{who} claims to be {member!r}, but {self._me} lists only "
+                f"{caller} claims to be {member!r}, but {self._me} lists only "
                 f"{', '.join(sorted([self._me, *self._links]))}. To admit a new host, run `cmkms cluster add LINE` on "
                 "a replica that is signing"
             )
@@ -538,12 +576,12 @@ class PeerNetwork:
 
     def _dial_forever(self, link: PeerLink) -> None:
         if self._started and not self._stopping:
-            self._spawn(self._keep_dialling(link) if link.dials else self._keep_calling_back(link))
+            self._spawn(self._keep_dialing(link) if link.dials else self._keep_calling_back(link))
 
-    async def _keep_dialling(self, link: PeerLink) -> None:
+    async def _keep_dialing(self, link: PeerLink) -> None:
         while self._links.get(link.id) is link:
             try:
-                await self._hold_session(link)
+                await self._run_session(link)
             except OSError as error:
                 self._unreachable(link, error)
                 link.try_next_address()
@@ -555,21 +593,21 @@ class PeerNetwork:
         """Keep dialing a roster member that should have dialed us but has not."""
         while self._links.get(link.id) is link:
             await asyncio.sleep(CALL_BACK_SECONDS)
-            if link.session is None and link.id in self._signing:
+            if link.session is None and link.id in self._roster_members:
                 with suppress(OSError, PeerError):
-                    await self._hold_session(link)
+                    await self._run_session(link)
 
-    async def _hold_session(self, link: PeerLink) -> None:
+    async def _run_session(self, link: PeerLink) -> None:
         address = str(link.peer.addr)
         session = await connect_tls(
-            link, self._dialling_context(link), lambda: Session(self, address, dialled=True, called=link.id)
+            link, self._dialing_context(link), lambda: Session(self, address, dialed=True, called=link.id)
         )
         try:
             await session.over
         finally:
             session.end("this replica is shutting down")
 
-    def _dialling_context(self, link: PeerLink) -> ssl.SSLContext:
+    def _dialing_context(self, link: PeerLink) -> ssl.SSLContext:
         """Return the TLS context for dialing a peer. Raises `PeerError` if there is no way to authenticate it."""
         if link.tls_context is None:
             keys = link.keys
@@ -579,13 +617,14 @@ class PeerNetwork:
                     f"{link.id} needs a fingerprint because this replica holds no whole consensus key; run `cmkms "
                     "identity show` there and add the line that it prints to `peer`"
                 )
-            link.tls_context = self._credentials.dialling(*keys, certified=certified)
+            link.tls_context = self._credentials.dialing(*keys, certified=certified)
         return link.tls_context
 
     def _unreachable(self, link: PeerLink, error: OSError) -> None:
         link.rejects_us = False
         detail = explain_dial_error(error, link)
-        if isinstance(error, ssl.SSLCertVerificationError) and detail != link.detail:
+        is_new_failure = detail != link.detail
+        if isinstance(error, ssl.SSLCertVerificationError) and is_new_failure:
             self._spawn(present_certificate(link, self._credentials))
         self._report_failure(link, LinkState.UNREACHABLE, detail)
         if isinstance(error, ConnectionRefusedError):
@@ -620,7 +659,7 @@ class PeerNetwork:
     async def _accept_on(self, sock: socket.socket) -> None:
         if self._listener is not None:
             self._listener.close()
-        new_session = partial(Session, self, dialled=False)
+        new_session = partial(Session, self, dialed=False)
         self._listener = Listener(sock, self._accepting_context, new_session, self._log_rejected_caller, self.fatal)
 
     async def _keep_listening(self) -> None:
@@ -635,15 +674,18 @@ class PeerNetwork:
             self._accept_context = self._credentials.accepting(trusted, certified=self._trust_on_first_use is not None)
         return self._accept_context
 
-    def _log_rejected_caller(self, host: str, why: str | ssl.SSLError) -> None:
+    def _log_rejected_caller(self, host: str, reason: str | ssl.SSLError) -> None:
         """Log a failed TLS handshake, attributing it to a member if exactly one has that address."""
-        if isinstance(why, ssl.SSLError):
-            why = self._explain_tls_error(why)
-            links = [link for link in self._links.values() if host in link.host.known]
-            if len(links) == 1 and links[0].session is None and not ipaddress.ip_address(host).is_loopback:
-                self._report_failure(links[0], LinkState.UNREACHABLE, f"rejected a connection from {host}: {why}")
-                return
-        self.journal.stranger(host, why)
+        if not isinstance(reason, ssl.SSLError):
+            self.journal.stranger(host, reason)
+            return
+        detail = self._explain_tls_error(reason)
+        links = [link for link in self._links.values() if host in link.host.known]
+        is_attributable = len(links) == 1 and links[0].session is None
+        if is_attributable and not ipaddress.ip_address(host).is_loopback:
+            self._report_failure(links[0], LinkState.UNREACHABLE, f"rejected a connection from {host}: {detail}")
+        else:
+            self.journal.stranger(host, detail)
 
     def _explain_tls_error(self, error: ssl.SSLError) -> str:
         if isinstance(error, ssl.SSLCertVerificationError):
@@ -661,6 +703,10 @@ class PeerNetwork:
         task = begin_job(job, self.fatal)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+
+def _contact_of(peer: Peer, key: bytes) -> Contact:
+    return Contact(peer.id, peer.addr.host, peer.addr.port, key)
 
 
 def _duplicate_name(member: str, session: Session) -> str:

@@ -120,7 +120,7 @@ class Session(asyncio.Protocol):
     `called` is the member that we dialed, or empty for an inbound connection.
     """
 
-    def __init__(self, owner: SessionOwner, address: str, *, dialled: bool, called: str = "") -> None:
+    def __init__(self, owner: SessionOwner, address: str, *, dialed: bool, called: str = "") -> None:
         self._owner = owner
         self._loop = loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
@@ -128,16 +128,17 @@ class Session(asyncio.Protocol):
         self._own_hello: Hello | None = None
         self._silent_ticks = 0
         self._is_lost = False
-        self._lost_to: Exception | None = None
+        self._connection_error: Exception | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.address = address
-        self.dialled = dialled
+        self.dialed = dialed
         self.called = called
         self.member = ""
         self.key = b""
         self.up = False
         self.was_established = False
         self.why = ""
+        """The reason that the session ended, or empty while it is open."""
         self.declined = False
         """Whether the session was declined because the hellos disagree."""
         self.departing = False
@@ -163,7 +164,7 @@ class Session(asyncio.Protocol):
         self._run_callback(self._handle, self._start, stream)
 
     def data_received(self, data: bytes) -> None:
-        if self.why:
+        if self.why:  # The session has ended.
             return
         self._silent_ticks = 0
         self.received_at = self._loop.time()
@@ -180,7 +181,7 @@ class Session(asyncio.Protocol):
         """End the session after the messages that have arrived, or when the silence timer expires."""
         self._transport = None
         self._is_lost = True
-        self._lost_to = exc
+        self._connection_error = exc
         self._work()
 
     # ---------------------------------------------------------------------------------------------- called by the owner
@@ -203,14 +204,14 @@ class Session(asyncio.Protocol):
         transport.write(framed)
         return True
 
-    def end(self, why: str) -> None:
+    def end(self, reason: str) -> None:
         """End the session immediately, discarding unsent data. Only the first reason is kept."""
-        if self._finish(why):
+        if self._finish(reason):
             self.abort()
 
-    def end_with(self, last_message: Message, why: str) -> None:
+    def end_with(self, last_message: Message, reason: str) -> None:
         self.send(last_message)
-        if self._finish(why) and (transport := self._transport) is not None:
+        if self._finish(reason) and (transport := self._transport) is not None:
             transport.close()
             self._loop.call_later(CLOSE_SECONDS, transport.abort)
 
@@ -223,8 +224,8 @@ class Session(asyncio.Protocol):
 
     def _start(self, transport: asyncio.Transport) -> None:
         transport.set_write_buffer_limits(high=MAX_UNSENT_BYTES)
-        timeout = f"no hello within {HELLO_SECONDS:.0f} s"
-        self._timer = self._loop.call_later(HELLO_SECONDS, self._run_callback, self.end, timeout)
+        timeout_reason = f"no hello within {HELLO_SECONDS:.0f} s"
+        self._timer = self._loop.call_later(HELLO_SECONDS, self._run_callback, self.end, timeout_reason)
         self.key = proven_key(transport.get_extra_info("ssl_object"))
         self.member = self._owner.member_with(self.key) or ""
         try:
@@ -233,10 +234,11 @@ class Session(asyncio.Protocol):
         except SessionDeclinedError as error:
             self._decline(error)
             return
-        if self.dialled:
+        if self.dialed:
             self._send_hello()
 
     def _send_hello(self) -> Hello:
+        """Send this replica's hello unless it has been sent already, and return it."""
         if self._own_hello is None:
             self._own_hello = self._owner.hello()
             self.send(self._own_hello)
@@ -247,15 +249,16 @@ class Session(asyncio.Protocol):
 
     def _step(self) -> bool:
         """Handle the next frame or, after the last one, the loss of the connection. Implements `turns.Step`."""
-        unread = self._frames.unread
-        if unread and not self.why:
+        unread_before = self._frames.unread
+        if unread_before and not self.why:
             self._run_callback(self._handle_next_frame)
-        if self._frames.unread < unread:
+        has_consumed_frame = self._frames.unread < unread_before
+        if has_consumed_frame:
             return self._is_lost or self._frames.unread > 0
         if self._is_lost:
             if not self.over.done():
                 self.over.set_result(None)
-            self._run_callback(self.end, self._why_ended(self._lost_to))
+            self._run_callback(self.end, self._explain_end(self._connection_error))
         return False
 
     def _handle_next_frame(self) -> None:
@@ -297,14 +300,17 @@ class Session(asyncio.Protocol):
                     self.round_trip = median_low(self.echoes)
             case _:
                 kind = type(message)
-                self.departing |= kind is Goodbye
-                self.accepts_updates |= kind is WatermarkUpdate
-                self.accepts_peer_list |= kind is PeerList
+                if kind is Goodbye:
+                    self.departing = True
+                elif kind is WatermarkUpdate:
+                    self.accepts_updates = True
+                elif kind is PeerList:
+                    self.accepts_peer_list = True
                 self._owner.received(self, message)
 
     def _handle_hello(self, frame: bytes) -> None:
         versions = versions_of(frame)
-        if versions is None:
+        if versions is None:  # The frame is not a hello.
             self._handle_refusal(decode(frame))
             return
         try:
@@ -361,7 +367,8 @@ class Session(asyncio.Protocol):
         We count ticks rather than seconds, so that a pause in this process is not mistaken for the peer's silence.
         """
         self._silent_ticks += 1
-        if self._silent_ticks * _TICK_SECONDS > (limit := max(SILENCE_SECONDS, self._owner.patience)):
+        limit = max(SILENCE_SECONDS, self._owner.patience)
+        if self._silent_ticks * _TICK_SECONDS > limit:
             self.end(f"silent: nothing received for {limit:.1f} s")
             return
         now = self._loop.time()
@@ -372,10 +379,11 @@ class Session(asyncio.Protocol):
             self.send(Echo(is_response=False))
         self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._watch_silence)
 
-    def _finish(self, why: str) -> bool:
+    def _finish(self, reason: str) -> bool:
+        """Mark the session as ended and tell the owner. Return False if it had already ended."""
         if self.why:
             return False
-        self.why = why
+        self.why = reason
         self.up = False
         self._stop_timer()
         self._set_hello_done()
@@ -391,7 +399,7 @@ class Session(asyncio.Protocol):
             self._timer.cancel()
             self._timer = None
 
-    def _why_ended(self, error: Exception | None) -> str:
+    def _explain_end(self, error: Exception | None) -> str:
         if self.departing:
             return "shut down gracefully"
         if not self.was_established:

@@ -21,7 +21,7 @@ _NO_CHECK_TIME: Final = 0x200000
 """`X509_V_FLAG_NO_CHECK_TIME` from `<openssl/x509_vfy.h>`. A host without a battery-backed clock boots in 1970."""
 
 
-class Credentials:
+class TlsCredentials:
     """A factory for TLS contexts. Peers are identified by their 32-byte public keys.
 
     `authorities` has one CA for each consensus key in this home.
@@ -40,7 +40,7 @@ class Credentials:
         context.num_tickets = 0
         return context
 
-    def dialling(self, *trusted: bytes, certified: bool = False) -> ssl.SSLContext:
+    def dialing(self, *trusted: bytes, certified: bool = False) -> ssl.SSLContext:
         """Return a client context that trusts these keys and, if `certified`, anyone with the consensus key."""
         return self._context(ssl.PROTOCOL_TLS_CLIENT, trusted, certified=certified)
 
@@ -60,8 +60,9 @@ class Credentials:
         _load(context, self._leaf.pem + self._certified)
         for public_key in sorted(set(trusted)):
             context.load_verify_locations(cadata=anchor_for(public_key))
-        for public_key in self._authorities if certified else ():
-            context.load_verify_locations(cadata=anchor_for(public_key, authority=True))
+        if certified:
+            for public_key in self._authorities:
+                context.load_verify_locations(cadata=anchor_for(public_key, authority=True))
         return context
 
 

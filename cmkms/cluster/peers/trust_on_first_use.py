@@ -32,10 +32,12 @@ class TrustOnFirstUse:
     def __init__(self, home: Home, authorities: tuple[Identity, ...]) -> None:
         self.authorities = authorities
         self._home = home
-        stored, copy = map(self._read_contacts, (home.contacts_file, home.contacts_backup_file))
-        self.contacts = stored or copy or Contacts(())
+        stored = self._read_contacts(home.contacts_file)
+        backup = self._read_contacts(home.contacts_backup_file)
+        self.contacts = stored or backup or Contacts(())
         """The last known addresses of the roster members."""
-        self._written = self.contacts if stored == copy else None
+        self._written = self.contacts if stored == backup else None
+        """The contacts that both files hold, or None if they differ and must be rewritten."""
 
     def known(self, member: str) -> bytes | None:
         """Return a member's stored identity key, if any. Raises `OperatorError` if the file is corrupt."""
@@ -54,8 +56,10 @@ class TrustOnFirstUse:
     def bind(self, member: str, key: bytes, *, overwrite: bool = False) -> None:
         """Store a member's identity key, replacing an existing one only if `overwrite` is set. Raises `DiskError`."""
         path = self._home.known_peer_file(member)
-        if not is_missing(path) and (not overwrite or self._is_bound(member, key)):
-            return
+        if not is_missing(path):
+            must_replace = overwrite and not self._is_bound(member, key)
+            if not must_replace:
+                return
         make_private_dir(path.parent)
         write_durably(path, key.hex().encode() + b"\n")
 

@@ -44,18 +44,19 @@ class Turns:
         is_scheduled = bool(self._steps)
         self._steps[step] = None
         if not is_scheduled:
-            self._take_turn(call_soon, 0.0)
+            self._take_turn(call_soon, credit=0.0)
 
     def _take_turn(self, call_soon: CallSoon, credit: float) -> None:
         steps = self._steps
         now = self._clock()
-        ends_at = now + min(self._balance + now - self._idle_since + credit, MAX_BALANCE_SECONDS)
+        balance = self._balance + now - self._idle_since + credit
+        ends_at = now + min(balance, MAX_BALANCE_SECONDS)
         while steps and now < ends_at:
             step = next(iter(steps))
             has_more = step()
             del steps[step]
             if has_more:
-                steps[step] = None
+                steps[step] = None  # It goes to the back of the queue.
             now = self._clock()
         self._balance = max(ends_at - now, -_MAX_DEBT_SECONDS)
         self._idle_since = now

@@ -147,11 +147,11 @@ class Links:
         connection = Connection(near, far, self)
         self._connections = [connection for connection in self._connections if not connection.over]
         self._connections.append(connection)
-        far.run(lambda: connection.far.begin(dialled=False), connection.far)
+        far.run(lambda: connection.far.begin(dialed=False), connection.far)
         near.run(lambda: self._begin(connection, near, names[1]), connection.near)
 
     def _begin(self, connection, near, far):
-        connection.near.begin(dialled=True)
+        connection.near.begin(dialed=True)
         session = connection.near.session
         session.over.add_done_callback(lambda _: self.dial_later(near, far))
 

@@ -324,9 +324,9 @@ class Process:
 
     # ------------------------------------------------------------------------------------------------------------ peers
 
-    def new_session(self, far, *, dialled):
+    def new_session(self, far, *, dialed):
         with _running(self.loop):
-            return Session(self.network, far, dialled=dialled)
+            return Session(self.network, far, dialed=dialed)
 
     # -------------------------------------------------------------------------------------------------------- internals
 

@@ -100,9 +100,9 @@ class End:
         self.out = Stream(network, (process.host.name, far.host.name), self._arrived)
         self.other = None
 
-    def begin(self, *, dialled):
+    def begin(self, *, dialed):
         """Start the session once the handshake has completed."""
-        self.session = self.process.new_session(self.far.host.name, dialled=dialled)
+        self.session = self.process.new_session(self.far.host.name, dialed=dialed)
         self.session.connection_made(self)
 
     # ---------------------------------------------------------------------------------------------------- transport API

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
 from cmkms.cluster.peers.messages import MAX_FRAME_BYTES, Hello, decode, encode
-from cmkms.cluster.peers.tls import Credentials
+from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.keys.certificate import make_leaf
 from tests.support.peer_replica import PATIENCE
 
@@ -36,7 +36,7 @@ class Caller:
     @classmethod
     async def with_identity(cls, identity, replica):
         """Connect over mTLS with `identity`, as a replica would."""
-        return await cls.connect(replica, Credentials(identity).dialling(replica.identity.public_key))
+        return await cls.connect(replica, TlsCredentials(identity).dialing(replica.identity.public_key))
 
     @classmethod
     async def greeted(cls, other, replica):

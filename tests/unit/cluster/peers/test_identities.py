@@ -13,7 +13,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from cmkms.cluster.peers.tls import Credentials, proven_key
+from cmkms.cluster.peers.tls import TlsCredentials, proven_key
 from cmkms.core.errors import PeerError
 from cmkms.keys.certificate import anchor_for, issuer_of, make_leaf
 from tests.support.peer_replica import identity
@@ -72,13 +72,13 @@ def test_private_key_cannot_be_printed_or_copied():
 
 
 def test_several_identities_are_trusted_at_once():
-    context = Credentials(identity()).accepting([identity().public_key for _ in range(4)])
+    context = TlsCredentials(identity()).accepting([identity().public_key for _ in range(4)])
     assert len(context.get_ca_certs()) == 4
 
 
 def test_only_tls_1_3_is_accepted():
-    credentials = Credentials(identity())
-    for context in (credentials.accepting([]), credentials.dialling(identity().public_key)):
+    credentials = TlsCredentials(identity())
+    for context in (credentials.accepting([]), credentials.dialing(identity().public_key)):
         assert context.minimum_version is ssl.TLSVersion.TLSv1_3
         assert context.verify_mode is ssl.CERT_REQUIRED
 
@@ -98,8 +98,8 @@ def test_authentication_ignores_certificate_validity_period(monkeypatch):
     monkeypatch.setattr("cmkms.keys.certificate._FROM", dt.datetime(9998, 1, 1, tzinfo=dt.UTC))
     one = identity()
     other = identity()
-    caller = Credentials(one).dialling(other.public_key)
-    called = Credentials(other).accepting([one.public_key])
+    caller = TlsCredentials(one).dialing(other.public_key)
+    called = TlsCredentials(other).accepting([one.public_key])
     assert [proven_key(side) for side in shake_hands(caller, called)] == [other.public_key, one.public_key]
 
 
@@ -107,7 +107,7 @@ def test_non_dumpable_process_can_load_its_key():
     """The key is passed through /proc/self, which is owned by root in such a process."""
     script = (
         "from cmkms.common.hardening import harden_process; harden_process()\n"
-        "from cmkms.keys.identity import Identity; from cmkms.cluster.peers.tls import Credentials\n"
-        "Credentials(Identity.from_seed(bytes(32))).accepting([])"
+        "from cmkms.keys.identity import Identity; from cmkms.cluster.peers.tls import TlsCredentials\n"
+        "TlsCredentials(Identity.from_seed(bytes(32))).accepting([])"
     )
     subprocess.run([sys.executable, "-c", script], check=True, timeout=30)
