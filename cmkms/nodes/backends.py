@@ -56,8 +56,9 @@ class Backends:
         Raises `RpcError`.
         """
         # An error may come from a sentry that is down, so it resets an unfinished count. A retry would hide it.
-        replies = self._own_replies
-        self._own_replies = self._own_replies if self.is_own_node else 0
+        own_replies_before = self._own_replies
+        if not self.is_own_node:
+            self._own_replies = 0
         sent_at = time.monotonic()
         try:
             status = self._rpc.status(seconds, retry=False)
@@ -71,7 +72,7 @@ class Backends:
         backend = _Backend(status.validator_address, status.node_info.version)
         if node_id in self._by_id or len(self._by_id) < _MAX_BACKENDS:
             self._by_id[node_id] = backend
-        self._own_replies = replies + 1 if self._is_own(backend) else 0
+        self._own_replies = own_replies_before + 1 if self._is_own(backend) else 0
         return status
 
     def classify(self) -> None:

@@ -12,7 +12,6 @@ import struct
 import time
 from collections import deque
 from collections.abc import Callable
-from math import inf
 from typing import Final, NamedTuple, Protocol, cast
 
 from msgspec import Struct
@@ -142,7 +141,7 @@ class NodeConnection(asyncio.Protocol):
         self._timing = RequestTiming(time.time() - time.monotonic())
         self._timer: asyncio.TimerHandle | None = None
         self._last_data_at = 0.0
-        self._trouble: ConnectionProblem | None = None
+        self._problem: ConnectionProblem | None = None
         self.ended: asyncio.Future[ConnectionProblem] = self._loop.create_future()
         self.state = "waiting"
         self.since = Moment.now()
@@ -193,7 +192,7 @@ class NodeConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.ended.done():
-            self.ended.set_result(self._trouble or self._why_ended(exc))
+            self.ended.set_result(self._problem or self._explain_end(exc))
         self._stop_timer()
         self._queue.clear()
         if self._pending is not None:
@@ -213,10 +212,14 @@ class NodeConnection(asyncio.Protocol):
     @property
     def pulse(self) -> Pulse | None:
         """The latest sign of life, or None while a relay awaits a response and therefore sends no pings."""
-        # A hung relay's kernel still acknowledges keepalives.
-        silence = min(self._loop.time() - self._last_data_at, inf if self.relay else kernel_silence(self._transport))
-        since = self.since.monotonic if self.state == "connected" and not self.complaint else None
-        return None if self.relay and self._pending is not None else Pulse(silence, self._name, since, bool(self.relay))
+        if self.relay and self._pending is not None:
+            return None
+        silence = self._loop.time() - self._last_data_at
+        if not self.relay:  # A hung relay's kernel still acknowledges keepalives.
+            silence = min(silence, kernel_silence(self._transport))
+        is_served = self.state == "connected" and not self.complaint
+        served_since = self.since.monotonic if is_served else None
+        return Pulse(silence, self._name, served_since, bool(self.relay))
 
     @property
     def node_id(self) -> str | None:
@@ -234,8 +237,8 @@ class NodeConnection(asyncio.Protocol):
     # --------------------------------------------------------------------------------------------------- for subclasses
 
     def _start(self) -> None:
-        if first := self._session.start():
-            self._write(first)
+        if greeting := self._session.start():
+            self._write(greeting)
         self._set_state("waiting")
 
     def _serve(self, request: Request) -> None:
@@ -273,7 +276,7 @@ class NodeConnection(asyncio.Protocol):
                 # Handle this immediately, because the pending vote may be waiting for it.
                 self._last_chain_state = state
                 self._handle_chain_state(state)
-                self._handle_event(event)
+                self._handle_event(event)  # The state is no longer new, so this takes one of the cases below.
             case _ if self._pending is None:
                 self._handle_request(event)
             case _ if len(self._queue) < MAX_QUEUED_EVENTS:
@@ -287,7 +290,7 @@ class NodeConnection(asyncio.Protocol):
                 )
 
     def _handle_request(self, request: Request | RequestUndecodable) -> None:
-        if self._trouble is not None:
+        if self._problem is not None:  # The connection is closing.
             return
         self.requests += 1
         if isinstance(request, PingRequest):  # Do this first, so that the observer of a new connection sees its relay.
@@ -354,12 +357,13 @@ class NodeConnection(asyncio.Protocol):
         event = ConnectionEvent(self._caller.chain_id, self._name, state, remote_id=self.remote_id)
         self._caller.observer.connection(event)
 
-    def _why_ended(self, error: Exception | None) -> ConnectionProblem:
-        own = self._caller.noise
-        if self.address.scheme is Scheme.NOISE and own is not None and self.remote_id and not self.requests:
+    def _explain_end(self, error: Exception | None) -> ConnectionProblem:
+        identity = self._caller.noise
+        ended_after_handshake = bool(self.remote_id) and not self.requests
+        if self.address.scheme is Scheme.NOISE and identity is not None and ended_after_handshake:
             # A node rejects an unknown signer only after the handshake.
-            named = f"noise://{peer_id(own.public_key)}@"
-            hint = f"; check that the node's priv_validator_laddr starts with {named}"
+            prefix = f"noise://{peer_id(identity.public_key)}@"
+            hint = f"; check that the node's priv_validator_laddr starts with {prefix}"
             return ConnectionProblem(ConnectionProblemKind.WRONG_ID, "closed right after the handshake", hint)
         return from_lost_connection(error, has_sent=self._received_at > 0)
 
@@ -368,11 +372,11 @@ class NodeConnection(asyncio.Protocol):
             self._timer.cancel()
             self._timer = None
 
-    def _end(self, trouble: ConnectionProblem) -> None:
+    def _end(self, problem: ConnectionProblem) -> None:
         """Close this connection. Only the first reason is kept."""
-        if self._trouble is not None:
+        if self._problem is not None:
             return
-        self._trouble = trouble
+        self._problem = problem
         self._stop_timer()
         if self._transport is not None:
             self._transport.abort()
@@ -394,15 +398,16 @@ def _session(address: ValidatorAddress, caller: Connector) -> ValidatorSession:
             return ValidatorSession(SecretConnection(caller.identity_seed))
 
 
-def _wrong_id(found: str, address: ValidatorAddress) -> ConnectionProblem:
-    why = "either another program is listening there, or the node"
+def _wrong_id(remote_id: str, address: ValidatorAddress) -> ConnectionProblem:
+    causes = "either another program is listening there, or the node"
     if address.scheme is Scheme.NOISE:
-        why = f"{why} has a new node_key.json, in which case update validator_addr"
+        causes = f"{causes} has a new node_key.json, in which case update validator_addr"
     else:
-        why = (
-            f"{why} was restarted (CometBFT generates a new key for tcp:// at every start, so omit the ID from "
+        causes = (
+            f"{causes} was restarted (CometBFT generates a new key for tcp:// at every start, so omit the ID from "
             "the address)"
         )
     return ConnectionProblem(
-        ConnectionProblemKind.WRONG_ID, f"the node's ID is {found}, but the address specifies {address.node_id}: {why}"
+        ConnectionProblemKind.WRONG_ID,
+        f"the node's ID is {remote_id}, but the address specifies {address.node_id}: {causes}",
     )

@@ -66,39 +66,25 @@ _WHAT_TO_CHECK: Final = {
 }
 """Advice for each kind of listener. A relay's address includes an ID, whereas a node's `tcp://` address does not."""
 
-_NO_ROUTE = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTDOWN, errno.ENONET})
+_NO_ROUTE: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTDOWN, errno.ENONET})
 
 
 def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProblem:
-    unix = address.scheme == "unix"
-    relay = address.scheme == "tcp" and address.node_id is not None
-    check = adapt_advice(_WHAT_TO_CHECK["unix" if unix else "relay" if relay else "tcp"])
+    """Explain why dialing `address` failed."""
+    advice = adapt_advice(_WHAT_TO_CHECK[_listener_kind(address)])
     if isinstance(error, TimeoutError):
         return ConnectionProblem(
             ConnectionProblemKind.TIMEOUT,
             "no response: the address is wrong, a firewall is blocking it, or the host is down",
         )
     if isinstance(error, ConnectionRefusedError):
-        return _refused(address, check)
+        return _refused(address, advice)
     if isinstance(error, FileNotFoundError):
         return ConnectionProblem(
-            ConnectionProblemKind.ABSENT, "no such socket", f". {check}{hint_if_hidden(address.path or '')}"
+            ConnectionProblemKind.ABSENT, "no such socket", f". {advice}{hint_if_hidden(address.path or '')}"
         )
     if isinstance(error, PermissionError):
-        hidden = hint_if_hidden(address.path) if is_service() else ""
-        if hidden or not unix:
-            return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}", hidden)
-        group = (
-            (", or add it to a group that has that permission (SupplementaryGroups= in the unit)")
-            if is_service()
-            else ""
-        )
-        user = f"user {user_name(os.geteuid())}"
-        why = (
-            f"permission denied for {address.path}: give {user} write permission on the socket and its "
-            f"directories{group}"
-        )
-        return ConnectionProblem(ConnectionProblemKind.PERMISSION, why)
+        return _permission_denied(error, address)
     if isinstance(error, ConnectionResetError):
         return ConnectionProblem(ConnectionProblemKind.RESET, "the connection was reset before it was established")
     if error.errno in _NO_ROUTE:
@@ -110,32 +96,51 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
     return ConnectionProblem(ConnectionProblemKind.UNREACHABLE, error.strerror or str(error), explain_limit(error))
 
 
-def _refused(address: ValidatorAddress, check: str) -> ConnectionProblem:
+def _listener_kind(address: ValidatorAddress) -> str:
+    if address.scheme == "unix":
+        return "unix"
+    if address.scheme == "tcp" and address.node_id is not None:
+        return "relay"
+    return "tcp"
+
+
+def _permission_denied(error: PermissionError, address: ValidatorAddress) -> ConnectionProblem:
+    sandbox_hint = hint_if_hidden(address.path) if is_service() else ""
+    if sandbox_hint or address.scheme != "unix":
+        return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}", sandbox_hint)
+    remedy = f"give user {user_name(os.geteuid())} write permission on the socket and its directories"
+    if is_service():
+        remedy += ", or add it to a group that has that permission (SupplementaryGroups= in the unit)"
+    return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied for {address.path}: {remedy}")
+
+
+def _refused(address: ValidatorAddress, advice: str) -> ConnectionProblem:
     if address.scheme == "unix":
         if is_stale(address.path):
-            check = (
+            advice = (
                 'This stale socket makes the node exit with "address already in use". Remove '
                 f"{address.path} before the node starts, or give cmkms write access to its directory"
             )
         return ConnectionProblem(
-            ConnectionProblemKind.REFUSED, "the socket exists, but nothing is listening on it", f". {check}"
+            ConnectionProblemKind.REFUSED, "the socket exists, but nothing is listening on it", f". {advice}"
         )
     if HostPort(address.host, address.port).is_loopback and is_in_container():
-        check += (
+        advice += (
             f". If it runs outside this container, use its external address, because {address.host} is the "
             "container itself"
         )
     return ConnectionProblem(
-        ConnectionProblemKind.REFUSED, "the host is up, but nothing is listening on that port", f". {check}"
+        ConnectionProblemKind.REFUSED, "the host is up, but nothing is listening on that port", f". {advice}"
     )
 
 
 def from_lost_connection(error: Exception | None, *, has_sent: bool) -> ConnectionProblem:
     """Return the reason an established connection ended. `has_sent` is True if the node had sent anything."""
     # If a peer closes without having read our first bytes, its kernel sends a reset.
-    if error is not None and (has_sent or not isinstance(error, ConnectionError)):
-        why = getattr(error, "strerror", None) or str(error) or type(error).__name__
-        return ConnectionProblem(ConnectionProblemKind.RESET, f"the connection was lost: {why}")
+    is_early_close = not has_sent and isinstance(error, ConnectionError)
+    if error is not None and not is_early_close:
+        reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+        return ConnectionProblem(ConnectionProblemKind.RESET, f"the connection was lost: {reason}")
     if has_sent:
         return ConnectionProblem(ConnectionProblemKind.CLOSED, "the node closed the connection")
     return ConnectionProblem(

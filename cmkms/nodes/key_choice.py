@@ -22,8 +22,11 @@ def named_key(request: Request) -> bytes | None:
 
     Some forks identify a validator in a vote by something other than the hash of its key.
     """
-    address = request.validator if isinstance(request, PubKeyRequest | SignVoteRequest | SignProposalRequest) else b""
-    return address if len(address) == ADDRESS_BYTES and any(address) else None
+    if not isinstance(request, PubKeyRequest | SignVoteRequest | SignProposalRequest):
+        return None
+    address = request.validator
+    is_key_hash = len(address) == ADDRESS_BYTES and any(address)
+    return address if is_key_hash else None
 
 
 class KeyStanding(NamedTuple):
@@ -53,16 +56,29 @@ class KeyChoice:
         """Set `address` to one of `keys`, which are sorted oldest first. `validators` is None if it is unknown."""
         offered = [key for key in keys if not key.is_replaced] or keys
         addresses = [key.address for key in offered]
-        current = self.address if self.address in addresses else max(offered, key=lambda key: key.height).address
-        # A validator has one key in the set at a time, so if two are listed, the newer one belongs to someone else.
-        listed = next((key.address for key in offered if key.address in (validators or ()) and not key.is_foreign), "")
-        if listed == current and not progress.skipped:
-            self._rpc_is_wrong = False
-        elif listed == current and progress.skipped >= _UNUSED_HEIGHTS:
-            self._rpc_is_wrong = True
+        current = self.address
+        if current not in addresses:
+            current = max(offered, key=lambda key: key.height).address
+        listed = _listed_address(offered, validators or ())
+        if listed == current:  # The node's votes show whether the RPC was right.
+            if not progress.skipped:
+                self._rpc_is_wrong = False
+            elif progress.skipped >= _UNUSED_HEIGHTS:
+                self._rpc_is_wrong = True
         if listed and not self._rpc_is_wrong:
             self.address = listed
-        elif progress.skipped:
+        elif progress.skipped:  # The node is not voting with its key, so try the next one.
             self.address = addresses[(addresses.index(current) + 1) % len(addresses)]
         else:
             self.address = current
+
+
+def _listed_address(keys: Sequence[KeyStanding], validators: Collection[str]) -> str | None:
+    """Return the address of our oldest key in the validator set, if there is one.
+
+    A validator has one key in the set at a time, so if two are listed, the newer one belongs to someone else.
+    """
+    for key in keys:
+        if key.address in validators and not key.is_foreign:
+            return key.address
+    return None

@@ -49,9 +49,9 @@ _SEEN: Final[Mapping[str, NodeState]] = {"dialling": "away", "refused": "away", 
 def redial_delay(now: float, fraction: float, bounds: tuple[float, float]) -> float:
     """Return the delay until one of the ticks within `bounds`, selected by `fraction` in [0, 1)."""
     shortest, longest = bounds
-    first = shortest + -(now + shortest) % REDIAL_TICK_SECONDS
-    delay = first + fraction * (longest - shortest) // REDIAL_TICK_SECONDS * REDIAL_TICK_SECONDS
-    return min(delay, longest)
+    until_first_tick = shortest + -(now + shortest) % REDIAL_TICK_SECONDS
+    extra_ticks = fraction * (longest - shortest) // REDIAL_TICK_SECONDS
+    return min(until_first_tick + extra_ticks * REDIAL_TICK_SECONDS, longest)
 
 
 def _is_usable(connection: NodeConnection) -> bool:
@@ -77,15 +77,15 @@ class NodeLink:
         self._host = host_named(address.host)
         self.connection: NodeConnection | None = None
         """The current connection. If one is set before `run`, the link starts with it instead of dialing."""
-        self._trouble: ConnectionProblem | None = None
+        self._problem: ConnectionProblem | None = None
         self._dial_error: tuple[type[OSError], int | None] | None = None
-        """The class and errno of the failed dial that `_trouble` describes, if any."""
+        """The class and errno of the failed dial that `_problem` describes, if any."""
         self._former: NodeConnection | None = None
         """The last connection that carried requests, or that outlasted a complaint as a standby.
 
         A node that cannot get its key exits, and the resulting "nothing is listening" error would hide the cause.
         """
-        self._dialling_since = Moment.now()
+        self._dialing_since = Moment.now()
         self._rejected_since: Moment | None = None
         """When the node began to reject or drop every connection, or None if the last one was usable."""
         self._requests = 0
@@ -95,24 +95,24 @@ class NodeLink:
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
-        down = self._down
         event: ConnectionEvent | None = None
         try:
             while True:
-                trouble = await self._connect_once()
-                if event is None or trouble is not self._trouble:
-                    self._trouble = trouble
+                problem = await self._connect_once()
+                # A repeated dial error yields the same object, so its event is reused too.
+                if event is None or problem is not self._problem:
+                    self._problem = problem
                     event = ConnectionEvent(
-                        self.caller.chain_id, self._name, "dialling", trouble.kind.value, trouble.detail
+                        self.caller.chain_id, self._name, "dialling", problem.kind.value, problem.detail
                     )
                 self.caller.observer.connection(event)
-                if self._dialling_since.age >= DOWN_SECONDS:
-                    down.add(self._name)
-                is_slow = len(down) > MANY_DOWN and self._name in down
+                if self._dialing_since.age >= DOWN_SECONDS:
+                    self._down.add(self._name)
+                is_slow = len(self._down) > MANY_DOWN and self._name in self._down
                 bounds = SLOW_REDIAL_SECONDS if is_slow else REDIAL_SECONDS
                 await self._pause(redial_delay(loop.time(), self._random.random(), bounds))
         finally:
-            down.discard(self._name)
+            self._down.discard(self._name)
             if self.connection is not None:
                 self.connection.hang_up()
 
@@ -130,14 +130,20 @@ class NodeLink:
     @property
     def remote_id(self) -> str:
         """The ID from the latest handshake, or empty if there has been none."""
-        return (self.connection.remote_id if self.connection else "") or self._last_remote_id
+        if self.connection and self.connection.remote_id:
+            return self.connection.remote_id
+        return self._last_remote_id
 
     @property
     def rejection(self) -> RelayRejects | None:
         """The relay's reason for rejecting this replica, if any. It stands while the next attempt is under way."""
-        if self._trouble is None or self._trouble.kind is not ConnectionProblemKind.NOT_LISTED:
+        if self._problem is None or self._problem.kind is not ConnectionProblemKind.NOT_LISTED:
             return None
-        return None if self.connection and _is_usable(self.connection) else RelayRejects(self.caller.relay_entry)
+        return None if self._has_usable_connection else RelayRejects(self.caller.relay_entry)
+
+    @property
+    def _has_usable_connection(self) -> bool:
+        return self.connection is not None and _is_usable(self.connection)
 
     def is_served_at(self, address: ValidatorAddress) -> bool:
         """Return True if the open connection is the one that dialing `address` would give."""
@@ -155,50 +161,56 @@ class NodeLink:
     def seen(self, chain_id: ChainId) -> NodeSeen:
         """The node's state, as reported to other replicas."""
         connection = self.connection
-        since = self._dialling_since if connection is None else connection.since
+        since = self._dialing_since if connection is None else connection.since
         state = _SEEN.get(self._state, "waits")
         # Each attempt would otherwise restart the count, and look like a standby connection until it is rejected.
-        if self._rejected_since is not None and (connection is None or not _is_usable(connection)):
+        if self._rejected_since is not None and not self._has_usable_connection:
             state = "away"
             since = self._rejected_since
         return NodeSeen(chain_id, self._name, state, int(since.age))
 
     def listed(self, chain_id: ChainId) -> ListedNode:
         """The node's address and lasting ID, as reported to other replicas."""
-        if self._used is None or self._used.node_id is None:
+        if self._last_used is None or self._last_used.node_id is None:
             return ListedNode(chain_id, self._name, "")
         # The latest handshake counts even if it was rejected, because the former ID is then no longer at this address.
         return ListedNode(chain_id, self._name, self.remote_id, self._last_remote_id)
 
     @property
-    def _used(self) -> NodeConnection | None:
+    def _last_used(self) -> NodeConnection | None:
         return self.connection if self.connection and self.connection.requests else self._former
 
     def measure(self, chain_id: ChainId) -> LinkReport | None:
         """Describe the latest connection that carried requests, if any has."""
-        used = self._used
+        used = self._last_used
         if used is None:
             return None
         return LinkReport(chain_id, self._name, used.round_trip, bool(used.relay), used.complaint)
 
     def status(self) -> ConnectionStatus:
         connection = self.connection
-        since = rfc3339((connection.since if connection else self._dialling_since).unix)
+        since = rfc3339((connection.since if connection else self._dialing_since).unix)
         if connection is None:
             return self._dialing_status(since)
         requests = self._requests + connection.requests
-        relay = connection.relay, connection.relay_quorum
         return ConnectionStatus(
-            self._name, self._state, since, connection.complaint, connection.remote_id, requests, *relay
+            self._name,
+            self._state,
+            since,
+            connection.complaint,
+            connection.remote_id,
+            requests,
+            connection.relay,
+            connection.relay_quorum,
         )
 
     def _dialing_status(self, since: str) -> ConnectionStatus:
-        reason = self._trouble.kind.value if self._trouble else ""
+        reason = self._problem.kind.value if self._problem else ""
         status = ConnectionStatus(self._name, "dialling", since, requests=self._requests, reason=reason)
         if self._former and self._former.complaint:
             return replace(status, detail=self._former.complaint, diagnosis=self._former.complaint)
-        if self._trouble:
-            return replace(status, detail=self._trouble.detail, diagnosis=self._trouble.diagnosis)
+        if self._problem:
+            return replace(status, detail=self._problem.detail, diagnosis=self._problem.diagnosis)
         if delay := self._host.delay:
             return replace(status, detail=str(delay), diagnosis=delay.diagnosis)
         return status
@@ -210,6 +222,7 @@ class NodeLink:
         return "refused" if self.connection.complaint else self.connection.state
 
     async def _connect_once(self) -> ConnectionProblem:
+        """Dial unless there is a connection already, and return the reason once the dial or the connection ends."""
         try:
             connection = self.connection or await self._dial()
         except OSError as error:
@@ -218,22 +231,33 @@ class NodeLink:
         self._dial_error = None
         self._down.discard(self._name)
         # If this is canceled, `run` closes `self.connection`.
-        trouble = await connection.ended
+        problem = await connection.ended
         self._last_remote_id = self.remote_id
         self.connection = None
+        self._record_ended(connection)
+        return problem
+
+    def _record_ended(self, connection: NodeConnection) -> None:
+        """Keep what the status needs to know about a connection that has just ended."""
         self._requests += connection.requests
-        if connection.requests or (_is_usable(connection) and self._former and self._former.complaint):
+        self._dialing_since = Moment.now()
+        was_usable = _is_usable(connection)
+        if was_usable:
+            self._rejected_since = None
+        elif self._rejected_since is None:
+            self._rejected_since = self._dialing_since
+        had_complaint = self._former is not None and bool(self._former.complaint)
+        clears_complaint = had_complaint and was_usable
+        if connection.requests or clears_complaint:
             self._former = connection
-        self._dialling_since = Moment.now()
-        self._rejected_since = None if _is_usable(connection) else self._rejected_since or self._dialling_since
-        return trouble
 
     def _explain(self, error: OSError) -> ConnectionProblem:
         """Explain a failed dial. This inspects the host, so the result is reused while the same error repeats."""
-        former = self._dial_error
+        previous_error = self._dial_error
         self._dial_error = (type(error), error.errno)
-        if self._trouble is not None and error.errno is not None and former == self._dial_error:
-            return self._trouble
+        is_repeat = error.errno is not None and previous_error == self._dial_error
+        if is_repeat and self._problem is not None:
+            return self._problem
         return from_os_error(error, self.address)
 
     async def _dial(self) -> NodeConnection:
@@ -247,14 +271,16 @@ class NodeLink:
             return connection
         is_pinned = address.node_id is not None
         sock = await dial(self._host, self._connect_tcp, authenticates=is_pinned)
-        return await (self._open(sock) if is_pinned or self._host.is_numeric else self._open_if_named(sock))
+        if is_pinned or self._host.is_numeric:
+            return await self._open(sock)
+        return await self._open_unless_refuted(sock)
 
     async def _open(self, sock: socket.socket) -> NodeConnection:
         create = partial(self.caller.connect, self.address)
         _, connection = await asyncio.get_running_loop().create_connection(create, sock=sock)
         return connection
 
-    async def _open_if_named(self, sock: socket.socket) -> NodeConnection:
+    async def _open_unless_refuted(self, sock: socket.socket) -> NodeConnection:
         """Serve a node that only its name identifies, unless DNS says that the name has lost the address we dialed.
 
         An outage must not stop signing, so a slow lookup is not awaited. Its result can still end the connection.

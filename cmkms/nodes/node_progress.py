@@ -30,7 +30,8 @@ class NodeProgress:
                 self.height = height
                 self.unvoted = unvoted
             case PubKeyRequest():
-                self.height += self.height > 0
+                if self.height > 0:  # An unknown height stays unknown.
+                    self.height += 1
                 self.unvoted += 1
             case SignVoteRequest():
                 self.height = request.vote.height

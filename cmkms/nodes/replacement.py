@@ -28,7 +28,8 @@ class NodeReplacement(Struct, frozen=True):
     ) -> NodeReplacement:
         """Follow an edit of the list. An address that is removed while none is added has nothing to wait for."""
         added = {*after} - {*before, *self.old}
-        replaced = [address for address in before if added and address not in self.new]
+        # An address that was itself still waiting to take over is simply dropped.
+        replaced = [address for address in before if address not in self.new] if added else []
         old = tuple(address for address in (*self.old, *replaced) if not is_listed(address))
         new = tuple(address for address in after if address in added or address in self.new)
         return NodeReplacement(old, new) if old and new else NodeReplacement()
@@ -36,10 +37,12 @@ class NodeReplacement(Struct, frozen=True):
 
 def can_replace(new: NodeLink, old: Sequence[NodeLink], chain_id: ChainId, recent: RecentRequests) -> bool:
     """Return True if nothing is lost by leaving the `old` links for a `new` one that has reached its node."""
+    if str(new.address) in recent.voting_nodes(chain_id):
+        return True
     requesting = {request.event.who for request in recent.of(chain_id)}
-    return (
-        str(new.address) in recent.voting_nodes(chain_id)
-        or requesting.isdisjoint(str(link.address) for link in old)
-        # A relay keeps one connection for each replica, so two addresses of the same relay displace each other.
-        or any(new.is_served and not link.is_served and link.remote_id == new.remote_id != "" for link in old)
-    )
+    if requesting.isdisjoint(str(link.address) for link in old):
+        return True
+    if not new.is_served or not new.remote_id:
+        return False
+    # A relay keeps one connection for each replica, so two addresses of the same relay displace each other.
+    return any(not link.is_served and link.remote_id == new.remote_id for link in old)

@@ -44,7 +44,7 @@ def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: by
     if isinstance(request, SignProposalRequest):
         return encode_signed_proposal_response(request.proposal, answer.signature)
     vote = request.vote
-    if answer.sign_bytes != sign_bytes:
+    if answer.sign_bytes != sign_bytes:  # The same vote was signed with another timestamp, which the node must adopt.
         vote = replace(vote, timestamp=parse_sign_bytes(answer.sign_bytes).timestamp)
     return encode_signed_vote_response(request, vote, answer.signature, answer.extension_signature)
 

@@ -53,19 +53,28 @@ class RequestTiming:
 
     def round_trip(self, now: float) -> float:
         """Return the round-trip time that the recent requests show, or 0 if they show none."""
+        if now - self._measured_at > _VALID_SECONDS:
+            return 0.0
+        seconds = self._estimate()
+        return seconds if seconds >= _NOISE_SECONDS else 0.0
+
+    def _estimate(self) -> float:
         pauses = [*self._pauses][-PAUSES:]
         if len(pauses) < PAUSES:
-            seconds = min([self._greeting, *pauses])
-        elif len({*self._steps} - {None}) > 1 and max(pauses) <= _EQUAL_RATIO * min(pauses):
-            seconds = min(pauses)
-        else:
-            one_way = self._one_way()
-            # If one way seems to take longer than both, a clock has been set.
-            seconds = min(2 * one_way, *pauses) if one_way <= _EQUAL_RATIO * min(pauses) else 0.0
-        return seconds if seconds >= _NOISE_SECONDS and now - self._measured_at <= _VALID_SECONDS else 0.0
+            return min([self._greeting, *pauses])
+        shortest = min(pauses)
+        vote_types = {*self._steps} - {None}
+        # The node does different work before each type of vote, so equal pauses are due to the link.
+        if len(vote_types) > 1 and max(pauses) <= _EQUAL_RATIO * shortest:
+            return shortest
+        one_way = self._one_way()
+        if one_way > _EQUAL_RATIO * shortest:
+            return 0.0  # One way seems to take longer than both, so a clock has been set.
+        return min(2 * one_way, shortest)
 
     def _one_way(self) -> float:
         """Return the age of the latest votes or, if the clocks evidently disagree, how much that age has grown."""
-        least = min(self._ages, default=0.0)
-        skew = 0.0 if 0 <= 2 * least <= _EQUAL_RATIO * min(self._pauses) else least
-        return min([*self._ages][-2:], default=0.0) - skew
+        lowest_age = min(self._ages, default=0.0)
+        latest_age = min([*self._ages][-2:], default=0.0)
+        clocks_agree = 0 <= 2 * lowest_age <= _EQUAL_RATIO * min(self._pauses)
+        return latest_age if clocks_agree else latest_age - lowest_age

@@ -56,10 +56,11 @@ CometBFT prints `Vote{3:` and the first 12 digits of the address, and Sei prints
 """
 _ANY_VOTE: Final = re.compile(rb'"Vote\{')
 _VOTE_STEPS: Final = {b"Prevote": Step.PREVOTE, b"Precommit": Step.PRECOMMIT}
-_NEW_ROUND_STEP = Raw(b"2")
-_PREVOTE_STEP = Raw(b"4")
-_COMMIT_STEP = Raw(b"8")
-"""See CometBFT's `consensus/types/round_state.go`. A node stays in the first only while it waits for transactions."""
+# The steps are numbered in CometBFT's `consensus/types/round_state.go`.
+_NEW_ROUND_STEP: Final = Raw(b"2")
+"""A node stays in this step only while it waits for transactions."""
+_PREVOTE_STEP: Final = Raw(b"4")
+_COMMIT_STEP: Final = Raw(b"8")
 _ADDRESS: Final = re.compile(rb'"([0-9A-F]{40})"')
 _SHORT_ADDRESS: Final = 12
 
@@ -167,6 +168,7 @@ class RpcObserver:
         self._weighed_at: tuple[int, float | None] | None = None
         """The height and time of the block at which `_power` was determined."""
         self._position: tuple[int, int] | None = None
+        """The sentry's height and round, first seen at `_since`, or None if its votes do not count."""
         self._since = 0.0
         self._timeouts = 0
         """The number of consecutive queries for the votes that have timed out."""
@@ -189,11 +191,12 @@ class RpcObserver:
 
     def show(self, height: int) -> Iterator[Observation]:
         """Yield observations about a vote at `height`: the blocks, any corrections to them, and a sentry's votes."""
-        blocks = signed = None
+        blocks = signed_header = None
         try:
-            observed, signed = self._observe_blocks(height)
+            observed, signed_header = self._observe_blocks(height)
             yield observed
-            if (blocks := self._classify(observed)) != observed:
+            blocks = self._classify(observed)
+            if blocks != observed:
                 yield blocks
             if not blocks.is_own:
                 yield from self._show_sentry(blocks)
@@ -208,7 +211,7 @@ class RpcObserver:
             self.problem = None
         self._has_queried_sentry = self.backends.has_sentry
         # The exact date may take another request, which must not delay an objection.
-        if blocks is not None and (dated := self._with_exact_date(blocks, signed)) != blocks:
+        if blocks is not None and (dated := self._with_exact_date(blocks, signed_header)) != blocks:
             yield dated
 
     def _classify(self, observed: ChainObservation) -> ChainObservation:
@@ -217,7 +220,8 @@ class RpcObserver:
             raise RpcError(Verbatim(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}"))
         self.backends.classify()
         is_open = observed.newest < observed.height
-        return replace(self._with_power(observed) if is_open else observed, is_own=self.backends.is_own_node)
+        weighed = self._with_power(observed) if is_open else observed
+        return replace(weighed, is_own=self.backends.is_own_node)
 
     def _show_sentry(self, blocks: ChainObservation) -> Iterator[VoteObservation]:
         if blocks.is_lagging:
@@ -242,7 +246,7 @@ class RpcObserver:
     def show_own_node(self) -> ChainObservation | None:
         """Observe the latest block of a node known to be the validator's, such as a relay's. Return None on failure."""
         observed = next(self.show_tip(), None)
-        return observed and replace(self._with_power(observed), is_own=True)
+        return None if observed is None else replace(self._with_power(observed), is_own=True)
 
     def inspect(self, height: int) -> tuple[ChainObservation | None, Problem | None]:
         """Run the queries of `show`, and return the blocks and the problem, if there are any."""
@@ -263,28 +267,35 @@ class RpcObserver:
             power = self._read_power()
         except RpcError as error:
             return Standstill(tip, problem_of(error))
+        return self._describe_standstill(tip, dump, power, is_own=is_own)
+
+    def _describe_standstill(self, tip: int, dump: ConsensusState, power: _Power, *, is_own: bool) -> Standstill:
         state = dump.round_state
         heights = sorted(peer.peer_state.round_state.height for peer in dump.peers or ())
         # At an upgrade, a node stores the last block but stays at its height. Upgraded nodes wait at the next one.
-        undecided = max(tip + 1, state.height + (state.step == _COMMIT_STEP))
-        level = sum(max(undecided - 1, 1) <= height <= undecided for height in heights)
+        next_height = state.height + 1 if state.step == _COMMIT_STEP else state.height
+        undecided = max(tip + 1, next_height)
+        last_decided = max(undecided - 1, 1)
+        stopped_peers = sum(last_decided <= height <= undecided for height in heights)
         # A single peer can claim any height, so it takes two to outweigh several others.
-        ahead = min(heights[-2 if level > 1 else -1 :], default=0)
+        highest = heights[-2:] if stopped_peers > 1 else heights[-1:]
+        peers_height = min(highest, default=0)
         voted = max(self._own_votes(state), default=NEVER)
         due = [hrs for hrs in _votes_matching(_ANY_VOTE, state) if hrs.round == state.round]
         if power.is_needed and state.step == _PREVOTE_STEP:
             due.append(HRS(state.height, max(state.round, 0), Step.PREVOTE))
-        holds_up_peers = power.is_needed and ahead > state.height
+        holds_up_peers = power.is_needed and peers_height > state.height
+        is_vote_overdue = state.height > tip and voted < max(due, default=NEVER)
         return Standstill(
             tip,
             height=state.height,
-            peers=level,
-            peers_height=ahead if ahead > undecided else 0,
+            peers=stopped_peers,
+            peers_height=peers_height if peers_height > undecided else 0,
             voted=voted,
-            awaits_vote=holds_up_peers or (state.height > tip and voted < max(due, default=NEVER)),
+            awaits_vote=holds_up_peers or is_vote_overdue,
             needs_key=power.is_needed,
             is_own=is_own,
-            is_idle=state.step == _NEW_ROUND_STEP and level >= power.validators - 1,
+            is_idle=state.step == _NEW_ROUND_STEP and stopped_peers >= power.validators - 1,
         )
 
     def query_power(self, height: int) -> PowerReport:
@@ -307,7 +318,10 @@ class RpcObserver:
             self._read_state(0)
 
     def _observe_blocks(self, height: int | None) -> tuple[ChainObservation, SignedHeader | None]:
-        """Return the blocks with an estimated date, and the commit that it is based on."""
+        """Return the blocks with an estimated date, and the commit that it is based on.
+
+        `height` is that of the vote in question, or None for the node's next height.
+        """
         status = self.backends.sample()
         sync = status.sync_info
         newest_at = unix(sync.latest_block_time)
@@ -324,21 +338,23 @@ class RpcObserver:
         if not observed.dated:
             return observed, None
         try:
-            signed = self._node.commit(observed.dated).signed_header
+            signed_header = self._node.commit(observed.dated).signed_header
         except RpcError:
             if observed.newest < observed.height:
                 raise
             return observed, None  # The block may have been pruned, but the height is committed all the same.
-        if signed.commit.height != observed.dated:
+        if signed_header.commit.height != observed.dated:
             return observed, None  # A proxy that drops the query string returns the latest commit instead.
-        return replace(observed, made=self._dates.estimate(signed), commit_round=signed.commit.round), signed
+        dated = replace(observed, made=self._dates.estimate(signed_header), commit_round=signed_header.commit.round)
+        return dated, signed_header
 
-    def _with_exact_date(self, observed: ChainObservation, signed: SignedHeader | None) -> ChainObservation:
-        return observed if signed is None else replace(observed, made=self._dates.read(signed))
+    def _with_exact_date(self, observed: ChainObservation, signed_header: SignedHeader | None) -> ChainObservation:
+        return observed if signed_header is None else replace(observed, made=self._dates.read(signed_header))
 
     def _with_power(self, observed: ChainObservation) -> ChainObservation:
         """Add whether the validator has a third of the voting power or more, which any block can change."""
-        if (block := (observed.newest, observed.newest_at)) != self._weighed_at:
+        block = (observed.newest, observed.newest_at)
+        if block != self._weighed_at:
             self._power = self._weighed_at = None
             with suppress(RpcError):
                 self._power = self._read_power()
@@ -365,8 +381,8 @@ class RpcObserver:
     def _show_votes(self, height: int) -> Iterator[VoteObservation]:
         """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
         self._check_versions(self.backends.versions)
-        # Keep only the problems, because an exception's traceback would keep the response alive.
         backends = self.backends.ids[:SAMPLES]
+        # Keep only the problems, because an exception's traceback would keep the response alive.
         problems = list[Problem]()
         for _ in backends:
             try:
@@ -376,8 +392,10 @@ class RpcObserver:
                 self._timeouts = self._timeouts + 1 if isinstance(error, RpcTimeoutError) else 0
             else:
                 self._timeouts = 0
+        have_all_timed_out = self._timeouts >= len(backends)
         # Of `SAMPLES` queries in a row, some must have reached the sentry, which then hangs too.
-        if self.backends.has_own_node and len(backends) <= self._timeouts < SAMPLES:
+        is_sentry_hung = self._timeouts >= SAMPLES
+        if self.backends.has_own_node and have_all_timed_out and not is_sentry_hung:
             raise _MisroutedError(problems[0])
         if len(problems) == len(backends):
             raise RpcError(problems[0])
@@ -392,12 +410,12 @@ class RpcObserver:
         state = dump.round_state
         voted = self._last_vote(state, height)
         position = state.height, max(state.round, 0)
-        peers = [peer.peer_state.round_state.height for peer in dump.peers or ()]
+        peer_heights = [peer.peer_state.round_state.height for peer in dump.peers or ()]
         # A vote that the sentry lacks would come from a peer at its height. On a chain with no other validator, that
         # peer is our own node, which announces no height until it has the signature that it is waiting for.
-        has_source = state.height in peers or (self._power is not None and self._power.is_only_validator)
+        has_source = state.height in peer_heights or (self._power is not None and self._power.is_only_validator)
         # If most peers are at a greater height, they will not send the old votes.
-        if not peers or not has_source or median(peers) > state.height:
+        if not peer_heights or not has_source or median(peer_heights) > state.height:
             self._position = None
             yield VoteObservation(voted=voted)
             return
@@ -405,7 +423,8 @@ class RpcObserver:
         if self._position != position:
             self._position = position
             self._since = now
-        yield VoteObservation(position if now >= self._since + _SETTLED_SECONDS else (state.height, _NO_ROUND), voted)
+        is_settled = now >= self._since + _SETTLED_SECONDS
+        yield VoteObservation(position if is_settled else (state.height, _NO_ROUND), voted)
 
     def _read_sentry_state(self, height: int) -> ConsensusState:
         """Like `_read_state`, but give up early if the query may have reached the validator's own node."""
@@ -474,10 +493,14 @@ def _proposer(state: RoundState) -> str | None:
 
     From 6.5, Sei's validator set names a proposer that its consensus ignores, so the proposal takes precedence.
     """
-    scheduled = state.validators.proposer if state.validators else None
-    address = (state.proposal and state.proposal.proposer_address) or (scheduled and scheduled.address)
-    found = _ADDRESS.fullmatch(memoryview(address or b""))
-    return found[1].decode() if found else None
+    if state.proposal and state.proposal.proposer_address:
+        address = state.proposal.proposer_address
+    elif state.validators and state.validators.proposer:
+        address = state.validators.proposer.address
+    else:
+        return None
+    match = _ADDRESS.fullmatch(memoryview(address))
+    return match[1].decode() if match else None
 
 
 def _is_understood(state: RoundState) -> bool:
@@ -508,5 +531,7 @@ def unpack(data: bytes) -> ChainObservation | None:
         report = json_text.unpack(_REPORT, data)
     except ValueError:
         return None
-    made = None if report.commit_round is None else report.made or None
-    return ChainObservation(**asdict(report) | {"made": made, "commit_round": report.commit_round or 0}, is_own=True)
+    # An earlier release sends no round, and its date is unusable because it ignores the voting power.
+    date = None if report.commit_round is None else report.made
+    fields = asdict(report) | {"made": date or None, "commit_round": report.commit_round or 0}
+    return ChainObservation(**fields, is_own=True)

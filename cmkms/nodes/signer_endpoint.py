@@ -89,7 +89,8 @@ class ChainKeys:
         """Log the key that a node is given, unless it is unchanged or the only one."""
         before = self._sent.get(node, "")
         self._sent[node] = address
-        if before != address and (before or len(self.all) > 1):
+        is_only_key = not before and len(self.all) <= 1
+        if before != address and not is_only_key:
             self._log.info("offering a key to the node", chain=chain_id, node=node, address=address, before=before)
 
 
@@ -135,11 +136,12 @@ class SignerEndpoint(NodeConnection):
         if not isinstance(request, PingRequest) and not self._select_chain(ChainId(request.chain_id)):
             return
         self._progress.follow(request)
-        if named := named_key(request):
-            self._choice.address = named.hex().upper()
+        if named_address := named_key(request):
+            self._choice.address = named_address.hex().upper()
         self._signing = self._key_of(self._choice.address)
         match request:
-            case PubKeyRequest(chain_id=chain_id, unvoted=0) if named:  # a relay needs the key that a vote names
+            case PubKeyRequest(chain_id=chain_id, unvoted=0) if named_address:
+                # A relay needs the key that a vote names.
                 self._send_pub_key(chain_id)
             case PubKeyRequest(chain_id=chain_id):
                 self._choose_key(request, lambda: self._send_pub_key(chain_id))
@@ -160,10 +162,10 @@ class SignerEndpoint(NodeConnection):
             self._choice = KeyChoice()
             self._progress = NodeProgress()
         elif chain_id in self._context.listed():  # The node would treat a refusal as final.
-            why = f"the node is running chain {chain_id}, which this replica cannot serve at the moment"
-            self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, why))
+            reason = f"the node is running chain {chain_id}, which this replica cannot serve at the moment"
+            self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, reason))
             return False
-        return True
+        return True  # For an unknown chain, the request goes on to be refused.
 
     def _with_node_key(self, request: SignProposalRequest | SignRawBytesRequest, proceed: Callable[[], None]) -> None:
         if self._choice.address:
@@ -192,6 +194,7 @@ class SignerEndpoint(NodeConnection):
     def _choose_key(
         self, request: PubKeyRequest | SignProposalRequest | SignRawBytesRequest, proceed: Callable[[], None]
     ) -> None:
+        """Select the node's key and then call `proceed`. With several keys, this first looks up the validator set."""
         if len(self._keys.all) == 1 or request.chain_id != self.chain_id:
             self._choice.address = ""
             proceed()
@@ -201,7 +204,7 @@ class SignerEndpoint(NodeConnection):
             last_vote = max((signing.standing().height for signing in self._keys.all), default=0)
             query = KeyQuery(self._signing.signer.chain_ids, self._progress.height, not_before=last_vote)
             validators = await self._keys.validators.find(query, self._caller.fatal)
-            if self._pending is request:
+            if self._pending is request:  # Otherwise, the node has disconnected.
                 self._choice.choose([signing.standing() for signing in self._keys.all], validators, self._progress)
                 self._signing = self._key_of(self._choice.address)
                 self._pending = None
@@ -225,8 +228,8 @@ class SignerEndpoint(NodeConnection):
         pending = self._pending
         self._pending = None
         if isinstance(pending, SignRawBytesRequest):
-            why = "not signed in time; with key shares, raw_bytes must be configured identically on every replica"
-            self._report_raw_bytes(pending, "gone", why)
+            reason = "not signed in time; with key shares, raw_bytes must be configured identically on every replica"
+            self._report_raw_bytes(pending, "gone", reason)
         elif isinstance(pending, PendingRequest):
             self._signing.signer.withdraw(pending)
             self._signing.observer.signed(self._sign_event(pending, None))
@@ -266,9 +269,9 @@ class SignerEndpoint(NodeConnection):
         self._handle_queued()
 
     def _sign_raw_bytes(self, request: SignRawBytesRequest) -> None:
-        def refuse(why: str) -> None:
-            self._answer_pending(encode_error_response(RequestKind.SIGN_RAW_BYTES, ERROR_CODE, why))
-            self._report_raw_bytes(request, "refused", why)
+        def refuse(reason: str) -> None:
+            self._answer_pending(encode_error_response(RequestKind.SIGN_RAW_BYTES, ERROR_CODE, reason))
+            self._report_raw_bytes(request, "refused", reason)
 
         def send(signature: bytes | Unsignable) -> None:
             if self._pending is not request:

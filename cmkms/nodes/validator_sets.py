@@ -65,15 +65,17 @@ class ValidatorSets:
         """
         awaited: set[asyncio.Task[None]] = set()
         for source in self._sources:
-            if (lookup := source.start(query, fatal)) is not None and source.is_reliable:
+            lookup = source.start(query, fatal)
+            if lookup is not None and source.is_reliable:
                 awaited.add(lookup)
         while True:
-            known = [source.latest for source in self._sources if source.latest is not None]
-            if exact := next((found for found in known if found.height == query.height), None):
-                return exact.addresses
+            results = [source.latest for source in self._sources if source.latest is not None]
+            for result in results:
+                if result.height == query.height:
+                    return result.addresses
             if not awaited:
-                recent = [found for found in known if found.height >= query.not_before]
-                return max(recent, key=lambda found: found.height).addresses if recent else None
+                recent = [result for result in results if result.height >= query.not_before]
+                return max(recent, key=lambda result: result.height).addresses if recent else None
             _, awaited = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
 
     def close(self) -> None:
@@ -136,7 +138,7 @@ class _Source:
         await asyncio.wait([running], timeout=PATIENCE_SECONDS)
         if running.done() and self.latest is not None:
             self._successes += 1
-            if self._successes >= 2 * _MAX_PROBATION:
+            if self._successes >= 2 * _MAX_PROBATION:  # After this long, earlier relapses no longer count.
                 self._probation = 0
             return
         if self.is_reliable:
@@ -153,7 +155,10 @@ class _Source:
 
 
 def _read_set(node: NodeRpc, query: KeyQuery, *, is_verified: bool) -> _ValidatorSet | None:
-    """Return the set at the query's height if the node has it or is about to, and otherwise its latest set."""
+    """Return the set at the query's height if the node has it or is about to, and otherwise its latest set.
+
+    `is_verified` says that the node is known to be on the right chain. Return None if it is on another, or fails.
+    """
     deadline = time.monotonic() + PATIENCE_SECONDS
     height = query.height
     with suppress(RpcError):
@@ -167,6 +172,7 @@ def _read_set(node: NodeRpc, query: KeyQuery, *, is_verified: bool) -> _Validato
                 return None
             current = status.sync_info.latest_block_height + 1
             is_verified = True
-            if not 0 < height <= current + 1 or time.monotonic() >= deadline:
+            is_within_reach = 0 < height <= current + 1
+            if not is_within_reach or time.monotonic() >= deadline:
                 return _ValidatorSet(current, node.powers(_REQUEST_SECONDS))
     return None

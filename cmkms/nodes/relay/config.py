@@ -81,7 +81,7 @@ def load_relay_config(flags: RelayFlags, environ: Mapping[str, str]) -> RelayCon
         node=reader.one(NODE, parse_validator_addr),
         listen=reader.one(LISTEN, parse_listen_addr),
         pub_key=reader.one(PUB_KEY, _parse_pub_key),
-        replicas={},
+        replicas={},  # Filled in below, once duplicates have been ruled out.
         identity_file=_identity_file(home, reader),
         node_rpc=reader.one(NODE_RPC, parse_rpc),
         http_addr=reader.one(RELAY_HTTP_ADDR, parse_listen_addr),
@@ -89,7 +89,8 @@ def load_relay_config(flags: RelayFlags, environ: Mapping[str, str]) -> RelayCon
         log_format=reader.one(LOG_FORMAT, parse_log_format),
         values=tuple(reader.values),
     )
-    if reader.given(NODE) is None and reader.given(REPLICA) is None and is_missing(home.config_file):
+    is_unconfigured = reader.given(NODE) is None and reader.given(REPLICA) is None
+    if is_unconfigured and is_missing(home.config_file):
         reader.problems.insert(0, f"{home.config_file} does not exist. {IF_EXISTING.format('relay')}")
     raise_problems(reader.problems)
     raise_problems(_problems(config, replicas))
@@ -115,9 +116,11 @@ def _identity_file(home: Home, reader: Reader) -> Path:
 
 def _problems(config: RelayConfig, replicas: tuple[tuple[str, bytes], ...]) -> list[str]:
     problems: list[str] = []
-    for what, values in (("name", [name for name, _ in replicas]), ("identity", [key.hex() for _, key in replicas])):
+    names = [name for name, _ in replicas]
+    identities = [key.hex() for _, key in replicas]
+    for label, values in (("name", names), ("identity", identities)):
         problems += [
-            f"replica: two replicas have the {what} {value}; list each replica only once"
+            f"replica: two replicas have the {label} {value}; list each replica only once"
             for value in sorted(set(values))
             if values.count(value) > 1
         ]
@@ -135,11 +138,12 @@ def _problems(config: RelayConfig, replicas: tuple[tuple[str, bytes], ...]) -> l
 
 def _parse_replica(text: str) -> tuple[str, bytes]:
     """Parse `PIN`, `ID#PIN` or `ID=HOST:PORT#PIN` into a name and a public key."""
-    name, _, pin = text.rpartition("#")
+    prefix, _, pin = text.rpartition("#")
     if not _PIN.fullmatch(pin):
         raise ValueError("expected 64 hex digits, which `cmkms identity show` prints after the #")
-    name = name.partition("=")[0]
-    return parse_replica_id(name) if name else pin[:_NAME_DIGITS].lower(), bytes.fromhex(pin)
+    replica_id = prefix.partition("=")[0]
+    name = parse_replica_id(replica_id) if replica_id else pin[:_NAME_DIGITS].lower()
+    return name, bytes.fromhex(pin)
 
 
 def _parse_pub_key(text: str) -> bytes:

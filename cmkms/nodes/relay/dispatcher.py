@@ -13,8 +13,8 @@ the key's address to every proposal, because not every replica was asked for the
 
 A replica responds in order, so a hung request also delays the next one. The relay therefore disconnects a replica that
 is still holding a request long after the node got a response, and the replica reconnects. That interrupts its guards,
-so the limit grows with the measured delays, up to `HELD_SECONDS`. A ping, or a response that is still needed, always
-gets that long.
+so the limit grows with the measured delays, up to `MAX_RESPONSE_SECONDS`. A ping, or a response that is still needed,
+always gets that long.
 """
 
 from __future__ import annotations
@@ -57,12 +57,15 @@ LONE_REFUSAL_SECONDS: Final = 3.0
 """How long to hold a refusal from a minority of replicas. A node waits 5 s for a response."""
 STUCK_SECONDS: Final = 1.0
 """The minimum timeout for a request that was already answered elsewhere."""
-_SLOWER: Final = 2
+_DELAY_FACTOR: Final = 2
 """How often a request's duration or a replica's round trip is added to that timeout. A follower needs two hops."""
 KEY_SECONDS: Final = 1.0
 """How long to wait for the replicas to agree on a key before assuming that it has not changed."""
-HELD_SECONDS: Final = 5.0
-"""CometBFT's signer timeout. Replicas rely on it to detect a vote that is not being signed."""
+MAX_RESPONSE_SECONDS: Final = 5.0
+"""The longest that a replica may take to respond before it is disconnected.
+
+This equals CometBFT's signer timeout, on which replicas rely to detect a vote that is not being signed.
+"""
 
 _SILENT: Final = "it did not respond in time"
 _UNCONFIRMED: Final = ReplicaRefusal("too few replicas agree on the validator's key; check `cmkms status` on each")
@@ -83,7 +86,7 @@ class ReplicaConnection(Protocol):
     def send(self, message: bytes, /) -> None:
         """Send a request. The response is delivered later to `Dispatcher.handle_answer`."""
 
-    def hang_up(self, why: str, /) -> None:
+    def hang_up(self, reason: str, /) -> None:
         """Close the connection."""
 
 
@@ -117,6 +120,7 @@ class _Call:
     since: float
     respond: Respond | None
     answer: bytes = b""
+    """The valid response, or empty until there is one."""
     seconds: float = 0.0
     """How long the node waited for the response."""
     asked: set[ReplicaConnection] = field(default_factory=set)
@@ -187,19 +191,22 @@ class Dispatcher:
         if isinstance(request, PubKeyRequest):
             self._dispatch(self._key_request(request.chain_id), respond)
         elif not isinstance(request, PingRequest):
-            named = named_key(request) if isinstance(request, SignVoteRequest) else None
-            if self._node_key.recognize(named) or self._is_retry(request):
+            named_address = named_key(request) if isinstance(request, SignVoteRequest) else None
+            if self._node_key.recognize(named_address) or self._is_retry(request):
                 self._forward(request, respond)
             else:
-                self._dispatch(self._key_request(request.chain_id, named), partial(self._continue, request, respond))
+                self._dispatch(
+                    self._key_request(request.chain_id, named_address), partial(self._resume_with_key, request, respond)
+                )
 
-    def _key_request(self, chain_id: str, named: bytes | None = None) -> PubKeyRequest:
+    def _key_request(self, chain_id: str, named_address: bytes | None = None) -> PubKeyRequest:
         """Return a request for the key that a vote names or, by default, for the key at the node's height."""
-        if named is not None:
-            return PubKeyRequest(chain_id, named, self._progress.height, unvoted=0)
+        if named_address is not None:
+            return PubKeyRequest(chain_id, named_address, self._progress.height, unvoted=0)
+        # `unvoted` must not be 0 here, because that marks a request for a named key.
         return PubKeyRequest(chain_id, self._node_key.address, self._progress.height, max(1, self._progress.unvoted))
 
-    def _continue(self, request: _SignRequest, respond: Respond, key_answer: bytes) -> None:
+    def _resume_with_key(self, request: _SignRequest, respond: Respond, key_answer: bytes) -> None:
         """Continue with a request that had to wait for the node's key."""
         if (reason := decode_response(RequestKind.PUB_KEY, key_answer).error) is None:
             self._forward(request, respond)
@@ -227,8 +234,10 @@ class Dispatcher:
             call.cancel_timers()
         self._call = call = _Call(request, encode_request(request), self._clock(), respond)
         # Ask the first replica that is not stuck.
-        if any(self._ask(call, connection) for connection in tuple(self._connections)):
-            call.timers.append(self._timer(HEDGE_SECONDS, lambda: self._hedge(call)))
+        for connection in tuple(self._connections):
+            if self._ask(call, connection):
+                call.timers.append(self._timer(HEDGE_SECONDS, lambda: self._hedge(call)))
+                break
         if isinstance(request, PubKeyRequest) and self._node_key.address:
             call.timers.append(self._timer(KEY_SECONDS, lambda: self._keep_key(call)))
 
@@ -269,7 +278,7 @@ class Dispatcher:
         """
         for old in [other for other in self._connections if other.name == connection.name]:
             self._hang_up(old, "the replica has reconnected")
-        finished = _Call(_PING, b"", self._clock(), None, seconds=HELD_SECONDS)
+        finished = _Call(_PING, message=b"", since=self._clock(), respond=None, seconds=MAX_RESPONSE_SECONDS)
         self._connections[connection] = deque(_PendingAnswer(finished, self._clock()) for _ in range(owed))
         self._ping(connection)  # This tells the replica that it has a relay, whose requests may be late copies.
         self._refresh_chain_state()
@@ -277,10 +286,12 @@ class Dispatcher:
             self._ask(self._call, connection)
 
     def disconnected(self, connection: ReplicaConnection) -> None:
-        if self._connections.pop(connection, None) is not None and self._call is not None:
+        was_connected = self._connections.pop(connection, None) is not None
+        if was_connected and self._call is not None:
             self._ask_all(self._call)
 
     def handle_answer(self, connection: ReplicaConnection, message: bytes) -> None:
+        """Match a replica's response to its oldest pending request, and disconnect the replica if it is invalid."""
         pending = self._connections.get(connection)
         if pending is None:
             return
@@ -288,25 +299,33 @@ class Dispatcher:
             self._hang_up(connection, "it sent an unsolicited response")
             return
         oldest = pending.popleft()
-        if (call := oldest.call) is None:
-            self._round_trips[connection.name] = self._clock() - oldest.since
-        elif not self._is_open(call):
-            return
+        if oldest.call is None:
+            self._handle_ping_answer(connection, message, sent_at=oldest.since)
+        elif self._is_open(oldest.call):
+            self._handle_call_answer(oldest.call, connection, message)
+
+    def _handle_ping_answer(self, connection: ReplicaConnection, message: bytes, sent_at: float) -> None:
+        self._round_trips[connection.name] = self._clock() - sent_at
         try:
-            if call is not None and self._awaits_confirmation(call, connection, message):
-                return
-            answer = read_answer(_PING if call is None else call.request, message, self.key)
+            read_answer(_PING, message, self.key)
         except PeerError as error:
             self._hang_up(connection, str(error))
-            return
-        if call is None:
+
+    def _handle_call_answer(self, call: _Call, connection: ReplicaConnection, message: bytes) -> None:
+        try:
+            needs_more_reports = self._count_key_report(call, connection, message)
+            if needs_more_reports:
+                return
+            answer = read_answer(call.request, message, self.key)
+        except PeerError as error:
+            self._hang_up(connection, str(error))
             return
         if isinstance(answer, ReplicaRefusal):
             self._refused(call, connection, answer)
         else:
             self._answered(call, connection, answer)
 
-    def _awaits_confirmation(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
+    def _count_key_report(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
         """Count the key in a replica's response, if any, and return True if more replicas must report it."""
         if not isinstance(call.request, PubKeyRequest) or (key := read_pub_key(message)) is None:
             return False
@@ -335,9 +354,9 @@ class Dispatcher:
         for connection in tuple(self._connections):
             self._ping(connection)
 
-    def hang_up(self, why: str) -> None:
+    def hang_up(self, reason: str) -> None:
         for connection in tuple(self._connections):
-            self._hang_up(connection, why)
+            self._hang_up(connection, reason)
 
     # --------------------------------------------------------------------------------------------------------- one call
 
@@ -365,7 +384,7 @@ class Dispatcher:
         return True
 
     def _answered(self, call: _Call, connection: ReplicaConnection, answer: bytes) -> None:
-        if next(iter(self._connections)) is not connection:
+        if next(iter(self._connections)) is not connection:  # Move it to the front, to be asked first next time.
             self._connections = {connection: self._connections.pop(connection)} | self._connections
         self._observer.answered(connection.name, self._clock() - call.since)
         call.answer = answer
@@ -385,6 +404,7 @@ class Dispatcher:
         if self._is_open(call):
             # Forget the request, because a retry may succeed.
             self._call = None
+            # If no replica has refused, the call has timed out while they disagreed about the key.
             refusal = next(iter(call.refusals.values()), _UNCONFIRMED)
             self._observer.refusal_sent(refusal)
             if not refusal.is_routine:
@@ -405,7 +425,7 @@ class Dispatcher:
     def _restart_timeouts(self, call: _Call) -> None:
         """Give the other replicas time to answer a held vote too. Disconnecting them would interrupt their guards."""
         for queue in self._connections.values():
-            if queue and queue[0].since >= call.since:
+            if queue and queue[0].since >= call.since:  # A replica that owes an older response gets no more time.
                 for pending in queue:
                     pending.since = self._clock()
 
@@ -417,15 +437,16 @@ class Dispatcher:
             connection.send(encode_request(PingRequest(self.order[0], self._chain_state, self._node_key.majority)))
 
     def _is_stuck(self, connection: ReplicaConnection) -> bool:
-        oldest = next(iter(self._connections.get(connection, ())), None)
-        if oldest is None:
+        pending = self._connections.get(connection)
+        if not pending:
             return False
-        limit = HELD_SECONDS
+        oldest = pending[0]
+        limit = MAX_RESPONSE_SECONDS
         if oldest.call is not None and not self._is_open(oldest.call):
             delay = max(oldest.call.seconds, self._round_trips.get(connection.name, 0.0))
-            limit = min(limit, STUCK_SECONDS + _SLOWER * delay)
+            limit = min(limit, STUCK_SECONDS + _DELAY_FACTOR * delay)
         return self._clock() - oldest.since >= limit
 
-    def _hang_up(self, connection: ReplicaConnection, why: str) -> None:
-        connection.hang_up(why)
+    def _hang_up(self, connection: ReplicaConnection, reason: str) -> None:
+        connection.hang_up(reason)
         self.disconnected(connection)

@@ -59,7 +59,7 @@ def export(transport: asyncio.Transport | None, state: ConnectionState) -> OpenC
     return OpenConnection(transport.get_extra_info("socket").fileno(), state)
 
 
-class Succession:
+class Handover:
     """This process's place among the relays with the same settings: it either serves the node, or waits its turn."""
 
     def __init__(self, config: RelayConfig, relay_id: str) -> None:

@@ -56,8 +56,9 @@ class ReplicaListener:
         self.fatal: Final = fatal
         self.is_serving = False
         self._server: asyncio.Server | None = None
-        self._unknown: dict[ReplicaProtocol, None] = {}
-        self.by_name: Final[dict[str, ReplicaProtocol]] = {}
+        self._unauthenticated: dict[ListenerConnection, None] = {}
+        """The connections that are still in or before their handshake, oldest first."""
+        self.by_name: Final[dict[str, ListenerConnection]] = {}
         """Each replica's latest connection, which may have closed."""
 
     async def open(self, listening: socket.socket) -> None:
@@ -65,29 +66,29 @@ class ReplicaListener:
         if self._server is not None:
             self._server.close()
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: ReplicaProtocol(self), sock=listening)
+        self._server = await loop.create_server(lambda: ListenerConnection(self), sock=listening)
 
     def start_handshakes(self) -> None:
         """Start handshakes with waiting and future callers, because the node is sending requests."""
         self.is_serving = True
-        for connection in tuple(self._unknown):
+        for connection in tuple(self._unauthenticated):
             connection.start_handshake()
 
-    def disconnect_all(self, why: str) -> None:
+    def disconnect_all(self, reason: str) -> None:
         """Disconnect all replicas and keep new callers waiting, because the node has disconnected."""
         if self.is_serving:
             self.is_serving = False
-            self.dispatcher.hang_up(why)
+            self.dispatcher.hang_up(reason)
             # A handshake that completed from now on would leave a replica connected without a node.
-            for connection in tuple(self._unknown):
-                connection.hang_up(why)
+            for connection in tuple(self._unauthenticated):
+                connection.hang_up(reason)
 
     def close(self) -> None:
         """Stop listening and disconnect unauthenticated callers, because the node has disconnected."""
         if self._server is not None:
             self._server.close()
             self._server = None
-        for connection in tuple(self._unknown):
+        for connection in tuple(self._unauthenticated):
             connection.hang_up("the node has disconnected")
 
     def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
@@ -102,32 +103,34 @@ class ReplicaListener:
                 connection.hang_up("it was removed from the relay's `replica` setting")
                 self.dispatcher.disconnected(connection)
 
-    def accepted(self, connection: ReplicaProtocol) -> None:
-        if len(self._unknown) >= MAX_UNKNOWN_CALLERS:
-            next(iter(self._unknown)).hang_up(f"more than {MAX_UNKNOWN_CALLERS} unauthenticated connections")
-        self._unknown[connection] = None
+    def accepted(self, connection: ListenerConnection) -> None:
+        if len(self._unauthenticated) >= MAX_UNKNOWN_CALLERS:
+            oldest = next(iter(self._unauthenticated))
+            oldest.hang_up(f"more than {MAX_UNKNOWN_CALLERS} unauthenticated connections")
+        self._unauthenticated[connection] = None
         if self.is_serving:
             connection.start_handshake()
 
-    def authenticated(self, connection: ReplicaProtocol, owed: int) -> None:
-        self._unknown.pop(connection, None)
+    def authenticated(self, connection: ListenerConnection, owed: int) -> None:
+        self._unauthenticated.pop(connection, None)
         self.by_name[connection.name] = connection
         self.monitor.replica_connected(connection.name)
         self.dispatcher.connected(connection, owed)
 
-    def disconnected(self, connection: ReplicaProtocol) -> None:
-        self._unknown.pop(connection, None)
+    def disconnected(self, connection: ListenerConnection) -> None:
+        self._unauthenticated.pop(connection, None)
         self.dispatcher.disconnected(connection)
 
 
-class ReplicaProtocol(asyncio.Protocol):
+class ListenerConnection(asyncio.Protocol):
     """The asyncio protocol for one inbound connection, which may be `inherited` from the previous relay."""
 
     def __init__(self, listener: ReplicaListener, inherited: ConnectionState | None = None) -> None:
         self.name = ""
+        """The replica's name, or empty until it has authenticated."""
         self._inherited = inherited
         self._listener = listener
-        self._secret = SecretConnection(listener.identity_seed)
+        self._secret_connection = SecretConnection(listener.identity_seed)
         self._reader = MessageReader(MAX_ANSWER_BYTES)
         self._transport: asyncio.Transport | None = None
         self._timeout: asyncio.TimerHandle | None = None
@@ -157,26 +160,27 @@ class ReplicaProtocol(asyncio.Protocol):
     # ----------------------------------------------------------------------------------------- called by the dispatcher
 
     def start_handshake(self) -> None:
-        if self._timeout is not None or self._transport is None:
+        has_started = self._timeout is not None
+        if has_started or self._transport is None:
             return
-        self._transport.write(self._secret.start() + self._secret.take_outgoing())
-        why = f"no handshake within {HANDSHAKE_SECONDS:.0f} s"
-        self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, self.hang_up, why)
+        self._transport.write(self._secret_connection.start() + self._secret_connection.take_outgoing())
+        reason = f"no handshake within {HANDSHAKE_SECONDS:.0f} s"
+        self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, self.hang_up, reason)
 
     def send(self, message: bytes) -> None:
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(self._secret.seal(delimit(message)))
+            self._transport.write(self._secret_connection.seal(delimit(message)))
 
-    def hang_up(self, why: str) -> None:
+    def hang_up(self, reason: str) -> None:
         if self._transport is not None and not self._transport.is_closing():
             self._transport.abort()
-            self._listener.monitor.hung_up(self.name or _host_of(self._transport), why)
+            self._listener.monitor.hung_up(self.name or _host_of(self._transport), reason)
 
     # ---------------------------------------------------------------------------------------------- called by the relay
 
     def export(self, owed: int) -> OpenConnection | None:
         """Describe this connection for a successor, or return None unless it is between two messages."""
-        if (keys := self._secret.export()) is None or not self._reader.is_empty:
+        if (keys := self._secret_connection.export()) is None or not self._reader.is_empty:
             return None
         return export(self._transport, ConnectionState(SessionState(keys), owed))
 
@@ -188,26 +192,33 @@ class ReplicaProtocol(asyncio.Protocol):
     # -------------------------------------------------------------------------------------------------------- internals
 
     def _start(self) -> None:
+        """Queue a new connection for its handshake, or resume an inherited one if the node is still there."""
         if self._inherited is None or (keys := self._inherited.session.keys) is None:
             self._listener.accepted(self)
         elif self._listener.is_serving:
-            self._secret.resume(keys)
+            self._secret_connection.resume(keys)
             self._identified(keys.remote_public_key, self._inherited.owed)
         else:
             self.hang_up("the node has disconnected")
 
     def _receive(self, data: bytes) -> None:
         try:
-            plaintext = self._secret.receive(data)
-            if self._timeout is not None and self._transport is not None and (outgoing := self._secret.take_outgoing()):
-                self._transport.write(outgoing)
-            if not self.name and self._secret.remote_public_key is not None:
-                self._identified(self._secret.remote_public_key)
+            plaintext = self._secret_connection.receive(data)
+            self._flush_handshake()
+            if not self.name and self._secret_connection.remote_public_key is not None:
+                self._identified(self._secret_connection.remote_public_key)
             self._reader.feed(plaintext)
             while self.name and (message := self._reader.next_message()) is not None:
                 self._listener.dispatcher.handle_answer(self, message)
         except PeerError as error:
             self.hang_up(str(error))
+
+    def _flush_handshake(self) -> None:
+        """Send any handshake bytes that are due, but none before `start_handshake`."""
+        if self._timeout is None or self._transport is None:
+            return
+        if outgoing := self._secret_connection.take_outgoing():
+            self._transport.write(outgoing)
 
     def _identified(self, public_key: bytes, owed: int = 0) -> None:
         self._cancel_timeout()
@@ -221,12 +232,12 @@ class ReplicaProtocol(asyncio.Protocol):
         """Tell an unlisted caller why it is being disconnected."""
         if self._transport is None or self._transport.is_closing():
             return
-        # The usual reset would discard the message if it had to be retransmitted, or if a proxy still held it.
+        # The usual reset would discard the message if it had to be retransmitted, or if a proxy had buffered it.
         self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
         self.send(NOT_LISTED_MESSAGE)
         self._transport.close()
-        why = f"its fingerprint is not in the relay's `replica` setting: {public_key.hex()}"
-        self._listener.monitor.hung_up(_host_of(self._transport), why)
+        reason = f"its fingerprint is not in the relay's `replica` setting: {public_key.hex()}"
+        self._listener.monitor.hung_up(_host_of(self._transport), reason)
 
     def _cancel_timeout(self) -> None:
         if self._timeout is not None:

@@ -43,7 +43,7 @@ class RelayMonitor:
         self._name_problems = name_problems
         self.node_state = "dialling"
         self._detail = ""
-        self._first = ""
+        self._last_responder = ""
         self.trouble = ""
         """The reason replicas cannot connect to this host, or empty if there is none."""
         self.config_error: str | None = None
@@ -87,10 +87,10 @@ class RelayMonitor:
         self._requests.labels("signed").inc()
         self._answers.labels(replica).inc()
         self._seconds.observe(seconds)
-        if replica != self._first:
-            if self._first:
-                self._log.info("switched to another replica", replica=replica, before=self._first)
-            self._first = replica
+        if replica != self._last_responder:
+            if self._last_responder:
+                self._log.info("switched to another replica", replica=replica, before=self._last_responder)
+            self._last_responder = replica
         if seconds >= LATE_SECONDS:
             self._log.warning("a replica responded late", replica=replica, seconds=round(seconds, 3))
 
@@ -98,9 +98,11 @@ class RelayMonitor:
         self._refusals.labels(replica).inc()
         if refusal.is_routine:
             return
-        why = refusal.description
-        if times := self._repeats["refusals"].should_log((replica, why), time.monotonic()):
-            self._log.warning("replica refused a request", replica=replica, reason=inert(why[:_MAX_SHOWN]), times=times)
+        reason = refusal.description
+        if times := self._repeats["refusals"].should_log((replica, reason), time.monotonic()):
+            self._log.warning(
+                "replica refused a request", replica=replica, reason=inert(reason[:_MAX_SHOWN]), times=times
+            )
 
     def refusal_sent(self, refusal: ReplicaRefusal) -> None:
         self._requests.labels("refused").inc()
@@ -122,10 +124,11 @@ class RelayMonitor:
         if self._repeats[replica].should_log("connected", time.monotonic()):
             self._log.info("replica connected", replica=replica)
 
-    def hung_up(self, who: str, why: str) -> None:
+    def hung_up(self, who: str, reason: str) -> None:
         """Log the reason for a disconnection. `who` is a replica name or an unknown caller's address."""
-        if times := self._repeats.get(who, self._repeats["callers"]).should_log(why, time.monotonic()):
-            self._log.warning("connection closed", to=who, reason=why, times=times)
+        repeats = self._repeats.get(who, self._repeats["callers"])
+        if times := repeats.should_log(reason, time.monotonic()):
+            self._log.warning("connection closed", to=who, reason=reason, times=times)
 
     # ---------------------------------------------------------------------------------------------------------- reports
 
@@ -134,19 +137,22 @@ class RelayMonitor:
         if self.node_state != "connected":
             problems.append(f"the node at {self._node}: {self._detail or 'no request yet'}")
         if not self._order():
-            why = self.trouble or "check the replicas' validator_addr and the firewall"
-            problems.append(f"no replica is connected: {why}")
+            reason = self.trouble or "check the replicas' validator_addr and the firewall"
+            problems.append(f"no replica is connected: {reason}")
         return problems
 
     def status(self) -> str:
         """Return the body of `GET /status`."""
         order = self._order()
-        replicas = [{"id": name, "connected": name in order, "answers": order[:1] == [name]} for name in self._replicas]
+        responder = order[0] if order else None
+        replicas = [{"id": name, "connected": name in order, "answers": name == responder} for name in self._replicas]
         node = {"address": self._node, "state": self.node_state, "detail": self._detail}
         body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
-        if troubles := self._name_problems():
-            body["troubles"] = [*map(str, troubles)]
-        return json.dumps(body if self.config_error is None else body | {"config_error": self.config_error})
+        if problems := self._name_problems():
+            body["troubles"] = [*map(str, problems)]
+        if self.config_error is not None:
+            body["config_error"] = self.config_error
+        return json.dumps(body)
 
     def expose(self) -> bytes:
         """Return the body of `GET /metrics`."""

@@ -33,7 +33,7 @@ class NodeKey:
         self.latest = configured
         self.address = b""
         self.majority = majority
-        self._known = {configured.address: configured}
+        self._by_address = {configured.address: configured}
         self._is_current = False
 
     @property
@@ -45,13 +45,13 @@ class NodeKey:
         """Record that the node has disconnected. Another signer may give it a different key before it returns."""
         self._is_current = False
 
-    def recognize(self, named: bytes | None) -> bool:
+    def recognize(self, named_address: bytes | None) -> bool:
         """Switch to the key that a request names, if any. Return False if the replicas must be asked for the key."""
-        if named is None:
+        if named_address is None:
             return self._is_current
-        if named in self._known:
-            self.use(self._known[named])
-        return named in self._known
+        if named_address in self._by_address:
+            self.use(self._by_address[named_address])
+        return named_address in self._by_address
 
     def accept(
         self,
@@ -68,14 +68,21 @@ class NodeKey:
             is_evident = key.address == request.validator
         else:
             # Waiting for absent replicas at every height would stop a lagging node from catching up.
-            is_evident = key.address == self.address and ((self._is_current and is_voting) or reporters >= {*connected})
-        if is_accepted := is_evident or len(reporters) >= self.majority:
+            is_in_use = self._is_current and is_voting
+            is_unanimous = reporters.issuperset(connected)
+            is_evident = key.address == self.address and (is_in_use or is_unanimous)
+        is_accepted = is_evident or len(reporters) >= self.majority
+        if is_accepted:
             self.use(key)
         return is_accepted
 
     def keep(self, request: Request, reports: KeyReports) -> bool:
         """Stay with the latest key after a timeout, or return False if nothing suggests that the node is using it."""
-        if is_plausible := not _is_for_vote(request) and (bool(self.address) or self.latest.address in reports):
+        if _is_for_vote(request):
+            return False
+        was_used = bool(self.address)
+        is_plausible = was_used or self.latest.address in reports
+        if is_plausible:
             self.use(self.latest)
         return is_plausible
 
@@ -83,7 +90,7 @@ class NodeKey:
         self.latest = key
         self.address = key.address
         self._is_current = True
-        self._known[self.address] = key
+        self._by_address[self.address] = key
 
 
 def _is_for_vote(request: Request) -> bool:

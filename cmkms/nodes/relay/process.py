@@ -24,7 +24,7 @@ from cmkms.monitoring.logs import Log, configure_logging
 from cmkms.monitoring.retry import retry, wait_until
 from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
 from cmkms.nodes.relay.config import RelayConfig
-from cmkms.nodes.relay.handover import Succession
+from cmkms.nodes.relay.handover import Handover
 from cmkms.nodes.relay.monitor import RelayMonitor
 from cmkms.nodes.relay.relay import RETRY_SECONDS, Relay
 from cmkms.nodes.relay.reload import keep_reloading
@@ -71,7 +71,7 @@ async def _serve(config: RelayConfig, read_config: Callable[[], RelayConfig], id
     loop.set_exception_handler(loop_exception_handler(log, fatal))
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1):
         loop.add_signal_handler(number, stop.set)
-    relay = Relay(config, identity, Succession(config, identity.node_id), log, fatal)
+    relay = Relay(config, identity, Handover(config, identity.node_id), log, fatal)
     relaying = begin_job(relay.run(), fatal)
     http = begin_job(_serve_http(config.http_addr, relay.monitor, log), fatal)
     reloading = begin_job(keep_reloading(relay, config, read_config, log), fatal)
@@ -91,10 +91,10 @@ async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> Non
     """Serve health checks, status and metrics, after giving the node connection a head start."""
     await wait_until(lambda: not monitor.problems(), NODE_FIRST_SECONDS, NODE_FIRST_SECONDS / 20)
 
-    def failed(why: str, times: int) -> None:
-        if times:
-            what = "cannot serve the relay's status and metrics; retrying"
-            log.warning(what, reason=f"http_addr {why}", times=times)
+    def failed(reason: str, times: int) -> None:
+        if times:  # It is 0 for a repeat that should not be logged.
+            message = "cannot serve the relay's status and metrics; retrying"
+            log.warning(message, reason=f"http_addr {reason}", times=times)
 
     server = await asyncio.to_thread(_make_http, address, monitor)
     sock = await retry(partial(listen, address), failed, RETRY_SECONDS)

@@ -25,9 +25,9 @@ from cmkms.nodes.connection import Connector, NodeConnection
 from cmkms.nodes.link import NodeLink
 from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import RelayConfig
-from cmkms.nodes.relay.dispatcher import HELD_SECONDS, Dispatcher
-from cmkms.nodes.relay.handover import ConnectionState, OpenConnection, Succession, export
-from cmkms.nodes.relay.listener import ReplicaListener, ReplicaProtocol
+from cmkms.nodes.relay.dispatcher import MAX_RESPONSE_SECONDS, Dispatcher
+from cmkms.nodes.relay.handover import ConnectionState, Handover, OpenConnection, export
+from cmkms.nodes.relay.listener import ListenerConnection, ReplicaListener
 from cmkms.nodes.relay.monitor import RelayMonitor
 from cmkms.nodes.rpc.background import run_detached
 from cmkms.nodes.rpc.node_rpc import NodeRpc
@@ -56,15 +56,15 @@ class Relay:
         self,
         config: RelayConfig,
         identity: Identity,
-        succession: Succession,
+        handover: Handover,
         log: Log,
         fatal: Callable[[BaseException], None],
     ) -> None:
         loop = asyncio.get_running_loop()
         self._listen_at = config.listen
         self._follower = NameFollower(config.listen, self._accept_on)
-        names = {config.listen.host, config.http_addr.host, config.node.host, urlsplit(config.node_rpc).hostname or ""}
-        self._lookups = FailedLookups(lambda: names)
+        hosts = {config.listen.host, config.http_addr.host, config.node.host, urlsplit(config.node_rpc).hostname or ""}
+        self._lookups = FailedLookups(lambda: hosts)
         self._log = log
         self._changed = asyncio.Event()
         """Set whenever the node connection changes state."""
@@ -84,7 +84,7 @@ class Relay:
         self._node_rpc = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
         self._caller = RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher)
         self._link = NodeLink(config.node, self._caller, set())
-        self._succession = succession
+        self._handover = handover
 
     async def run(self) -> None:
         """Serve the node until canceled, starting once any relay with the same settings has stopped."""
@@ -97,7 +97,7 @@ class Relay:
         finally:
             self._listener.disconnect_all("the relay is shutting down")
             self._listener.close()
-            self._succession.close()
+            self._handover.close()
 
     def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
         """Accept exactly these replicas from now on. `replicas` maps each public identity key to a name."""
@@ -106,23 +106,24 @@ class Relay:
         self._listener.use_replicas(replicas)
 
     async def _take_over(self) -> None:
-        if self._succession.is_waiting:
+        if self._handover.is_waiting:
             self._log.info("waiting to take over from the relay that is running")
-        if not (inherited := await self._succession.inherit()):
+        if not (inherited := await self._handover.inherit()):
             return
         node, *replicas = inherited
         self._link.connection = await _adopt(node, partial(RelayedConnection, self._link.address, self._caller))
         for replica in replicas:
-            await _adopt(replica, partial(ReplicaProtocol, self._listener))
+            await _adopt(replica, partial(ListenerConnection, self._listener))
 
     async def hand_over(self) -> None:
         """Leave the connections to a relay that is waiting, if there is one. `run` must be canceled next."""
-        if (successor := self._succession.next_successor()) is None:
+        if (successor := self._handover.next_successor()) is None:
             return
         if isinstance(node := self._link.connection, RelayedConnection) and await node.drain():
+            # Wait until the export includes every replica in addition to the node.
             await wait_until(lambda: len(self._export()) > len(self._dispatcher.order), FLUSH_SECONDS, _POLL_SECONDS)
         connections = self._export()
-        if self._succession.hand_over(successor, connections):
+        if self._handover.hand_over(successor, connections):
             self._log.info("handed over to another relay", connections=len(connections))
         else:
             self._log.warning("the other relay did not take over, so the node and the replicas must reconnect")
@@ -161,7 +162,10 @@ class Relay:
                 self._listener.close()
 
     async def _wait_for_node(self, *, is_listening: bool) -> None:
-        while (self.monitor.node_state != "dialling") is not is_listening:
+        while True:
+            has_reached_node = self.monitor.node_state != "dialling"
+            if has_reached_node == is_listening:
+                return
             self._changed.clear()
             await self._changed.wait()
 
@@ -174,21 +178,22 @@ class Relay:
         return [*filter(None, [self._follower.problem]), *self._lookups.problems]
 
     async def _listen(self) -> socket.socket:
-        def failed(why: str, times: int) -> None:
-            self.monitor.trouble = f"listen {why}"
-            if times:
-                what = "cannot listen for replicas; retrying"
-                self._log.error(what, reason=self.monitor.trouble, times=times)
+        def failed(reason: str, times: int) -> None:
+            self.monitor.trouble = f"listen {reason}"
+            if times:  # It is 0 for a failure that should not be logged.
+                message = "cannot listen for replicas; retrying"
+                self._log.error(message, reason=self.monitor.trouble, times=times)
 
         attempt = partial(listen, self._listen_at)
+        # Retry quietly at first, because a relay that is handing over may still have the address.
         with suppress(TimeoutError):
             async with asyncio.timeout(TAKEOVER_SECONDS):
-                return await retry(attempt, lambda why, _: failed(why, 0), TAKEOVER_RETRY_SECONDS)
+                return await retry(attempt, lambda reason, _: failed(reason, times=0), TAKEOVER_RETRY_SECONDS)
         return await retry(attempt, failed, RETRY_SECONDS)
 
     async def _keep_observing_chain(self) -> None:
         """Send the chain state to the replicas periodically, and whenever a vote needs it."""
-        observers: dict[str, RpcObserver] = {}
+        observers: dict[str, RpcObserver] = {}  # Only the current key's observer is kept.
         while self._node_rpc is not None:
             # The state includes whether the chain can advance without the key, so it must follow a rotation.
             if (address := address_of(self._dispatcher.key.pub_key)) not in observers:
@@ -243,7 +248,7 @@ class RelayedConnection(NodeConnection):
         """
         if self.state == "connected":
             self._is_draining = True
-            await wait_until(lambda: self.ended.done() or self._pause_if_idle(), HELD_SECONDS, _POLL_SECONDS)
+            await wait_until(lambda: self.ended.done() or self._pause_if_idle(), MAX_RESPONSE_SECONDS, _POLL_SECONDS)
         return self._pause_if_idle()
 
     def _pause_if_idle(self) -> bool:

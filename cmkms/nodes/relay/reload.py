@@ -20,29 +20,30 @@ from cmkms.nodes.relay.relay import Relay
 POLL_SECONDS: Final = 1.0
 
 
-async def keep_reloading(relay: Relay, started: RelayConfig, read: Callable[[], RelayConfig], log: Log) -> None:
+async def keep_reloading(relay: Relay, initial: RelayConfig, read: Callable[[], RelayConfig], log: Log) -> None:
     """Apply each change to the list of replicas. `read` loads the configuration, and may raise `CmkmsError`."""
-    replicas = started.replicas
-    applied: object = None
+    replicas = initial.replicas
+    applied_version: object = None
     while True:
         await asyncio.sleep(POLL_SECONDS)
-        version = await asyncio.to_thread(file_version, started.home.config_file)
+        version = await asyncio.to_thread(file_version, initial.home.config_file)
         # Keep retrying after an error, because repairing the file's permissions does not change its version.
-        if version == applied and relay.monitor.config_error is None:
+        if version == applied_version and relay.monitor.config_error is None:
             continue
         try:
             config = await asyncio.to_thread(read)
         except CmkmsError as error:
             if relay.monitor.config_error != str(error):
-                what = "config.toml is invalid; the previous settings remain in effect"
-                log.error(what, reason=str(error))  # noqa: TRY400 - a traceback would not help an operator
+                message = "config.toml is invalid; the previous settings remain in effect"
+                log.error(message, reason=str(error))  # noqa: TRY400 - a traceback would not help an operator
             relay.monitor.config_error = str(error)
             continue
-        applied = version
+        applied_version = version
         relay.monitor.config_error = None
         if config.replicas != replicas:
             replicas = config.replicas
             relay.use_replicas(replicas)
             log.info("reloaded the list of replicas", replicas=", ".join(sorted(replicas.values())))
-        if replace(config, replicas=started.replicas, values=started.values) != started:
+        other_settings = replace(config, replicas=initial.replicas, values=initial.values)
+        if other_settings != initial:
             log.warning("config.toml has changes that require a restart of the relay")

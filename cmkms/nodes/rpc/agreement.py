@@ -25,26 +25,34 @@ def find_contradicted(shown: Mapping[str, Mapping[int, Block]], node_height: int
     and then the one that shows more misses.
     """
     tips = {name: max(blocks) for name, blocks in shown.items() if blocks}
-    opponents = {name: [one for one in tips if one != name and _disagree(shown[name], shown[one])] for name in tips}
+    opponents: dict[str, list[str]] = {}
+    for name in tips:
+        opponents[name] = [other for other in tips if other != name and _disagree(shown[name], shown[other])]
 
     def rank(name: str) -> tuple[int, int, int, str]:
         misses = sum(block.presence is Presence.MISSED for block in shown[name].values())
-        return len(opponents[name]), abs(tips[name] - node_height) // (2 * MAX_LAG_BLOCKS), -misses, name
+        coarse_distance = abs(tips[name] - node_height) // (2 * MAX_LAG_BLOCKS)
+        return len(opponents[name]), coarse_distance, -misses, name
 
     return {name: other for name in tips for other in opponents[name] if rank(other) < rank(name)}
 
 
-def _disagree(one: Mapping[int, Block], other: Mapping[int, Block]) -> bool:
+def _disagree(first: Mapping[int, Block], second: Mapping[int, Block]) -> bool:
     """Return True if two endpoints have different commits at one height, or tips that cannot be on one chain."""
-    for height in one.keys() & other.keys():
-        pair = one[height], other[height]
+    for height in first.keys() & second.keys():
+        pair = first[height], second[height]
         versions = {(block.hash, block.presence is Presence.SIGNED) for block in pair if not block.is_hearsay}
         if len(versions) > 1:
             return True
-    lower, higher = sorted((_times(one), _times(other)), key=lambda times: max(times, default=0))
-    if not lower or (gap := max(higher) - max(lower)) <= MAX_LAG_BLOCKS:
+    behind, ahead = sorted((_times(first), _times(second)), key=lambda times: max(times, default=0))
+    if not behind:
         return False
-    return higher[max(higher)] - lower[max(lower)] < gap * estimate_block_seconds(lower) / _MAX_SPEEDUP
+    gap_blocks = max(ahead) - max(behind)
+    if gap_blocks <= MAX_LAG_BLOCKS:
+        return False
+    gap_seconds = ahead[max(ahead)] - behind[max(behind)]
+    min_seconds = gap_blocks * estimate_block_seconds(behind) / _MAX_SPEEDUP
+    return gap_seconds < min_seconds
 
 
 def _times(blocks: Mapping[int, Block]) -> dict[int, float]:
@@ -52,9 +60,9 @@ def _times(blocks: Mapping[int, Block]) -> dict[int, float]:
 
 
 def combine_blocks(by_key: Iterable[Mapping[int, Block]]) -> dict[int, Block]:
-    """Merge the blocks that were read for each of one validator's keys."""
-    blocks = sorted((item for blocks in by_key for item in blocks.items()), key=lambda item: item[1].presence)
-    return dict(blocks)
+    """Merge the blocks that were read for each of one validator's keys. At each height, the highest `Presence` wins."""
+    entries = [entry for blocks in by_key for entry in blocks.items()]
+    return dict(sorted(entries, key=lambda entry: entry[1].presence))
 
 
 def combine(reports: Sequence[OnChain]) -> OnChain:
@@ -63,13 +71,13 @@ def combine(reports: Sequence[OnChain]) -> OnChain:
     During a key rotation, the chain moves the validator's record to the new key one block after it changes the
     validator set, whether or not the new key has voted.
     """
-    current = [report for report in reports if not report.trouble]
-    if len(current) < len(reports) or len(current) == 1:
+    if len(reports) == 1 or any(report.trouble for report in reports):
         return reports[0]
+    with_record = max(reports, key=lambda report: (report.has_record, report.is_jail_unknown))
+    is_any_in_set = any(not report.is_set_unknown and not report.is_outside for report in reports)
     return replace(
-        max(current, key=lambda report: (report.has_record, report.is_jail_unknown)),
-        signed=max(report.signed for report in current),
-        is_outside=all(report.is_outside for report in current),
-        is_set_unknown=any(report.is_set_unknown for report in current)
-        and all(report.is_set_unknown or report.is_outside for report in current),
+        with_record,
+        signed=max(report.signed for report in reports),
+        is_outside=all(report.is_outside for report in reports),
+        is_set_unknown=not is_any_in_set and any(report.is_set_unknown for report in reports),
     )

@@ -63,14 +63,21 @@ class _ValidatorSet(NamedTuple):
     hash: str
     addresses: frozenset[str]
 
-    def fits(self, height: int, entry: _Entry) -> bool:
-        if height == self.height or (self.hash and self.hash == entry.set_hash):
+    def applies_to(self, height: int, entry: _Entry) -> bool:
+        """Return True if this set can stand in for the one that signed `entry`, the commit at `height`."""
+        if height == self.height:
             return True
-        is_alike = len(self.addresses) == entry.block.validators and self.addresses.issuperset(entry.voters or ())
-        return is_alike and abs(height - self.height) < _SET_BLOCKS
+        if self.hash and self.hash == entry.set_hash:
+            return True
+        # Every delegation changes the hash, so also accept a nearby commit that shows no change of members.
+        if abs(height - self.height) >= _SET_BLOCKS:
+            return False
+        has_same_size = len(self.addresses) == entry.block.validators
+        return has_same_size and self.addresses.issuperset(entry.voters or ())
 
 
 _HEARSAY: Final = _Entry(Block(Presence.SIGNED, 0, None, is_hearsay=True), is_final=True)
+"""Stands in for a commit that was skipped because a peer found our precommit in it."""
 
 
 class Blocks(NamedTuple):
@@ -105,23 +112,32 @@ class BlockReader:
             self.read_by_peers.clear()
         self._chain_id = chain_id
         self._tip = tip
-        self._entries = {height: one for height, one in self._entries.items() if 0 <= tip.height - height <= HEIGHTS}
+        self._entries = {
+            height: entry for height, entry in self._entries.items() if 0 <= tip.height - height <= HEIGHTS
+        }
         # The tip's commit is not final, so it would have to be read again.
         newest = tip.height if Poll.THOROUGH in poll else tip.height - 1
         heights = range(newest, max(newest - SEARCHED_COMMITS, 0), -1)
         for height in heights:
-            self._read(height, may_skip=not (Poll.THOROUGH in poll or (Poll.TURN in poll and height == newest)))
+            is_our_turn = Poll.TURN in poll and height == newest
+            must_read = is_our_turn or Poll.THOROUGH in poll
+            self._read(height, may_skip=not must_read)
+        precommits = [self._entries[height].precommit for height in heights]
+        return self._last_signed_height(), tuple(filter(None, precommits))
+
+    def _last_signed_height(self) -> int:
+        """Return the latest height with our precommit, or 0 if the last few commits have none."""
         signed = [height for height, entry in self._entries.items() if entry.block.presence is Presence.SIGNED]
-        is_voting = max(signed, default=0) > tip.height - SEARCHED_COMMITS
+        if max(signed, default=0) <= self._tip.height - SEARCHED_COMMITS:
+            return 0
         # Key rotation relies on this height, so it is always one that this replica has read.
-        latest = max((one for one in signed if is_voting and self._entries[one] is not _HEARSAY), default=0)
-        return latest, tuple(filter(None, (self._entries[height].precommit for height in heights)))
+        return max((height for height in signed if self._entries[height] is not _HEARSAY), default=0)
 
     def was_member(self, height: int) -> bool | None:
         """Return whether the key was in the validator set for a commit that has been read, or None if unknown."""
         if (entry := self._entries.get(height)) is None:
             return None
-        if self._set is None or not self._set.fits(height, entry):
+        if self._set is None or not self._set.applies_to(height, entry):
             try:
                 self._set = _ValidatorSet(height, entry.set_hash, self._node.validators(height))
             except RpcError:  # A proxy may not allow this call.
@@ -133,16 +149,15 @@ class BlockReader:
 
         `is_outside` is whether the key is now known to be outside the validator set.
         """
-        decided = (entry.block.presence for _, entry in sorted(self._entries.items(), reverse=True))
-        was_inside = next(filter(None, decided), Presence.UNKNOWN).is_due
+        was_inside = self._last_known_presence().is_due
         tip = self._tip.height
         deadline = time.monotonic() + _BACKFILL_SECONDS
-        quiet = 0
+        blocks_without_miss = 0
         included = dict[int, bytes]()
         with suppress(RpcError):  # The node may have pruned older blocks.
             for height in range(tip - 1, max(tip - HEIGHTS, 0), -1):
                 is_older = height <= tip - SEARCHED_COMMITS
-                if is_older and (quiet >= _QUIET_BLOCKS or time.monotonic() > deadline):
+                if is_older and (blocks_without_miss >= _QUIET_BLOCKS or time.monotonic() > deadline):
                     break
                 entry = self._read(height, may_skip=True) if is_older else self._entries[height]
                 if entry.is_final and entry.voters is not None:
@@ -150,44 +165,68 @@ class BlockReader:
                     entry = self._entries[height] = entry._replace(block=block, voters=None)
                     if entry.precommit is not None and not block.round:
                         included[height] = entry.precommit.sign_bytes
-                quiet = 0 if entry.block.presence is Presence.MISSED else quiet + 1
-        return Blocks({height: one.block for height, one in self._entries.items() if one.voters is None}, included)
+                blocks_without_miss = 0 if entry.block.presence is Presence.MISSED else blocks_without_miss + 1
+        evaluated = {height: entry.block for height, entry in self._entries.items() if entry.voters is None}
+        return Blocks(evaluated, included)
+
+    def _last_known_presence(self) -> Presence:
+        for _, entry in sorted(self._entries.items(), reverse=True):
+            if entry.block.presence is not Presence.UNKNOWN:
+                return entry.block.presence
+        return Presence.UNKNOWN
 
     def _evaluate(self, height: int, block: Block, *, was_inside: bool, is_outside: bool) -> Block:
         """Add whether the key was due to vote or to propose. A commit names neither the absent nor the proposers."""
         if block.presence is Presence.UNKNOWN:
-            is_member = False if is_outside and not was_inside else self.was_member(height)
-            if is_member is not None or (was_inside and not is_outside):
-                return block._replace(presence=Presence.OUTSIDE if is_member is False else Presence.MISSED)
-        elif block.presence is Presence.SIGNED and block.round > 0 and height > 1:
+            presence = self._classify_absence(height, was_inside=was_inside, is_outside=is_outside)
+            return block._replace(presence=presence)
+        has_failed_rounds = block.presence is Presence.SIGNED and block.round > 0
+        if has_failed_rounds and height > 1:  # The prediction starts from an earlier height's validator set.
             with suppress(RpcError):
                 return block._replace(lost_turn=self._address in self._failed_proposers(height, block.round))
         return block
+
+    def _classify_absence(self, height: int, *, was_inside: bool, is_outside: bool) -> Presence:
+        if is_outside and not was_inside:
+            return Presence.OUTSIDE
+        is_member = self.was_member(height)
+        if is_member is not None:
+            return Presence.MISSED if is_member else Presence.OUTSIDE
+        # The set is unavailable, so assume that a key is still in it unless it is known to have left.
+        return Presence.MISSED if was_inside and not is_outside else Presence.UNKNOWN
 
     def _failed_proposers(self, height: int, rounds: int) -> list[str]:
         """Return the proposers of the first `rounds` rounds, or none unless the nearby blocks confirm the prediction.
 
         A chain may report CometBFT's priorities and yet select its proposers differently, as Sei does from 6.5.
         """
-        near = {at: one for at, one in self._entries.items() if one.proposer and abs(at - height) <= _ORDER_BLOCKS}
-        if height not in near:
-            return []
-        first = min(min(near) + 1, height)
-        # Each failed round passes the turn to the next height's proposer, who may propose an earlier block again.
-        turns = {
-            at: slice(at - first, at - first + min(one.block.round, _MAX_ROUNDS) + 1)
-            for at, one in near.items()
-            if at >= first
+        nearby = {
+            other_height: entry
+            for other_height, entry in self._entries.items()
+            if entry.proposer and abs(other_height - height) <= _ORDER_BLOCKS
         }
+        if height not in nearby:
+            return []
+        first = min(min(nearby) + 1, height)
+        # Each failed round passes the turn to the next height's proposer, who may propose an earlier block again.
+        turns: dict[int, slice] = {}  # For each height, the part of `order` in which its proposer must be.
+        for other_height, entry in nearby.items():
+            if other_height >= first:
+                start = other_height - first
+                turns[other_height] = slice(start, start + min(entry.block.round, _MAX_ROUNDS) + 1)
         order = self._node.proposers(first - 1, max(turn.stop for turn in turns.values()))
-        is_confirmed = all(near[at].proposer in order[turn] for at, turn in turns.items())
+        is_confirmed = all(nearby[other_height].proposer in order[turn] for other_height, turn in turns.items())
         return order[turns[height]][:rounds] if is_confirmed else []
 
     def _read(self, height: int, *, may_skip: bool) -> _Entry:
-        known = self._entries.get(height)
-        if known is None or not known.is_final or known is _HEARSAY:
-            is_skipped = may_skip and (known is _HEARSAY or height in self.read_by_peers)
-            self._entries[height] = _HEARSAY if is_skipped else self._fetch(height)
+        cached = self._entries.get(height)
+        if cached is _HEARSAY:
+            is_read_by_peer = True
+        elif cached is not None and cached.is_final:
+            return cached
+        else:
+            is_read_by_peer = height in self.read_by_peers
+        self._entries[height] = _HEARSAY if may_skip and is_read_by_peer else self._fetch(height)
         return self._entries[height]
 
     def _fetch(self, height: int) -> _Entry:
@@ -196,33 +235,41 @@ class BlockReader:
         header = result.signed_header.header
         present = [signature for signature in commit.signatures if not signature.is_absent]
         ours = next((signature for signature in present if signature.validator_address == self._address), None)
-        absent = int("".join("01"[signature.is_absent] for signature in commit.signatures) or "0", 2)
+        absent_bits = "".join("1" if signature.is_absent else "0" for signature in commit.signatures)
+        absent_mask = int(absent_bits or "0", 2)
+        if ours:
+            presence = Presence.SIGNED
+        elif absent_mask:
+            presence = Presence.UNKNOWN  # A commit does not name the absent validators.
+        else:
+            presence = Presence.OUTSIDE
         # RFC 3339 timestamps sort chronologically to within a second, so only the median needs parsing.
         times = sorted(signature.timestamp for signature in present if signature is not ours or len(present) == 1)
         block = Block(
-            Presence.SIGNED if ours else Presence.UNKNOWN if absent else Presence.OUTSIDE,
+            presence,
             commit.round,
             unix(times[len(times) // 2]) if times else None,
             commit.block_id.hash if commit.block_id else "",
-            absent,
+            absent_mask,
             len(commit.signatures),
         )
         return _Entry(
             block,
             # A proxy that drops the query string, or caches without it, returns some other commit.
-            result.canonical and commit.height in {0, height},
-            None if ours is None else _precommit(self._chain_id, commit, ours),
-            frozenset(signature.validator_address for signature in present[:_MAX_VOTERS]),
-            header.validators_hash if header else "",
-            header.proposer_address if header else "",
+            is_final=result.canonical and commit.height in {0, height},
+            precommit=None if ours is None else _precommit(self._chain_id, commit, ours),
+            voters=frozenset(signature.validator_address for signature in present[:_MAX_VOTERS]),
+            set_hash=header.validators_hash if header else "",
+            proposer=header.proposer_address if header else "",
         )
 
 
 def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
+    """Rebuild the precommit that a commit's signature covers, or return None if a field is missing or malformed."""
     if commit.block_id is None or signature.signature is None:
         return None
     block = commit.block_id
-    parts = commit.block_id.parts
+    parts = block.parts
     try:
         block_id = BlockID(bytes.fromhex(block.hash), PartSetHeader(parts.total, bytes.fromhex(parts.hash)))
         second, _, fraction = signature.timestamp.removesuffix("Z").partition(".")
@@ -231,10 +278,10 @@ def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Pre
             SignedMsgType.PRECOMMIT,
             commit.height,
             commit.round,
-            0,
-            block_id if signature.is_for_block else NIL_BLOCK,
-            Timestamp(seconds, int(fraction.ljust(9, "0"))),
-            chain_id,
+            pol_round=0,
+            block_id=block_id if signature.is_for_block else NIL_BLOCK,
+            timestamp=Timestamp(seconds, int(fraction.ljust(9, "0"))),
+            chain_id=chain_id,
         )
         return Precommit(encode_sign_bytes(vote), b64decode(signature.signature))
     except ValueError:

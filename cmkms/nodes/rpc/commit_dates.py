@@ -36,7 +36,10 @@ class CommitDates:
 
 
 def _set_of(signed: SignedHeader) -> str | int:
-    return (signed.header and signed.header.validators_hash) or signed.commit.height
+    """Return the cache key for a commit's validator set: its hash or, failing that, the height."""
+    if signed.header and signed.header.validators_hash:
+        return signed.header.validators_hash
+    return signed.commit.height
 
 
 def _date(commit: Commit, powers: Mapping[str, int]) -> float | None:
@@ -47,6 +50,7 @@ def _date(commit: Commit, powers: Mapping[str, int]) -> float | None:
         if not signature.is_absent
     )
     weights = [power for _, power in votes]
-    total = sum(weights) if all(weights) else 0
+    total = sum(weights) if all(weights) else 0  # With a total of 0, the earliest vote already reaches half.
     dates = (time for (time, _), reached in zip(votes, accumulate(weights), strict=True) if 2 * reached >= total)
-    return date if (date := next(dates, 0.0)) > 0 else None
+    date = next(dates, 0.0)
+    return date if date > 0 else None

@@ -160,10 +160,13 @@ class Endpoint:
 
     def quote(self, text: str) -> str:
         """Sanitize text from the node for display: truncated, on one line, quoted and with URL secrets redacted."""
+        # Keep enough extra text that a secret which straddles the final cut is still recognized.
         text = text[: _MAX_QUOTED_CHARS + len(self._url.geturl())]
         for secret in self._secrets:
             text = text.replace(secret, "...")
-        return quoted(text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}...") or '""'
+        if len(text) > _MAX_QUOTED_CHARS:
+            text = f"{text[:_MAX_QUOTED_CHARS]}..."
+        return quoted(text) or '""'
 
     def get(self, target: str, limits: Limits, *, retry: bool = True) -> HttpResponse:
         """Send a request, retrying after a rate limit or a gateway error. Raises `RpcError` on failure.
@@ -174,24 +177,29 @@ class Endpoint:
         give_up_at = time.monotonic() + self._patience
         pauses = iter(_RETRY_PAUSES if self._patience else ())
         while True:
-            while (pause := self._throttle.until - time.monotonic()) > 0:
-                if self._throttle.until > give_up_at:
-                    raise RpcError(
-                        self._throttle.reason or EndpointFails(self.name, Verbatim("it is rate limiting requests"))
-                    )
-                time.sleep(pause)
+            self._wait_out_rate_limit(give_up_at)
             try:
                 response = self._attempt(target, limits)
             except _ThrottledError:
                 if not retry:
                     raise
             except _TransientError:
-                if not retry or not (pause := next(pauses, 0)):
+                pause = next(pauses, None)
+                if not retry or pause is None:
                     raise
                 time.sleep(pause)
             else:
                 self._throttle.lift()
                 return response
+
+    def _wait_out_rate_limit(self, give_up_at: float) -> None:
+        """Sleep until requests are allowed again, or raise `RpcError` if that would be after `give_up_at`."""
+        while (pause := self._throttle.until - time.monotonic()) > 0:
+            if self._throttle.until > give_up_at:
+                raise RpcError(
+                    self._throttle.reason or EndpointFails(self.name, Verbatim("it is rate limiting requests"))
+                )
+            time.sleep(pause)
 
     def disconnect(self) -> None:
         if self._idle is not None:
@@ -237,7 +245,8 @@ class Endpoint:
     def _full_target(self, target: str) -> str:
         full = self._url.path.rstrip("/") + target
         if self._url.query:
-            full += f"{'&' if '?' in target else '?'}{self._url.query}"
+            separator = "&" if "?" in target else "?"
+            full += separator + self._url.query
         return quote(full, safe=punctuation)
 
     def _connection_error(self, call: str, cause: Exception, deadline: float) -> RpcError:
@@ -249,9 +258,9 @@ class Endpoint:
         if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
             remedy = "check the node's load, and that no firewall blocks this host"
             return RpcTimeoutError(EndpointFails.of(self.name, f"{call} timed out", remedy))
-        kind = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
+        error_type = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
         remedy = CHECK_ADDRESS + http.suggest_https(self.name, cause)
-        return kind(EndpointFails.of(self.name, f"no response: {http.describe(cause)}", remedy))
+        return error_type(EndpointFails.of(self.name, f"no response: {http.describe(cause)}", remedy))
 
     def _check_status(self, call: str, response: urllib3.BaseHTTPResponse) -> None:
         """Raise `RpcError` unless the response, whether a result or an error, came from the node itself."""
@@ -259,51 +268,53 @@ class Endpoint:
         retry_after = response.headers.get("Retry-After")
         if status in {HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR}:
             return
-        failed = f"{call} failed with HTTP {status}"
-        if status == HTTPStatus.TOO_MANY_REQUESTS or (status == HTTPStatus.SERVICE_UNAVAILABLE and retry_after):
+        summary = f"{call} failed with HTTP {status}"
+        asks_to_wait = status == HTTPStatus.SERVICE_UNAVAILABLE and bool(retry_after)
+        if status == HTTPStatus.TOO_MANY_REQUESTS or asks_to_wait:
             reason = EndpointFails(self.name, RpcRateLimited(call, status))
             self._throttle.pause(reason, _seconds_in(retry_after))
             raise _ThrottledError(reason)
         if status in _GATEWAY_ERRORS:
             raise _TransientError(
                 EndpointFails.of(
-                    self.name, f"{failed}: a proxy cannot reach the node", "check that the node is running"
+                    self.name, f"{summary}: a proxy cannot reach the node", "check that the node is running"
                 )
             )
         raise RpcError(
-            EndpointFails(self.name, self._explain_status(failed, status, response.headers.get("Location", "")))
+            EndpointFails(self.name, self._explain_status(summary, status, response.headers.get("Location", "")))
         )
 
-    def _explain_status(self, failed: str, status: int, location: str) -> Problem:
+    def _explain_status(self, summary: str, status: int, location: str) -> Problem:
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-            scheme, is_absolute, rest = location.partition("://")
-            origin = f"{scheme}://{rest.partition('/')[0].partition('?')[0].rpartition('@')[2]}"
-            target = self.quote(origin) if is_absolute else "another path"
-            return Hinted(f"{failed}: it redirects to {target}", "use the final URL instead")
+            # Show only the origin, because the rest of the URL may contain an API key.
+            scheme, separator, rest = location.partition("://")
+            authority = rest.partition("/")[0].partition("?")[0]
+            host = authority.rpartition("@")[2]
+            target = self.quote(f"{scheme}://{host}") if separator else "another path"
+            return Hinted(f"{summary}: it redirects to {target}", "use the final URL instead")
         match status:
             case HTTPStatus.UNAUTHORIZED:
                 return Hinted(
-                    f"{failed}: it requires valid credentials", "add them to the URL, as in https://USER:PASSWORD@HOST"
+                    f"{summary}: it requires valid credentials", "add them to the URL, as in https://USER:PASSWORD@HOST"
                 )
             case HTTPStatus.FORBIDDEN:
                 return Hinted(
-                    f"{failed}: access was denied",
+                    f"{summary}: access was denied",
                     "allow this host and this path in the proxy, or check the provider's API key",
                 )
             case HTTPStatus.EXPECTATION_FAILED:  # sent by Sei
-                return Hinted(f"{failed}: the node is lagging", "wait until it has caught up")
+                return Hinted(f"{summary}: the node is lagging", "wait until it has caught up")
         hint = http.suggest_https(self.name, status)
         checks = f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}"
-        return Hinted(failed, checks + hint)
+        return Hinted(summary, checks + hint)
 
 
 def _read_body(response: urllib3.BaseHTTPResponse, limits: Limits, deadline: float) -> bytearray:
     chunks = http.stream(response, deadline)
     if response.headers.get("Content-Encoding", "").lower() == "gzip":
         chunks = http.gunzip(chunks)
-    return http.collect(
-        limits.shrink(chunks), limits.max_bytes if response.status == HTTPStatus.OK else _MAX_ERROR_BYTES
-    )
+    max_bytes = limits.max_bytes if response.status == HTTPStatus.OK else _MAX_ERROR_BYTES
+    return http.collect(limits.shrink(chunks), max_bytes)
 
 
 def _seconds_in(retry_after: str | None) -> float:

@@ -42,11 +42,12 @@ def read_key_usage(node: NodeRpc, key_id: KeyId, pub_key: bytes, last_vote: int)
     """Return what a node knows about a key. `last_vote` is a height that the chain is known to have reached."""
     try:
         status = node.status()
-        if not signs_for(key_id, network := status.node_info.network):
+        network = status.node_info.network
+        if not signs_for(key_id, network):
             return Unknown(f"{node.name} is on chain {node.endpoint.quote(network)}, not {chain_of(key_id)}")
         sync = status.sync_info
         # A node that is catching up does not serve the set for its next height.
-        height = max(1, sync.latest_block_height + (not sync.catching_up))
+        height = max(1, sync.latest_block_height) if sync.catching_up else sync.latest_block_height + 1
         validators = node.validators(height)
     except RpcError as error:
         return Unknown(str(error))

@@ -106,7 +106,8 @@ class NodeRpc:
 
         The timeout `seconds` applies to each page.
         """
-        return {address: one.voting_power for address, one in self._pages(seconds, height)[0].items()}
+        validators, _ = self._pages(seconds, height)
+        return {address: validator.voting_power for address, validator in validators.items()}
 
     def validators(self, height: int) -> frozenset[str]:
         """Return the addresses in the complete validator set at `height`."""
@@ -122,42 +123,51 @@ class NodeRpc:
         This follows `IncrementProposerPriority` in CometBFT's `types/validator_set.go`, for an unchanged set.
         """
         validators = self._complete_set(height)
-        proposers = list[str]()
         priorities = {
-            key: one.proposer_priority for key, one in validators.items() if one.proposer_priority is not None
+            address: validator.proposer_priority
+            for address, validator in validators.items()
+            if validator.proposer_priority is not None
         }
-        for _ in range(turns if priorities else 0):
-            priorities = {key: priority + validators[key].voting_power for key, priority in priorities.items()}
-            proposers.append(proposer := max(sorted(priorities), key=priorities.__getitem__))
-            priorities[proposer] -= sum(one.voting_power for one in validators.values())
+        if not priorities:
+            return []
+        total_power = sum(validator.voting_power for validator in validators.values())
+        proposers = list[str]()
+        for _ in range(turns):
+            for address in priorities:
+                priorities[address] += validators[address].voting_power
+            proposer = max(sorted(priorities), key=priorities.__getitem__)  # The lowest address wins a tie.
+            priorities[proposer] -= total_power
+            proposers.append(proposer)
         return proposers
 
     def _complete_set(self, height: int) -> dict[str, replies.Validator]:
-        found, total = self._pages(TIMEOUT_SECONDS, height)
-        if not found or len(found) < total:
+        validators, total = self._pages(TIMEOUT_SECONDS, height)
+        if not validators or len(validators) < total:
             raise RpcError(
-                EndpointFails.of(self.name, f"/validators returned {len(found)} of {total} validators", CHECK_ADDRESS)
+                EndpointFails.of(
+                    self.name, f"/validators returned {len(validators)} of {total} validators", CHECK_ADDRESS
+                )
             )
-        return found
+        return validators
 
     def _pages(self, seconds: float, height: int) -> tuple[dict[str, replies.Validator], int]:
         """Return the validators from up to `_MAX_PAGES` pages, and the number that the node reports."""
-        at = f"&height={height}" if height else ""
-        found = dict[str, replies.Validator]()
+        height_parameter = f"&height={height}" if height else ""
+        validators = dict[str, replies.Validator]()
         total = 0
         for number in range(1, _MAX_PAGES + 1):
-            target = f"/validators?page={number}&per_page={_PER_PAGE}{at}"
+            target = f"/validators?page={number}&per_page={_PER_PAGE}{height_parameter}"
             try:
                 page = self._call(target, replies.ValidatorsPage, Limits(_LIST_BYTES, seconds))
             except _CallFailedError:
                 if not (initial := self._initial_validators(seconds)):
                     raise
                 page = replies.ValidatorsPage(initial, len(initial))
-            found |= {validator.address.upper(): validator for validator in page.validators}
+            validators |= {validator.address.upper(): validator for validator in page.validators}
             total = max(total, page.total)
-            if not page.validators or len(found) >= min(page.total, _MAX_PAGES * _PER_PAGE):
+            if not page.validators or len(validators) >= min(page.total, _MAX_PAGES * _PER_PAGE):
                 break
-        return found, total
+        return validators, total
 
     def _initial_validators(self, seconds: float) -> list[replies.Validator]:
         """Return the validator set if the chain has no block yet. `/validators` fails then, unless it starts at 1."""
@@ -206,7 +216,9 @@ class NodeRpc:
         return response.value or b""
 
     def _query(self, path: str, data: bytes) -> replies.QueryResponse:
-        target = f"/abci_query?path=%22{quote(path)}%22" + (f"&data={self._hex_prefix}{data.hex()}" if data else "")
+        target = f"/abci_query?path=%22{quote(path)}%22"
+        if data:
+            target += f"&data={self._hex_prefix}{data.hex()}"
         return self._call(target, replies.QueryResult, Limits(_SMALL_BYTES, TIMEOUT_SECONDS)).response
 
     def malformed(self, call: str, body: bytes | bytearray = b"") -> MalformedError:
@@ -215,27 +227,35 @@ class NodeRpc:
             EndpointFails.of(self.name, f"the response to {call} has an unexpected format", CHECK_ADDRESS), body
         )
 
-    def _call(self, target: str, result: type[_Result], limits: Limits, *, retry: bool = True) -> _Result:
+    def _call(self, target: str, result_type: type[_Result], limits: Limits, *, retry: bool = True) -> _Result:
         call = target.partition("?")[0]
         status, body = self.endpoint.get(target, limits, retry=retry)
         if body.count(b"{") <= _MAX_OBJECTS:
-            with suppress(ValueError, RecursionError):
+            with suppress(ValueError, RecursionError):  # A body that cannot be decoded is reported below.
                 envelope = decode(body, type=_Envelope)
                 if envelope.message or envelope.error not in (Raw(), Raw(b"null")):
-                    error = _decode_error(envelope.error or Raw(body))
-                    kind = _InvalidParamsError if error.code == _INVALID_PARAMS else _CallFailedError
-                    reason = self.endpoint.quote(error.data or error.message)
-                    raise kind(EndpointFails.of(self.name, f"{call} failed with {reason}", "see the node's log"))
+                    raise self._call_failed(call, _decode_error(envelope.error or Raw(body)))
                 if status == HTTPStatus.OK:
-                    try:
-                        return decode(envelope.result or body, type=result, strict=False)
-                    except ValidationError:
-                        if b'"Height"' in body:
-                            renamed = replies.with_cometbft_names(bytes(envelope.result or body))
-                            return decode(renamed, type=result, strict=False)
+                    return _decode_result(envelope, body, result_type)
         if status != HTTPStatus.OK:
             raise RpcError(EndpointFails.of(self.name, f"{call} failed with HTTP {status}", "see the node's log"))
         raise self.malformed(call, body)
+
+    def _call_failed(self, call: str, error: _Error) -> _CallFailedError:
+        error_type = _InvalidParamsError if error.code == _INVALID_PARAMS else _CallFailedError
+        reason = self.endpoint.quote(error.data or error.message)
+        return error_type(EndpointFails.of(self.name, f"{call} failed with {reason}", "see the node's log"))
+
+
+def _decode_result(envelope: _Envelope, body: bytearray, result_type: type[_Result]) -> _Result:
+    """Decode a call's result, which may use Go's field names. Raises `ValueError` if its format is unknown."""
+    encoded = envelope.result or body
+    try:
+        return decode(encoded, type=result_type, strict=False)
+    except ValidationError:
+        if b'"Height"' not in body:
+            raise
+        return decode(replies.with_cometbft_names(bytes(encoded)), type=result_type, strict=False)
 
 
 def _decode_error(error: Raw) -> _Error:

@@ -19,8 +19,9 @@ _Round = Annotated[int, Meta(ge=-1, le=MAX_ROUND)]
 _Short = Annotated[str, Meta(max_length=256)]
 
 _ABSENT: Final = 1
+"""`BlockIDFlagAbsent` in CometBFT's `types/block.go`."""
 _COMMIT: Final = 2
-"""The values of `BlockIDFlagAbsent` and `BlockIDFlagCommit` in CometBFT's `types/block.go`."""
+"""`BlockIDFlagCommit` in the same file."""
 
 # -------------------------------------------------------------------------------------------------------------- /status
 
@@ -299,15 +300,16 @@ def without_transactions(chunks: Iterable[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         pending += chunk
         while True:
-            if is_skipping:
+            if is_skipping:  # Discard everything before the array's closing bracket.
                 _, bracket, rest = pending.partition(b"]")
                 pending = bracket + rest
                 is_skipping = not bracket
-            if not (found := _TRANSACTIONS.search(pending)):
+            if not (array_start := _TRANSACTIONS.search(pending)):
                 break
-            yield pending[: found.end()]
-            pending = pending[found.end() :]
+            yield pending[: array_start.end()]
+            pending = pending[array_start.end() :]
             is_skipping = True
+        # Keep the tail, which may be the start of a match that the next chunk completes.
         yield pending[:-_OVERLAP]
         pending = pending[-_OVERLAP:]
     yield pending

@@ -22,12 +22,14 @@ INACTIVE_SECONDS: Final = 6.0
 _MAX_TURNS: Final = 3
 """A replica reads at least every third commit itself, however many peers it has."""
 _ROUTINE_SECONDS: Final = 1.0
+"""Minimum interval between routine polls."""
 _SECONDS_PER_CHAIN: Final = 0.3
-"""Lower bounds on the interval between routine polls. The last keeps many chains from delaying the votes."""
+"""The same minimum for each chain on the replica, which keeps many chains from delaying the votes."""
 _MAX_RETRY_SECONDS: Final = 15.0
-_RECENT_BLOCKS = 6
-_RECENT_SECONDS = 10.0
+_RECENT_BLOCKS: Final = 6
 """How long a precommit in a block counts as recent. This covers a replica's wait for its turn, and a failed round."""
+_RECENT_SECONDS: Final = 10.0
+"""Lower bound on that time, however fast the chain is."""
 _MAX_STANDSTILL_SECONDS: Final = 15.0
 _SETTLING_BLOCKS: Final = 4
 """Blocks to keep polling after an event, which reaches the validator set and slashing module within three."""
@@ -98,20 +100,25 @@ class RefreshSchedule:
         """Callers can skip their turns until this time, unless there is a new signature or report."""
         self._state: object = None
         self._was_served: bool | None = None
-        self._voted = self._turn_height = 0
-        self._tip = (-1, 0.0)
-        """The latest block, and when it was first seen."""
+        self._voted_height = self._turn_height = 0
+        self._tip_height = -1
+        self._tip_seen_at = 0.0
 
     def take_poll(self, now: float, activity: Activity, report: OnChain, pace: Pace) -> Poll:
         """Record the current state, and return the poll that is due. It is empty if there is none."""
+        self._note_activity(now, activity, report, pace.block_seconds)
         due_at = {Poll.STATISTICS: self._polled_at + self._interval(now, activity, report, pace.block_seconds)}
-        if not report.trouble or report.is_behind:
-            if report.height != self._tip[0]:
-                self._tip = report.height, now
+        has_responded = not report.trouble or report.is_behind
+        if has_responded:
+            if report.height != self._tip_height:
+                self._tip_height = report.height
+                self._tip_seen_at = now
             if self._is_our_turn(activity, report, pace):
                 due_at[Poll.TURN] = self._turn_at + max(_ROUTINE_SECONDS, pace.chains * _SECONDS_PER_CHAIN)
-            if activity.is_active and not report.is_outside and self._voted_at <= self._polled_at:
+            should_vote = activity.is_active and not report.is_outside
+            if should_vote and self._voted_at <= self._polled_at:
                 due_at[Poll.STANDSTILL | Poll.THOROUGH] = self._next_probe(report, pace)
+        # Each poll runs at the tick that is nearest to its due time.
         poll = Poll(sum(kind.value for kind, time in due_at.items() if now >= time - TICK_SECONDS / 2))
         if Poll.STATISTICS in poll:
             # Another signer may have the node, or may just have had it.
@@ -128,30 +135,40 @@ class RefreshSchedule:
         return poll
 
     def _is_our_turn(self, activity: Activity, report: OnChain, pace: Pace) -> bool:
-        period = min(pace.replicas, _MAX_TURNS)
-        last = self._turn_height
+        last_turn = self._turn_height
         # A turn reads the commit two heights back. A peer that reported nothing in its turn may have found a miss.
-        is_peer_silent = activity.height > max(last, activity.read_by_peer + 2) + 1
-        is_news = activity.is_unconfirmed and activity.read_by_peer > report.signed and activity.height > last
-        return is_peer_silent or is_news or (activity.height + pace.rank) // period != (last + pace.rank) // period
+        last_peer_turn = activity.read_by_peer + 2
+        if activity.height > max(last_turn, last_peer_turn) + 1:
+            return True
+        has_report_to_check = activity.is_unconfirmed and activity.read_by_peer > report.signed
+        if has_report_to_check and activity.height > last_turn:
+            return True
+        # Otherwise, a turn comes every `period` heights, staggered by the replica's rank.
+        period = min(pace.replicas, _MAX_TURNS)
+        return (activity.height + pace.rank) // period != (last_turn + pace.rank) // period
 
     def _next_probe(self, report: OnChain, pace: Pace) -> float:
         """Return when to ask why there is no new block: before the last one stops counting, and then less often."""
-        since = self._tip[1]
-        if self._probed_at < since:
-            return max(self._probed_at, -math.inf if report.is_behind else since) + pace.max_age / 2
-        return self._probed_at + min(max(self._probed_at - since, _RECENT_SECONDS) / 2, _MAX_STANDSTILL_SECONDS)
+        is_first_probe = self._probed_at < self._tip_seen_at
+        if is_first_probe:
+            start = self._probed_at if report.is_behind else self._tip_seen_at
+            return start + pace.max_age / 2
+        standstill_seconds = max(self._probed_at - self._tip_seen_at, _RECENT_SECONDS)
+        return self._probed_at + min(standstill_seconds / 2, _MAX_STANDSTILL_SECONDS)
 
-    def _interval(self, now: float, activity: Activity, report: OnChain, block_seconds: float) -> float:
-        """Update the state, and return the interval at which to poll the statistics."""
-        if activity.height != self._voted:
-            self._voted = activity.height
+    def _stalls_at(self, block_seconds: float) -> float:
+        """Return when the next vote is overdue. We may see an on-time vote one tick late."""
+        return self._voted_at + max(_STALLED_BLOCKS * block_seconds, block_seconds + TICK_SECONDS)
+
+    def _note_activity(self, now: float, activity: Activity, report: OnChain, block_seconds: float) -> None:
+        """Record when the validator last voted, when its state last changed, and since when polls have failed."""
+        if activity.height != self._voted_height:
+            self._voted_height = activity.height
             self._voted_at = now
-        # We may see an on-time vote one tick late.
-        stalls_at = self._voted_at + max(_STALLED_BLOCKS * block_seconds, block_seconds + TICK_SECONDS)
-        is_voting = now <= stalls_at
+        stalls_at = self._stalls_at(block_seconds)
         self.quiet_until = stalls_at
-        has_returned = is_voting and not report.signed
+        has_returned = now <= stalls_at and not report.signed
+        # The fields that change from block to block are blanked, so that only events count as changes.
         state = (
             activity._replace(height=0, is_urgent=False, read_by_peer=0, is_unconfirmed=False),
             has_returned,
@@ -163,6 +180,10 @@ class RefreshSchedule:
             self._state = state
             self._changed_at = now
         self._failing_since = min(self._failing_since, now) if report.trouble else math.inf
+
+    def _interval(self, now: float, activity: Activity, report: OnChain, block_seconds: float) -> float:
+        """Return the interval at which to poll the statistics: the shortest of those that apply."""
+        is_voting = now <= self._stalls_at(block_seconds)
         each_block = max(block_seconds, _ROUTINE_SECONDS)
         intervals = [IDLE_SECONDS if activity.is_active else INACTIVE_SECONDS]
         if now <= self._changed_at + _SETTLING_BLOCKS * each_block:

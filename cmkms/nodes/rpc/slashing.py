@@ -16,17 +16,31 @@ from cmkms.core.votes.values import MAX_SECONDS
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.privval.message_reader import read_fields
 
-_SIGNING_INFO_PREFIX: Final = b"\x01"
-_INDEX_OFFSET = 3
-_JAILED_UNTIL = 4
-_TOMBSTONED = 5
-_MISSED = 6
 _PARAMS: Final = "/cosmos.slashing.v1beta1.Query/Params"
-_WINDOW = 1
-_MIN_SIGNED = 2
-_VALIDATOR_PREFIX = b"\x21"
-_OPERATOR_PREFIX = b"\x22"
+
+# Prefixes of store keys.
+_SIGNING_INFO_PREFIX: Final = b"\x01"
+_VALIDATOR_PREFIX: Final = b"\x21"
+_OPERATOR_PREFIX: Final = b"\x22"
+
+# Field numbers in the signing info.
+_INDEX_OFFSET: Final = 3
+_JAILED_UNTIL: Final = 4
+_TOMBSTONED: Final = 5
+_MISSED: Final = 6
+
+# Field numbers in a timestamp.
+_SECONDS: Final = 1
+_NANOS: Final = 2
+
+# Field numbers in the slashing parameters.
+_WINDOW: Final = 1
+_MIN_SIGNED: Final = 2
+
+_RESPONSE_PARAMS: Final = 1
+"""The field number of the parameters in the response to `_PARAMS`."""
 _JAILED: Final = 3
+"""The field number of the flag in the staking module's validator."""
 _DECIMAL_PLACES: Final = 18
 """The SDK encodes a decimal as the digits of an integer scaled by this many places."""
 _LEAVING_BLOCKS: Final = 3
@@ -63,11 +77,14 @@ class Params(NamedTuple):
 
 def read_signing_info(node: NodeRpc, address: bytes) -> SigningInfo | None:
     """Return the signing info, or None if the chain has no slashing or the key was never in the validator set."""
-    if not (info := _decode(node, node.query("/store/slashing/key", _key(_SIGNING_INFO_PREFIX, address)))):
+    info = _decode(node, node.query("/store/slashing/key", _key(_SIGNING_INFO_PREFIX, address)))
+    if not info:
         return None
     timestamp = _decode(node, _bytes(info, _JAILED_UNTIL))
     # Round up so that the displayed time is never too early. A negative time decodes as a huge number.
-    until = _number(timestamp, 1) + bool(_number(timestamp, 2))
+    until = _number(timestamp, _SECONDS)
+    if _number(timestamp, _NANOS):
+        until += 1
     return SigningInfo(
         missed=_number(info, _MISSED),
         jailed_until=until if until <= MAX_SECONDS else 0,
@@ -77,7 +94,8 @@ def read_signing_info(node: NodeRpc, address: bytes) -> SigningInfo | None:
 
 
 def read_params(node: NodeRpc) -> Params:
-    params = _decode(node, _bytes(_decode(node, node.query(_PARAMS)), 1))
+    response = _decode(node, node.query(_PARAMS))
+    params = _decode(node, _bytes(response, _RESPONSE_PARAMS))
     window = _number(params, _WINDOW)
     min_signed = _bytes(params, _MIN_SIGNED) or b"0"
     if not min_signed.isdigit() or len(min_signed) > _DECIMAL_PLACES + 1:
@@ -94,7 +112,7 @@ def read_jailed_flag(node: NodeRpc, address: bytes) -> bool | None:
     chains do.
     """
     operator = node.query("/store/staking/key", _key(_OPERATOR_PREFIX, address))
-    if not operator or len(operator) >= 2**8:
+    if not operator or len(operator) >= 2**8:  # A store key has one byte for the length.
         return None
     validator = _decode(node, node.query("/store/staking/key", _key(_VALIDATOR_PREFIX, operator)))
     return bool(_number(validator, _JAILED))

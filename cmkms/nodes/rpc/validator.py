@@ -45,7 +45,7 @@ class _ClockCheck:
     def __init__(self) -> None:
         self._height = 0
         self._asked_at = -math.inf
-        self._error = 0.0
+        self._lead_seconds = 0.0
 
     def measure(self, sync: SyncInfo, asked_at: float) -> int:
         """Return a lower bound on the clock's lead in seconds if only that makes the node look behind, or else 0.
@@ -55,11 +55,14 @@ class _ClockCheck:
         age = _age(sync)
         if sync.latest_block_height > self._height:
             # The node did not have this block at the previous poll, which bounds its real age.
-            self._error = age - (time.monotonic() - self._asked_at)
+            self._lead_seconds = age - (time.monotonic() - self._asked_at)
         self._height = sync.latest_block_height
         self._asked_at = asked_at
-        is_explained = self._error >= _MIN_CLOCK_ERROR_SECONDS and age - self._error <= _BEHIND_SECONDS < age
-        return int(self._error) if is_explained and not sync.catching_up else 0
+        if sync.catching_up or self._lead_seconds < _MIN_CLOCK_ERROR_SECONDS:
+            return 0
+        looks_behind = age > _BEHIND_SECONDS
+        is_behind = age - self._lead_seconds > _BEHIND_SECONDS
+        return int(self._lead_seconds) if looks_behind and not is_behind else 0
 
 
 class ValidatorReader:
@@ -103,7 +106,7 @@ class ValidatorReader:
     def _read(self, poll: Poll, voted: int) -> Reading:
         node = self._node
         asked_at = time.monotonic()
-        status = self._node.status()
+        status = node.status()
         network = status.node_info.network
         sync = status.sync_info
         observed_at = rfc3339(time.time())
@@ -113,31 +116,34 @@ class ValidatorReader:
         self.node_address = status.validator_address
         height = sync.latest_block_height
         clock_ahead = self._clock_check.measure(sync, asked_at)
-        last = self._last
         block_time = unix(sync.latest_block_time)
-        made = "" if block_time is None else rfc3339(block_time)
-        if (height or sync.catching_up) and not clock_ahead and (reason := lag_of(sync)):
+        block_time_text = "" if block_time is None else rfc3339(block_time)
+        has_started = height > 0 or sync.catching_up
+        reason = lag_of(sync) if has_started and not clock_ahead else None
+        if reason:
             trouble = f"{node.name} is not up to date: {reason}"
-            return Reading(OnChain(height, trouble=trouble, is_behind=True, block_time=made))
+            return Reading(OnChain(height, trouble=trouble, is_behind=True, block_time=block_time_text))
         # A block that was committed after our turn began is left to the next replica, which reads it in any case.
-        tip = height - 1 if poll is Poll.TURN and 0 < height == voted else height
-        signed, precommits = self.blocks.read_latest(network, Tip(tip, block_time), poll)
-        is_steady = poll is Poll.TURN and last.signed and signed >= tip - 1
-        is_reused = is_steady and asked_at < self._statistics_at + _STATISTICS_SECONDS
+        is_vote_committed = height > 0 and height == voted
+        tip = height - 1 if poll is Poll.TURN and is_vote_committed else height
+        signed_height, precommits = self.blocks.read_latest(network, Tip(tip, block_time), poll)
+        is_steady = self._last.signed > 0 and signed_height >= tip - 1
+        are_statistics_fresh = asked_at < self._statistics_at + _STATISTICS_SECONDS
+        reuses_statistics = poll is Poll.TURN and is_steady and are_statistics_fresh
         report = replace(
-            last if is_reused else OnChain(),
+            self._last if reuses_statistics else OnChain(),
             height=height,
-            signed=signed,
+            signed=signed_height,
             observed_at=observed_at,
             clock_ahead=clock_ahead,
-            block_time=made,
+            block_time=block_time_text,
         )
-        if is_reused:
+        if reuses_statistics:
             return Reading(report, precommits)
         self._statistics_at = asked_at
         # A proxy may allow only some calls, and the blocks are worth reporting even if these fail.
         try:
-            report = replace(report, is_outside=not signed and self._is_outside(tip, poll))
+            report = replace(report, is_outside=not signed_height and self._is_outside(tip, poll))
         except RpcError as error:
             report = replace(report, incomplete=str(error), is_set_unknown=True)
         report = self._with_slashing(report, block_time or time.time())
@@ -145,9 +151,12 @@ class ValidatorReader:
 
     def _is_outside(self, tip: int, poll: Poll) -> bool:
         """Return True if the key is outside the validator set. During an outage or in jail, a cached set will do."""
-        was_jailed = self._last.is_jailed
-        if Poll.THOROUGH not in poll and self.blocks.was_member(tip - 1) is (not was_jailed):
-            return was_jailed
+        if Poll.THOROUGH not in poll:
+            was_member = self.blocks.was_member(tip - 1)
+            if was_member is True and not self._last.is_jailed:
+                return False
+            if was_member is False and self._last.is_jailed:
+                return True
         return self._address not in self._node.powers()
 
     def _with_slashing(self, report: OnChain, block_time: float) -> OnChain:
@@ -190,7 +199,8 @@ class ValidatorReader:
         if info is not None and (info.is_tombstoned or info.jailed_until > block_time):
             return True
         is_in_set = report.shows_set and not report.is_outside
-        if is_in_set and (info is None or not info.jailed_until):
+        was_ever_jailed = info is not None and info.jailed_until > 0
+        if is_in_set and not was_ever_jailed:
             return False
         if (flag := slashing.read_jailed_flag(self._node, bytes.fromhex(self._address))) is not None:
             return flag

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from cmkms.nodes.relay.dispatcher import HELD_SECONDS
+from cmkms.nodes.relay.dispatcher import MAX_RESPONSE_SECONDS
 from tests.support.relay_process import accepted_by
 from tests.support.replica_processes import eventually
 from tests.support.standalone_replica import PATIENCE, signs, vote
@@ -41,7 +41,7 @@ async def test_node_that_is_lost_meanwhile_is_not_hidden_from_the_replica(replic
     await asyncio.sleep(0.2)
     pending.cancel()
     await node.stop()
-    # The relay would give up after `HELD_SECONDS` even if it had noticed nothing.
-    await eventually(lambda: '"connections":0' in relay.logs(), relay.logs, HELD_SECONDS - 1)
+    # The relay would give up after `MAX_RESPONSE_SECONDS` even if it had noticed nothing.
+    await eventually(lambda: '"connections":0' in relay.logs(), relay.logs, MAX_RESPONSE_SECONDS - 1)
     replica.process.send_signal(signal.SIGCONT)
     await replica.logged("validator connection: reset")

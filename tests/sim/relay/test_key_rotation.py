@@ -2,7 +2,7 @@
 
 import asyncio
 
-from cmkms.nodes.relay.dispatcher import HEDGE_SECONDS, HELD_SECONDS
+from cmkms.nodes.relay.dispatcher import HEDGE_SECONDS, MAX_RESPONSE_SECONDS
 from cmkms.privval.messages import PubKeyRequest as ForwardedKeyRequest
 from judge.wire import PubKeyRequest
 from tests.sim.relay.world import CHAIN, KEY, OTHER_KEY, hold, sign, simulated
@@ -42,7 +42,7 @@ async def test_key_reported_too_late_costs_one_height(world):
     world.let_all_answer(hold)
     assert await _key(world) is KEY
     world.let_all_answer(_by_height)
-    await asyncio.sleep(HELD_SECONDS)  # Until then, the replicas might only be slow.
+    await asyncio.sleep(MAX_RESPONSE_SECONDS)  # Until then, the replicas might only be slow.
     assert await _key(world) is OTHER_KEY
 
 

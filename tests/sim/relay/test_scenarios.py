@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from cmkms.nodes.relay.dispatcher import HEDGE_SECONDS, HELD_SECONDS, LONE_REFUSAL_SECONDS
+from cmkms.nodes.relay.dispatcher import HEDGE_SECONDS, LONE_REFUSAL_SECONDS, MAX_RESPONSE_SECONDS
 from cmkms.nodes.relay.listener import MAX_UNKNOWN_CALLERS
 from judge.wire import ErrorReply, PubKeyReply, PubKeyRequest, decode_reply
 from tests.sim.relay.loop import on
@@ -169,7 +169,7 @@ async def test_vote_is_held_until_a_replica_can_sign(world):
     assert not asked.done()
     world.let_all_answer(sign)
     _, seconds = await asked
-    assert 30 < seconds < 30 + HELD_SECONDS + 2
+    assert 30 < seconds < 30 + MAX_RESPONSE_SECONDS + 2
 
 
 @simulated

@@ -111,7 +111,7 @@ LIES = (refuse, sign_by_another_key, talk_nonsense, answer_another_request)
 
 
 class _NoPredecessor:
-    """A relay's `Succession`. Simulated connections have no descriptors to inherit."""
+    """A relay's `Handover`. Simulated connections have no descriptors to inherit."""
 
     is_waiting = False
 

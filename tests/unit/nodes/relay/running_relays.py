@@ -12,7 +12,7 @@ from cmkms.config.value_sources import RelayFlags
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.unhandled import begin_job, end_jobs
 from cmkms.nodes.relay.config import load_relay_config
-from cmkms.nodes.relay.handover import Succession
+from cmkms.nodes.relay.handover import Handover
 from cmkms.nodes.relay.relay import Relay
 from judge.wire import PingRequest
 from tests.support.node_peers import Listener, Peer
@@ -25,7 +25,7 @@ IDENTITY = Identity.from_seed(b"r" * 32)
 REPLICA_KEYS = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in range(3)]
 
 
-class _ThreadedSuccession(Succession):
+class _ThreadedHandover(Handover):
     """Receives the connections in a thread, because the predecessor blocks the event loop that both relays share."""
 
     async def inherit(self):
@@ -74,8 +74,8 @@ class Relays:
         assert not self._bugs
 
     def queue(self):
-        """Take the next place in the succession. On its own, this acts like a relay that hangs."""
-        return self._stack.enter_context(closing(_ThreadedSuccession(self.config, IDENTITY.node_id)))
+        """Take the next place in the queue of relays. On its own, this acts like a relay that hangs."""
+        return self._stack.enter_context(closing(_ThreadedHandover(self.config, IDENTITY.node_id)))
 
     async def start(self):
         relay = Relay(self.config, IDENTITY, self.queue(), self.log, self._bugs.append)

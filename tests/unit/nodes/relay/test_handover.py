@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cmkms.nodes.relay.handover import Succession
+from cmkms.nodes.relay.handover import Handover
 from cmkms.privval.message_reader import delimit
 from cmkms.privval.messages import PingRequest, encode_request
 from cmkms.privval.secret_connection import SecretConnection
@@ -16,9 +16,9 @@ NOBODY = 65534
 PING = delimit(encode_request(PingRequest()))
 
 
-def succession(tmp_path, **changes):
+def handover(tmp_path, **changes):
     config = SimpleNamespace(**{"node": "unix:///run/privval.sock", "listen": ":9440"} | changes)
-    return closing(Succession(config, f"{os.getpid()}{tmp_path}"))
+    return closing(Handover(config, f"{os.getpid()}{tmp_path}"))
 
 
 @contextmanager
@@ -34,7 +34,7 @@ def as_another_user():
 
 @pytest.mark.parametrize(("changes", "waits"), [({}, True), ({"node": "tcp://a:1"}, False), ({"listen": ":1"}, False)])
 def test_only_a_relay_with_the_same_addresses_is_a_successor(tmp_path, changes, waits):
-    with succession(tmp_path) as first, succession(tmp_path, **changes) as second:
+    with handover(tmp_path) as first, handover(tmp_path, **changes) as second:
         successor = first.next_successor()
         assert (second.is_waiting, successor is not None) == (waits, waits)
         if successor:
@@ -42,9 +42,9 @@ def test_only_a_relay_with_the_same_addresses_is_a_successor(tmp_path, changes, 
 
 
 def test_another_user_is_neither_a_successor_nor_a_predecessor(tmp_path):
-    with succession(tmp_path) as ours:
+    with handover(tmp_path) as ours:
         with as_another_user():
-            theirs = succession(tmp_path)
+            theirs = handover(tmp_path)
         with theirs as other:
             assert (other.is_waiting, ours.next_successor()) == (False, None)
 

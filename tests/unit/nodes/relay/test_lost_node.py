@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from cmkms.nodes.relay import handover
-from cmkms.nodes.relay.listener import ReplicaProtocol
+from cmkms.nodes.relay.listener import ListenerConnection
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.message_reader import delimit
 from cmkms.privval.messages import encode_error_response, encode_ping_response, encode_request
@@ -86,7 +86,7 @@ async def test_node_that_has_sent_no_request_is_not_handed_over_as_connected(rel
 
 async def test_successor_inherits_nothing_from_a_relay_that_crashes_during_the_handover(relays):
     waiting = relays.queue()
-    with relays.first._succession.next_successor():
+    with relays.first._handover.next_successor():
         await relays.stop_first()
     assert await waiting.inherit() == []
 
@@ -183,7 +183,7 @@ class TestSuccessor:
         assert relays.queue().is_waiting
 
     async def test_replicas_are_not_handed_over_without_the_node(self, relays, monkeypatch):
-        monkeypatch.setattr("cmkms.nodes.relay.relay.HELD_SECONDS", 0.01)
+        monkeypatch.setattr("cmkms.nodes.relay.relay.MAX_RESPONSE_SECONDS", 0.01)
         await request_vote(relays)
         await relays.first.hand_over()
         await expect_closed(relays.node, *relays.replicas)
@@ -194,7 +194,7 @@ class TestSuccessor:
         descriptor, state = former.export(0)
         sock = socket.socket(fileno=os.dup(descriptor))
         former.close_descriptor()
-        adopted = ReplicaProtocol(successor._listener, state)
+        adopted = ListenerConnection(successor._listener, state)
         await asyncio.get_running_loop().connect_accepted_socket(lambda: adopted, sock)
         await expect_closed(relays.replicas[0])
 
