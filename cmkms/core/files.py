@@ -44,11 +44,11 @@ def read_bounded(path: Path, max_bytes: int) -> bytes:
     except OSError as error:
         raise OperatorError(why_unreadable(path, error)) from error
     try:
-        found = os.fstat(descriptor)
-        if not stat.S_ISREG(found.st_mode):
+        status = os.fstat(descriptor)
+        if not stat.S_ISREG(status.st_mode):
             raise OperatorError(f"{path} is not a regular file")
-        if found.st_size > max_bytes:
-            raise OperatorError(too_long(path, found, max_bytes))
+        if status.st_size > max_bytes:
+            raise OperatorError(too_long(path, status, max_bytes))
         return read_at_most(descriptor, path, max_bytes)
     finally:
         os.close(descriptor)
@@ -172,12 +172,12 @@ def _sync_directory(directory: Path) -> None:
         os.close(descriptor)
 
 
-def user_name(number: int) -> str:
+def user_name(uid: int) -> str:
     """Return the name of a user, or `#UID` in sudo's notation if there is none, as is common in containers."""
     try:
-        return pwd.getpwuid(number).pw_name
+        return pwd.getpwuid(uid).pw_name
     except KeyError:
-        return f"#{number}"
+        return f"#{uid}"
 
 
 def is_in_home(path: Path) -> bool:
@@ -215,6 +215,6 @@ def why_unreadable(path: Path, error: OSError) -> str:
     return f"{path} cannot be read{why_denied(error, path)}"
 
 
-def too_long(path: Path, found: os.stat_result, max_bytes: int) -> str:
+def too_long(path: Path, status: os.stat_result, max_bytes: int) -> str:
     """Return the error message for a file that exceeds its size limit."""
-    return f"{path} is {found.st_size} bytes long, but the limit is {max_bytes}; check that it is the right file"
+    return f"{path} is {status.st_size} bytes long, but the limit is {max_bytes}; check that it is the right file"

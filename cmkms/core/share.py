@@ -67,8 +67,8 @@ class GuardedShare(Generic[_Input]):
         accepted = self._accepted.values()
         if any(message not in accepted and is_vote(message) for message in messages):
             raise BrokenInvariantError("attempt to sign a vote that the guard has not accepted")
-        members = len(self._guards.members)  # This is zero if the roster is unknown.
-        is_majority = members > 0 and 2 * needed > members
+        roster_size = len(self._guards.members)  # This is zero if the roster is unknown.
+        is_majority = roster_size > 0 and 2 * needed > roster_size
         if not is_majority:
             return ()
         return self._sign(messages, self._guards.elected, using)

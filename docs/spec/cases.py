@@ -83,7 +83,7 @@ def _quorum_instance(generations: tuple[Generation, ...], hrs: int, values: int,
     at = range(1, hrs + 1)
     say = range(1, values + 1)
     breaks = _options("report", changes) if "BREAK_REPORT" in flags else ""
-    breaks += _options("held", at, say) if "BREAK_HELD" in flags else ""
+    breaks += _options("stored", at, say) if "BREAK_STORED" in flags else ""
     # When a guard is replaced, the new file takes the old one's member ID.
     stands = "((f) == 0 -> 3 : (f))" if generations == REPLACED else "(f)"
     defined = {
@@ -182,7 +182,7 @@ CASES: Final = (
     # --------------------------------------------------------------------------- counterexamples, each without one rule
     _quorum("sign first", "sign before reaching a quorum", THREE, "BREAK_SIGN_FIRST"),
     _quorum("count twice", "count a member twice", THREE, "BREAK_TWICE"),
-    _quorum("count held", "count HELD as ACCEPTED", THREE, "BREAK_HELD"),
+    _quorum("count stored", "count STORED as ACCEPTED", THREE, "BREAK_STORED"),
     _quorum("log only", "commit through the log only, without durable guards", THREE, CACHE, "BREAK_LOG"),
     _quorum("pending", "answer a repeated request before the write is durable", THREE, CACHE, "BREAK_PENDING"),
     _quorum("page cache", "trust the page cache after a restart", THREE, CACHE, "BREAK_PAGE_CACHE", quick=True),
@@ -190,7 +190,7 @@ CASES: Final = (
     _quorum("empty", "replace a lost file with an empty one", THREE, "BREAK_EMPTY"),
     _quorum("naive growth", "start new replicas with a longer peer list", GROWN, "BREAK_GROWTH"),
     _quorum("unsealed", "change without a seal", REPLACED, "BREAK_SEAL", hrs=1, quick=True),
-    _quorum("not strict", "keep the held value when sealing", SHRUNK, "BREAK_STRICT", hrs=1),
+    _quorum("not strict", "keep the stored value when sealing", SHRUNK, "BREAK_STRICT", hrs=1),
     _quorum("too low", "seal a late guard below another guard's seal", REPLACED, "BREAK_LATE", hrs=1),
     _quorum("old responses", "count responses from the previous generation", REPLACED, "BREAK_OLDER", hrs=1),
     _quorum("too early", "arm before a majority has moved", REPLACED, "BREAK_MAJORITY", hrs=1),
@@ -201,7 +201,7 @@ CASES: Final = (
     _quorum("half", "treat half of the old members as a quorum", PAIRS, "BREAK_HALF", hrs=1),
     _takeover("no peek", "write before peeking at a majority", 3, "BREAK_PEEK"),
     _takeover("old term", "accept requests from an old term after a peek", 3, "BREAK_DEAF"),
-    _takeover("impatient", "switch values at the first HELD", 3, "BREAK_PATIENCE"),
+    _takeover("impatient", "switch values at the first STORED", 3, "BREAK_PATIENCE"),
     _takeover("impatient of 5", "the same", 5, "BREAK_PATIENCE"),
     _takeover("no lease", "start a request after another replica takes over", 3, "BREAK_LEASE"),
 )

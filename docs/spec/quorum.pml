@@ -128,7 +128,7 @@ inline say()
 #define SETTLED	true
 #endif
 
-/* Accept a value at a higher HRS. The other responses change no state: HELD or CONFLICT for another value at the
+/* Accept a value at a higher HRS. The other responses change no state: STORED or CONFLICT for another value at the
  * same HRS, SEALED at a seal, and REGRESSION for a lower HRS. say() covers ACCEPTED for an identical value.
  * Implemented by decide() and Guard.accept. */
 inline accept(h, v)
@@ -248,14 +248,14 @@ inline report(k)
 }
 #endif
 
-#ifdef BREAK_HELD
-/* HELD means that the guard holds a different version of the vote. Here it is miscounted as accepting the requested
+#ifdef BREAK_STORED
+/* STORED means that the guard holds a different version of the vote. Here it is miscounted as accepting the requested
  * one. */
-inline held(h, v)
+inline stored(h, v)
 {
 	d_step {
 		phase == ARMED && hrs == h && bytes != SEAL && bytes != v ->
-		printf("@ g%d is asked for v%d at HRS %d and responds HELD v%d, which is counted as ACCEPTED\n",
+		printf("@ g%d is asked for v%d at HRS %d and responds STORED v%d, which is counted as ACCEPTED\n",
 			_pid + 1, v, h, bytes);
 		accepted(generation, h, v, _pid)
 	}

@@ -1,4 +1,4 @@
-/* The failover model: HELD and peek keep an HRS signable across a leader change.
+/* The failover model: STORED and peek keep an HRS signable across a leader change.
  *
  * The old leader (lease holder), on g1, asks all guards to accept v1. It may be killed at any time, taking its guard
  * with it. The new leader, on the last guard, has been asked to sign v2, which is the same vote with a different
@@ -34,13 +34,13 @@ bool asked[3];		/* the values ever requested: v1 by the old leader, v2 or v1 by 
 bool asked_again;	/* the new leader has also requested v1 */
 
 mtype phase = RESTING;	/* the new leader's phase */
-byte peeked, accepted, held;	/* the guards that gave it each response */
+byte peeked, accepted, stored;	/* the guards that gave it each response */
 byte value = V2;	/* the value that it is currently requesting */
 
 /* The invariant: at least one value can still reach a majority of the surviving guards. */
 #define NOT_STUCK	(COUNT(LIVING & ~holders[V2]) >= QUORUM || COUNT(LIVING & ~holders[V1]) >= QUORUM)
 
-/* A request for v reaches guard i, as in decide(). `hear` determines whether the response is ACCEPTED or HELD. */
+/* A request for v reaches guard i, as in decide(). `hear` determines whether the response is ACCEPTED or STORED. */
 #ifdef BREAK_DEAF
 #define LISTENS(i)	true
 #else
@@ -78,7 +78,7 @@ inline ask()
 	printf("@ the new leader asks all guards for v%d\n", value);
 	phase = ASKING;
 	accepted = 0;
-	held = 0;
+	stored = 0;
 	if
 	:: value == V1 -> asked_again = true
 	:: else -> asked[V2] = true
@@ -87,9 +87,9 @@ inline ask()
 
 /* More than n - q guards hold the other value, so the current one can no longer win. */
 #ifdef BREAK_PATIENCE
-#define OTHER_WINS	(held != 0 && value == V2)
+#define OTHER_WINS	(stored != 0 && value == V2)
 #else
-#define OTHER_WINS	(COUNT(held) > SPARE)
+#define OTHER_WINS	(COUNT(stored) > SPARE)
 #endif
 
 /* Guard i's response to the current request; responses to earlier requests are not counted. A guard that holds a
@@ -97,10 +97,10 @@ inline ask()
 inline hear(i)
 {
 	d_step {
-		phase == ASKING && !FREE(i) && !((accepted | held) & BIT(i)) ->
+		phase == ASKING && !FREE(i) && !((accepted | stored) & BIT(i)) ->
 		if
 		:: holders[value] & BIT(i) -> accepted = accepted | BIT(i)
-		:: else -> held = held | BIT(i)
+		:: else -> stored = stored | BIT(i)
 		fi;
 		printf("@ the new leader receives a response from g%d\n", i + 1);
 		if

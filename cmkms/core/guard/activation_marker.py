@@ -141,7 +141,10 @@ def render_expected_guard(marker: ExpectedGuard, chain_id: KeyId) -> bytes:
         "generation": marker.roster_id.number,
         "generation_hash": marker.roster_id.hash.hex(),
         "previous_hash": marker.link.hex(),
-        "members": [{"id": m.id, "identity": m.identity.hex(), "nonce": m.file_id.hex()} for m in marker.members],
+        "members": [
+            {"id": member.id, "identity": member.identity.hex(), "nonce": member.file_id.hex()}
+            for member in marker.members
+        ],
     }
     return (json.dumps(fields, indent=2) + "\n").encode()
 

@@ -53,8 +53,8 @@ class Watch(Struct, frozen=True):
 
         # The block is old if any node, including this one, had it from the start. One without recent commits does not
         # count, because it may have been left on the chain from before a reset.
-        was_there = any(tip.first >= node.dated for _, tip in tips if tip.is_recent)
-        if was_there or not is_recent:
+        is_old_block = any(tip.first >= node.dated for _, tip in tips if tip.is_recent)
+        if is_old_block or not is_recent:
             return Watch(self.since, tips, self.new_block)
 
         new_block = node.dated

@@ -9,7 +9,7 @@ request's height/round/step (HRS):
 4. The watermark's own HRS:
    - no sign-bytes are stored, which means that the HRS is blocked: SEALED;
    - identical sign-bytes: ACCEPTED, without a write;
-   - sign-bytes that differ only in the timestamp: HELD, with the stored bytes;
+   - sign-bytes that differ only in the timestamp: STORED, with the stored bytes;
    - anything else: CONFLICT, with the stored bytes.
 5. An HRS below the watermark: REGRESSION.
 
@@ -79,13 +79,13 @@ class Accepted(Struct, frozen=True):
 
 
 class TimestampDiffers(Struct, frozen=True):
-    """The guard already holds the same vote or proposal with a different timestamp (HELD in the protocol)."""
+    """The guard has stored the same vote or proposal with a different timestamp (STORED in the protocol)."""
 
     sign_bytes: bytes
 
 
 class Conflict(Struct, frozen=True):
-    """The guard holds conflicting sign-bytes at this HRS."""
+    """The guard has stored conflicting sign-bytes at this HRS."""
 
     sign_bytes: bytes
 

@@ -25,7 +25,7 @@ _MAX_REASON: Final = 500
 
 
 class DisabledReason(Struct, frozen=True):
-    """Why a guard was disabled, and when (Unix time)."""
+    """Why a guard was disabled, and when (Unix time, or 0 if that is unknown)."""
 
     reason: str
     since: float

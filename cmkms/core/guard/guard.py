@@ -159,10 +159,10 @@ class Guard:
             is_new_vote = isinstance(decision, Accepted) and decision.advances
             if not is_new_vote:
                 return decision
-            after = record.advanced(request.hrs, request.sign_bytes, int(self._clocks.wall()))
+            advanced = record.advanced(request.hrs, request.sign_bytes, int(self._clocks.wall()))
             if record.is_unproven:
-                after = replace(after, is_unproven=False)  # This vote has passed the proof rule in `check_vote`.
-            self._write(after)
+                advanced = replace(advanced, is_unproven=False)  # This vote has passed the proof rule in `check_vote`.
+            self._write(advanced)
         except DiskError as error:
             return Refused(RefusedBecause.DISABLED, str(error))
         except (CmkmsError, GuardBugError):
@@ -513,11 +513,14 @@ class Guard:
             raise GuardInvariantError(
                 f"attempt to store a vote for another chain or height/round/step in guard {self.path} at {record.hrs}"
             )
-        if not (file.record.armed and record.armed):  # A vote leaves the guard armed, so the hot path skips this.
-            old = _phase_of(file.record)
-            new = _phase_of(record)
-            if old is not new and (old, new) not in PHASE_TRANSITIONS:
-                raise GuardInvariantError(f"invalid transition from {old.name} to {new.name} for guard {self.path}")
+        stays_armed = file.record.armed and record.armed
+        if not stays_armed:  # A vote leaves the guard armed, so the hot path skips this.
+            old_phase = _phase_of(file.record)
+            new_phase = _phase_of(record)
+            if old_phase is not new_phase and (old_phase, new_phase) not in PHASE_TRANSITIONS:
+                raise GuardInvariantError(
+                    f"invalid transition from {old_phase.name} to {new_phase.name} for guard {self.path}"
+                )
         started = self._clocks.monotonic()
         try:
             file.write(record)

@@ -89,14 +89,14 @@ def _read(descriptor: int) -> Mark | None:
 def _open(path: Path) -> int | None:
     """Open and lock the marker. Return None if that fails or another user owns it."""
     try:
-        file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     except OSError:
         return None
-    found = os.fstat(file)
+    status = os.fstat(descriptor)
     # Every user can create files in this directory, so someone else could have planted the marker.
-    if stat.S_ISREG(found.st_mode) and found.st_uid == os.geteuid():
+    if stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid():
         with suppress(OSError):
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return file
-    os.close(file)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return descriptor
+    os.close(descriptor)
     return None

@@ -151,7 +151,8 @@ class GuardFile:
                 raise LowersWatermarkError(
                     f"the guard's watermark is at {former.hrs} and cannot be lowered to {record.hrs}"
                 )
-            if former.hrs == record.hrs and record.sign_bytes not in {None, former.sign_bytes}:
+            stores_other_vote = record.sign_bytes not in {None, former.sign_bytes}
+            if former.hrs == record.hrs and stores_other_vote:
                 raise LowersWatermarkError(f"the guard holds a different vote at {former.hrs}, which would be lost")
         # A valid file holds two consecutive records, each in the slot that its sequence number selects.
         repeat = _repeated(record)
@@ -193,11 +194,11 @@ class GuardFile:
         """Validate a locked file, make its newest record durable and repair any damaged copy."""
         try:
             data = file.read(0, FILE_BYTES + 1)  # The extra byte reveals an oversized file.
-            found = survey(data)
+            contents = survey(data)
         except OSError as error:
             raise GuardCorruptError(f"cannot read the guard file {path}: {error}") from error
-        if found.corruption is not None or found.highest is None:
-            raise GuardCorruptError(f"the guard file {path} cannot be trusted: {found.corruption}")
+        if contents.corruption is not None or contents.highest is None:
+            raise GuardCorruptError(f"the guard file {path} cannot be trusted: {contents.corruption}")
         try:
             # A killed process may have left the newest record only in the page cache. It must reach the disk before the
             # next record overwrites the older slot, or a power failure in between could leave two records that are not
@@ -205,10 +206,10 @@ class GuardFile:
             file.sync()
         except OSError as error:
             raise DiskError(f"cannot write the guard file {path}: {error}") from error
-        opened = cls(path, file, found.highest, found.damage)
+        opened = cls(path, file, contents.highest, contents.damage)
         # The sync is not enough: after an earlier sync failed, the kernel may treat unwritten pages as clean.
         opened.write(_repeated(opened.record))
-        if found.damage:
+        if contents.damage:
             # Rewrite the other slot too, so that every copy is valid before the first response.
             opened.write(_repeated(opened.record))
         return opened

@@ -147,7 +147,7 @@ def encode_record(record: GuardRecord) -> bytes:
     return _pack(record, stored_allowed_height(record))
 
 
-def _pack(record: GuardRecord, allowed_height: int) -> bytes:
+def _pack(record: GuardRecord, raw_allowed_height: int) -> bytes:
     """Encode a record with the given raw value in its allowed height field."""
     chain_id = record.chain_id.encode()
     member_id = record.member_id.encode()
@@ -159,10 +159,10 @@ def _pack(record: GuardRecord, allowed_height: int) -> bytes:
         raise _too_large("replica ID", member_id_size, MAX_MEMBER_ID_BYTES)
     if (sign_bytes_size := len(sign_bytes)) > MAX_SIGN_BYTES:
         raise _too_large("sign-bytes", sign_bytes_size, MAX_SIGN_BYTES)
-    custody = 2 * record.custody.counter
+    raw_custody = 2 * record.custody.counter
     if record.custody.holder is Holder.TAKEN:
-        custody += 1
-    version = 2 if custody else 1  # Earlier releases can read only version 1.
+        raw_custody += 1
+    version = 2 if raw_custody else 1  # Earlier releases can read only version 1.
     flags = _ARMED if record.armed else 0
     if record.sign_bytes is None:
         flags |= _BLOCKED
@@ -182,8 +182,8 @@ def _pack(record: GuardRecord, allowed_height: int) -> bytes:
         record.hrs.height,
         record.hrs.round,
         record.hrs.step,
-        custody,
-        allowed_height,
+        raw_custody,
+        raw_allowed_height,
         record.accepted_at,
         sign_bytes_size,
         sign_bytes,
@@ -199,9 +199,9 @@ def decode_record(data: bytes) -> GuardRecord:
     (stored_checksum,) = _CRC.unpack_from(data, offset=_BODY_BYTES)
     if zlib.crc32(data[:_BODY_BYTES]) != stored_checksum:
         raise RecordDamagedError("checksum mismatch")
-    record, allowed_height = _unpack(data)
+    record, raw_allowed_height = _unpack(data)
     # Re-encode with the raw allowed height, because several raw values mean "unproven" (see `_STORED_UNPROVEN`).
-    if _pack(record, allowed_height) != data:
+    if _pack(record, raw_allowed_height) != data:
         raise RecordDamagedError("not in canonical form")
     return record
 
@@ -212,10 +212,10 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
         magic,
         version,
         flags,
-        chain_length,
-        chain_id,
-        member_length,
-        member_id,
+        chain_id_size,
+        padded_chain_id,
+        member_id_size,
+        padded_member_id,
         key_hash,
         file_id,
         roster_number,
@@ -224,38 +224,47 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
         height,
         round_,
         step,
-        custody,
-        allowed_height,
+        raw_custody,
+        raw_allowed_height,
         accepted_at,
-        bytes_length,
-        sign_bytes,
+        sign_bytes_size,
+        padded_sign_bytes,
     ) = _LAYOUT.unpack_from(data)
     if magic != _MAGIC:
         raise RecordDamagedError("not a guard record (wrong magic)")
     if version not in _VERSIONS:
         raise RecordDamagedError(f"record version {version}; this release reads up to version {_VERSIONS[-1]}")
-    counter, is_taken = divmod(custody, 2)
-    holder = Holder.from_flags(is_ours=allowed_height != _STORED_NOT_OURS, is_taken=bool(is_taken))
+    # The custody field is twice the counter, plus one if another signer has taken the key.
+    custody_counter, taken_bit = divmod(raw_custody, 2)
+    # The allowed height field is 0 for none, an actual height, or a larger value for "not ours" or "unproven".
+    is_actual_height = 0 < raw_allowed_height <= MAX_ALLOWED_HEIGHT
+    is_special_value = raw_allowed_height > MAX_ALLOWED_HEIGHT
+    is_ours = raw_allowed_height != _STORED_NOT_OURS
+    holder = Holder.from_flags(is_ours=is_ours, is_taken=bool(taken_bit))
+    is_unproven = is_special_value and holder is Holder.OURS
+    is_blocked = bool(flags & _BLOCKED)
     try:
         record = GuardRecord(
-            chain_id=KeyId(chain_id[:chain_length].decode()),
-            member_id=member_id[:member_length].decode(),
+            chain_id=KeyId(padded_chain_id[:chain_id_size].decode()),
+            member_id=padded_member_id[:member_id_size].decode(),
             key_hash=key_hash,
             file_id=file_id,
             roster_id=RosterId(roster_number, roster_hash),
             sequence=sequence,
             armed=bool(flags & _ARMED),
             hrs=HRS(height, round_, Step(step)),
-            sign_bytes=None if flags & _BLOCKED else sign_bytes[:bytes_length],
+            sign_bytes=None if is_blocked else padded_sign_bytes[:sign_bytes_size],
             accepted_at=accepted_at,
-            allowed_height=allowed_height if 0 < allowed_height <= MAX_ALLOWED_HEIGHT else None,
-            custody=Custody(counter, holder),
-            is_unproven=allowed_height > MAX_ALLOWED_HEIGHT and holder is Holder.OURS,
+            allowed_height=raw_allowed_height if is_actual_height else None,
+            custody=Custody(custody_counter, holder),
+            is_unproven=is_unproven,
         )
     except ValueError as error:
         raise RecordDamagedError(f"a field is out of range ({error})") from error
-    return record, allowed_height
+    return record, raw_allowed_height
 
 
-def _too_large(what: str, size: int, limit: int) -> RecordTooLargeError:
-    return RecordTooLargeError(f"the {what} field is {size} bytes long, but the guard's record allows at most {limit}")
+def _too_large(field_name: str, size: int, limit: int) -> RecordTooLargeError:
+    return RecordTooLargeError(
+        f"the {field_name} field is {size} bytes long, but the guard's record allows at most {limit}"
+    )

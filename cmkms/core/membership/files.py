@@ -49,16 +49,18 @@ def read_rosters(files: GuardLocation) -> tuple[MembershipProof, ...]:
     """Return the stored rosters, oldest first. Raises `OperatorError` if the file exists but is unreadable."""
     path = files.rosters_file
     try:
-        found = read_json_as(read_bounded(path, _MAX_ROSTERS_BYTES), _Rosters)
+        contents = read_json_as(read_bounded(path, _MAX_ROSTERS_BYTES), _Rosters)
     except FileNotFoundError:
         return ()
     except ValueError as error:
         raise OperatorError(
             f"cannot read {path} ({error}); restore it from this home's backup, or remove it"
         ) from error
-    if found.format != _FORMAT:
-        raise OperatorError(f"{path} has format {found.format}, but this release reads format {_FORMAT}; upgrade cmkms")
-    return found.rosters
+    if contents.format != _FORMAT:
+        raise OperatorError(
+            f"{path} has format {contents.format}, but this release reads format {_FORMAT}; upgrade cmkms"
+        )
+    return contents.rosters
 
 
 def store_rosters(files: GuardLocation, disk: Disk, new: tuple[MembershipProof, ...]) -> None:
@@ -186,13 +188,13 @@ def remove_promise_records(files: GuardLocation, keep: bytes = b"") -> None:
 
 def voted_for(files: GuardLocation) -> list[Roster]:
     """Return the rosters that a guard in this home has voted for, according to the remaining promise records."""
-    found: list[Roster] = []
+    rosters: list[Roster] = []
     for path in _promise_paths(files):
         with suppress(OperatorError, FileNotFoundError, ValueError):
             closed = unpack(_PROMISE, read_bounded(path, _MAX_PROMISE_BYTES))
             if closed.voted is not None:
-                found.append(closed.voted.choice.roster)
-    return found
+                rosters.append(closed.voted.choice.roster)
+    return rosters
 
 
 def _promise_paths(files: GuardLocation) -> list[Path]:

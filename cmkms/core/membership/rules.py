@@ -71,60 +71,62 @@ class Statement(Struct, frozen=True):
     is_replacement: bool = False
 
 
-def _overlap(members: int, first: int, second: int) -> int:
-    """Return the fewest members that a group of size `first` and a group of size `second` must have in common."""
-    return first + second - members
+def _min_overlap(roster_size: int, first_size: int, second_size: int) -> int:
+    """Return the fewest members that two groups of these sizes must have in common."""
+    return first_size + second_size - roster_size
 
 
-def max_false_statements(members: int, needed: int, responses: int) -> int:
+def max_false_statements(roster_size: int, quorum_size: int, responses: int) -> int:
     """Return how many statements among the `responses` can be false without affecting safety.
 
-    `needed` is the size of a signing quorum. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5.
+    `quorum_size` is that of a signing quorum. The result is 0 for 2-of-3 and 3-of-5, and 1 for 4-of-5.
     """
     # At least this many responses come from guards that accepted the last signed vote. The true ones among them must
     # outnumber the false ones.
-    accepting_guards = _overlap(members, needed, responses)
+    accepting_guards = _min_overlap(roster_size, quorum_size, responses)
     fewer_than_half = (accepting_guards - 1) // 2
     # Any two quorums must still have an honest member in common.
-    common_members = _overlap(members, needed, needed)
+    common_members = _min_overlap(roster_size, quorum_size, quorum_size)
     return min(fewer_than_half, common_members - 1)
 
 
-def assumed_false_statements(members: int, needed: int, responses: int) -> int:
+def assumed_false_statements(roster_size: int, quorum_size: int, responses: int) -> int:
     """Return how many of the `responses` the starting watermark must assume to be false.
 
     This is at least one if any two signing quorums overlap in more than one member, even while another guard is lost
-    and fewer than `needed` can respond.
+    and fewer than `quorum_size` can respond.
     """
-    tolerated = max_false_statements(members, needed, responses)
-    withstands_malicious_member = _overlap(members, needed, needed) > 1
+    tolerated = max_false_statements(roster_size, quorum_size, responses)
+    withstands_malicious_member = _min_overlap(roster_size, quorum_size, quorum_size) > 1
     return max(tolerated, 1 if withstands_malicious_member else 0)
 
 
-def starting_watermark(members: int, needed: int, reported: Iterable[Watermark], signed: HRS = NEVER) -> Watermark:
+def starting_watermark(
+    roster_size: int, quorum_size: int, reported: Iterable[Watermark], highest_signed: HRS = NEVER
+) -> Watermark:
     """Return the watermark at which the next roster starts: the highest vote that may have been signed.
 
-    A signed vote was accepted by `needed` guards, so some of the reports must confirm it, either by holding it or by
-    having moved past it. For example, if three of five guards accept each vote and four report, the silent guard may be
-    among the three, so a vote with fewer than two confirmations cannot have been signed.
+    A signed vote was accepted by `quorum_size` guards, so some of the reports must confirm it, either by storing it or
+    by having moved past it. For example, if three of five guards accept each vote and four report, the silent guard may
+    be among the three, so a vote with fewer than two confirmations cannot have been signed.
 
     Args:
-        members: The size of the outgoing roster.
-        needed: The size of its signing quorum.
+        roster_size: The size of the outgoing roster.
+        quorum_size: The size of its signing quorum.
         reported: The watermarks from a quorum of closed guards, excluding replacements for lost ones.
-        signed: The highest HRS for which the leader has presented a signature.
+        highest_signed: The highest HRS for which the leader has presented a signature.
 
     Raises:
         RosterError: If the result would rest on one guard that is too far ahead of all other evidence.
     """
     watermarks = sorted(reported, key=lambda watermark: watermark.hrs, reverse=True)
     responses = len(watermarks)
-    accepting_guards = _overlap(members, needed, responses)
-    false_statements = assumed_false_statements(members, needed, responses)
+    accepting_guards = _min_overlap(roster_size, quorum_size, responses)
+    false_statements = assumed_false_statements(roster_size, quorum_size, responses)
     confirmations = max(1, accepting_guards - false_statements)
     if confirmations == 1 and responses > 1:
         # The highest report alone decides the result, so compare it with the second highest.
-        others_height = max(watermarks[1].hrs.height, signed.height)
+        others_height = max(watermarks[1].hrs.height, highest_signed.height)
         _check_lead(watermarks[0].hrs.height, others_height)
     # The reports are in descending order, so this is the highest HRS that `confirmations` of them have reached.
     highest_confirmed = watermarks[confirmations - 1].hrs
@@ -142,26 +144,26 @@ def _check_lead(height: int, others_height: int) -> None:
 
 def _watermark_at(hrs: HRS, reported: list[Watermark], confirmations: int) -> Watermark:
     """Return a watermark that rules out a conflict with any vote at `hrs` that has enough confirmations."""
-    above = [watermark for watermark in reported if watermark.hrs > hrs]
-    votes = Counter(watermark.sign_bytes for watermark in reported if watermark.hrs == hrs)
-    blocked = votes.pop(None, 0)  # A blocked watermark has no sign-bytes.
+    reports_above = [watermark for watermark in reported if watermark.hrs > hrs]
+    reports_by_vote = Counter(watermark.sign_bytes for watermark in reported if watermark.hrs == hrs)
+    blocked_reports = reports_by_vote.pop(None, 0)  # A blocked watermark has no sign-bytes.
     # A guard that is above this HRS or blocked at it may have accepted any vote here, so it confirms all of them.
-    wildcards = len(above) + blocked
-    candidates = [sign_bytes for sign_bytes, count in votes.items() if count + wildcards >= confirmations]
-    if wildcards >= confirmations or len(candidates) > 1:
+    wildcards = len(reports_above) + blocked_reports
+    maybe_signed = [sign_bytes for sign_bytes, count in reports_by_vote.items() if count + wildcards >= confirmations]
+    if wildcards >= confirmations or len(maybe_signed) > 1:
         return Watermark(hrs)  # We cannot tell which vote was signed, so block the HRS.
-    if candidates:
-        return Watermark(hrs, candidates[0])
+    if maybe_signed:
+        return Watermark(hrs, maybe_signed[0])
     return Watermark(just_below(hrs))  # Nothing was signed at this HRS, so leave it open.
 
 
 def derive_successor(
-    roster: Roster, ballot: int, statements: Iterable[Statement], plan: Plan, signed: HRS = NEVER
+    roster: Roster, ballot: int, statements: Iterable[Statement], plan: Plan, highest_signed: HRS = NEVER
 ) -> Roster:
     """Return the only successor of `roster` that a leader may propose in `ballot`, given the members' statements.
 
     As in Paxos, a roster that was voted for in an earlier ballot takes precedence over the leader's `plan`. For
-    `signed`, see `starting_watermark`. Raises `RosterError` if the statements do not justify a proposal.
+    `highest_signed`, see `starting_watermark`. Raises `RosterError` if the statements do not justify a proposal.
     """
     promises = _quorum_of_promises(roster, ballot, statements)
     binding = binding_roster(promises.values())
@@ -179,7 +181,7 @@ def derive_successor(
         previous=roster.id.hash,
         members=plan.members,
         needed=plan.needed,
-        begins=_successor_watermark(roster, promises.values(), plan, signed),
+        begins=_successor_watermark(roster, promises.values(), plan, highest_signed),
         epoch=plan.epoch,
         lowered=plan.lowers_to is not None,
     )
@@ -205,7 +207,7 @@ def _quorum_of_promises(roster: Roster, ballot: int, statements: Iterable[Statem
     return promises
 
 
-def _successor_watermark(roster: Roster, promises: Collection[Statement], plan: Plan, signed: HRS) -> Watermark:
+def _successor_watermark(roster: Roster, promises: Collection[Statement], plan: Plan, highest_signed: HRS) -> Watermark:
     """Return the watermark at which `plan` starts if it succeeds `roster`."""
     if plan.lowers_to is not None:
         return Watermark(plan.lowers_to)
@@ -219,7 +221,7 @@ def _successor_watermark(roster: Roster, promises: Collection[Statement], plan: 
         from_staying = [promise.watermark for promise in promises if promise.member_id in staying]
         if len(from_staying) >= roster.needed:
             reported = from_staying
-    return starting_watermark(len(roster.member_ids), roster.min_quorum, reported, signed)
+    return starting_watermark(len(roster.member_ids), roster.min_quorum, reported, highest_signed)
 
 
 def binding_roster(statements: Iterable[Statement]) -> Roster | None:
@@ -227,11 +229,11 @@ def binding_roster(statements: Iterable[Statement]) -> Roster | None:
 
     This is the roster that was voted for in the highest ballot.
     """
-    newest = max(_last_votes(statements), key=lambda vote: vote.ballot, default=None)
+    newest_vote = max(_last_votes(statements), key=lambda vote: vote.ballot, default=None)
     # Members may have voted for different rosters in the legacy ballot. `_check_legacy_changes` handles those votes.
-    if newest is None or newest.ballot <= LEGACY_BALLOT:
+    if newest_vote is None or newest_vote.ballot <= LEGACY_BALLOT:
         return None
-    return newest.roster
+    return newest_vote.roster
 
 
 def _last_votes(statements: Iterable[Statement]) -> list[Choice]:
@@ -243,9 +245,9 @@ def _check_legacy_changes(roster: Roster, promises: Collection[Statement], plan:
     # The caller found no binding roster, so none of these votes is newer than `LEGACY_BALLOT`.
     adoptions = Counter(_legacy_fields(plan_of(vote.roster)) for vote in _last_votes(promises))
     # Such a change took effect once a majority had adopted it, and any silent member may have done so.
-    silent = len(roster.member_ids) - len(promises)
+    silent_members = len(roster.member_ids) - len(promises)
     quorum = majority(len(roster.members))
-    maybe_in_effect = [change for change, count in adoptions.items() if count + silent >= quorum]
+    maybe_in_effect = [change for change, count in adoptions.items() if count + silent_members >= quorum]
     if not maybe_in_effect:
         return
     if len(maybe_in_effect) > 1:

@@ -35,7 +35,7 @@ def keys_by_chain(keys: Iterable[KeyId]) -> dict[ChainId, list[KeyId]]:
     grouped: dict[ChainId, list[KeyId]] = {}
     for key in keys:
         grouped.setdefault(chain_of(key), []).append(key)
-    return {chain: sorted(found, key=number_of) for chain, found in grouped.items()}
+    return {chain: sorted(key_ids, key=number_of) for chain, key_ids in grouped.items()}
 
 
 @_cached

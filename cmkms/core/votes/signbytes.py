@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import struct
 from functools import lru_cache
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -39,8 +40,8 @@ from cmkms.core.votes.wire import (
     varint_field,
 )
 
-_MAX_UINT32 = 0xFFFF_FFFF
-_SIGN_BIT_64 = 1 << 63
+_MAX_UINT32: Final = 0xFFFF_FFFF
+_SIGN_BIT_64: Final = 1 << 63
 
 _sfixed64 = struct.Struct("<q")
 
@@ -53,14 +54,14 @@ class _Layout(Struct, frozen=True):
     chain_id: int
 
 
-_VOTE = _Layout(block_id=4, timestamp=5, chain_id=6)
-_PROPOSAL = _Layout(block_id=5, timestamp=6, chain_id=7)
-_TYPE = 1
-_HEIGHT = 2
-_ROUND = 3
-_POL_ROUND = 4  # proposals only
-_TYPE_TAG = _TYPE << 3 | WireType.VARINT
-_FIXED64 = int(WireType.FIXED64)
+_VOTE: Final = _Layout(block_id=4, timestamp=5, chain_id=6)
+_PROPOSAL: Final = _Layout(block_id=5, timestamp=6, chain_id=7)
+_TYPE: Final = 1
+_HEIGHT: Final = 2
+_ROUND: Final = 3
+_POL_ROUND: Final = 4  # proposals only
+_TYPE_TAG: Final = _TYPE << 3 | WireType.VARINT
+_FIXED64: Final = int(WireType.FIXED64)
 
 
 class CanonicalMessage(Struct, frozen=True):

@@ -6,25 +6,26 @@ Nothing here decides whether they may be signed.
 from __future__ import annotations
 
 from enum import IntEnum, unique
+from typing import Final
 
 from msgspec import Struct
 
-HASH_BYTES = 32
+HASH_BYTES: Final = 32
 """The size of a SHA-256 hash.
 
 CometBFT rejects any other nonzero length (`BlockID.ValidateBasic` in `types/block.go`).
 """
 
-MIN_SECONDS = -62_135_596_800
+MIN_SECONDS: Final = -62_135_596_800
 """0001-01-01T00:00:00Z, the earliest time that `google.protobuf.Timestamp` and gogoproto's `stdtime` allow."""
 
-MAX_SECONDS = 253_402_300_799
+MAX_SECONDS: Final = 253_402_300_799
 """9999-12-31T23:59:59Z, the latest time that `google.protobuf.Timestamp` and gogoproto's `stdtime` allow."""
 
-MAX_NANOS = 999_999_999
+MAX_NANOS: Final = 999_999_999
 """The largest `nanos` value. Nanoseconds always count forward from the second, even before 1970."""
 
-NO_POL_ROUND = -1
+NO_POL_ROUND: Final = -1
 """The `pol_round` of a proposal without an earlier proof of lock."""
 
 
@@ -45,7 +46,7 @@ class PartSetHeader(Struct, frozen=True):
     hash: bytes = b""
 
 
-_NO_PARTS = PartSetHeader()
+_NO_PARTS: Final = PartSetHeader()
 
 
 class BlockID(Struct, frozen=True):
@@ -61,7 +62,7 @@ class BlockID(Struct, frozen=True):
         return not self.hash and not parts.total and not parts.hash
 
 
-NIL_BLOCK = BlockID()
+NIL_BLOCK: Final = BlockID()
 
 
 class Timestamp(Struct, frozen=True):
@@ -71,7 +72,7 @@ class Timestamp(Struct, frozen=True):
     nanos: int
 
 
-GO_ZERO_TIME = Timestamp(MIN_SECONDS, 0)
+GO_ZERO_TIME: Final = Timestamp(MIN_SECONDS, 0)
 """Go's `time.Time{}`. An absent timestamp decodes to this, whereas a present but empty one decodes to 1970."""
 
 

@@ -10,20 +10,21 @@ from __future__ import annotations
 
 from enum import IntEnum, unique
 from functools import lru_cache
+from typing import Final
 
 from cmkms.core.votes.errors import WireFormatError
 from cmkms.core.votes.values import BlockID, Timestamp
 
-MAX_UVARINT_BYTES = 10
+MAX_UVARINT_BYTES: Final = 10
 """Enough for 64 bits at seven per byte. Go's `binary.ReadUvarint` and all protobuf decoders use this limit."""
 
-UINT64_MASK = 0xFFFF_FFFF_FFFF_FFFF
+UINT64_MASK: Final = 0xFFFF_FFFF_FFFF_FFFF
 
-_CONTINUED = 0x80
-ONE_BYTE = tuple(bytes([value]) for value in range(_CONTINUED))
+_CONTINUED: Final = 0x80
+ONE_BYTE: Final = tuple(bytes([value]) for value in range(_CONTINUED))
 """The varint encodings of 0 to 127, which include the tags of fields 1 to 15."""
-_ONE_BYTE_FIELDS = 15
-_CONTINUED_BYTE = tuple(bytes([value | _CONTINUED]) for value in range(_CONTINUED))
+_ONE_BYTE_FIELDS: Final = 15
+_CONTINUED_BYTE: Final = tuple(bytes([value | _CONTINUED]) for value in range(_CONTINUED))
 """The encodings of seven bits that are not the last of their varint."""
 
 
@@ -38,7 +39,7 @@ class WireType(IntEnum):
 
 
 # Enum member lookup is slow on Python 3.11, so the signing hot path uses module constants, here and elsewhere.
-_CHUNK = WireType.CHUNK
+_CHUNK: Final = WireType.CHUNK
 
 
 def encode_uvarint(value: int) -> bytes:
@@ -107,7 +108,8 @@ class WireReader:
         """Read a varint of at most 64 bits. Like Go, accept encodings that are longer than necessary."""
         data = self._data
         position = self._position
-        value = shift = 0
+        value = 0
+        shift = 0
         try:
             while (byte := data[position]) >= _CONTINUED:
                 value |= (byte & 0x7F) << shift

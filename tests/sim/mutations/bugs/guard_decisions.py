@@ -72,7 +72,7 @@ def overwrite_another_block(product):
     decided_otherwise(product, another)
 
 
-@seeds("HELD applies only if just the timestamp differs, which the leader verifies")
+@seeds("STORED applies only if just the timestamp differs, which the leader verifies")
 def adopt_a_conflicting_block(product):
     """Votes for different blocks are treated as differing only in their timestamps."""
 

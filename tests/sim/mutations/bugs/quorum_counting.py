@@ -121,8 +121,8 @@ def count_one_peer_twice(product):
 
 
 @seeds(EXACTLY)
-def ignore_held(product):
-    """HELD is counted as ACCEPTED."""
+def ignore_stored(product):
+    """STORED is counted as ACCEPTED."""
     take = MajorityQuorum._handle_answer
 
     def obliging(quorum, member, answer):

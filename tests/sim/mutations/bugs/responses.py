@@ -45,7 +45,7 @@ def share_an_extension(product):
     product.setattr(UnsharedKey, "sign_extension", shared)
 
 
-@seeds("after HELD, the stored timestamp is signed and returned")
+@seeds("after STORED, the stored timestamp is signed and returned")
 def sign_what_was_asked(product):
     """The requested bytes are signed instead of the bytes that the guards granted."""
 

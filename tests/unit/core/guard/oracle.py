@@ -58,11 +58,11 @@ class Oracle:
         self.last = asked
 
     def _same(self, asked):
-        held = self.last
-        if held is None:
+        stored = self.last
+        if stored is None:
             return "BLOCKED"  # "no SignBytes found"
-        if asked == held:
+        if asked == stored:
             return "ACCEPTED"
-        if asked._replace(time=held.time) == held:
-            return "HELD"
+        if asked._replace(time=stored.time) == stored:
+            return "STORED"
         return "CONFLICT"

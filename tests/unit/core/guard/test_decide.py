@@ -38,7 +38,7 @@ def asked_bytes(asked):
 
 
 def name_of(decision):
-    return "HELD" if isinstance(decision, TimestampDiffers) else type(decision).__name__.upper()
+    return "STORED" if isinstance(decision, TimestampDiffers) else type(decision).__name__.upper()
 
 
 class TestDecisionTable:
@@ -186,10 +186,10 @@ class TestAgainstOracle:
 
     def test_guard_matches_oracle_for_every_state_and_request(self):
         """A guard's only state is its last record, so checking all pairs also covers longer sequences."""
-        for held in WORLD:
+        for stored in WORLD:
             for asked in WORLD:
-                step(record(REQUESTS[held].hrs, BYTES[held]), Oracle(held.point, held), asked)
-                step(record(REQUESTS[held].hrs, None), Oracle(held.point, None), asked)
+                step(record(REQUESTS[stored].hrs, BYTES[stored]), Oracle(stored.point, stored), asked)
+                step(record(REQUESTS[stored].hrs, None), Oracle(stored.point, None), asked)
 
 
 def test_rotated_key_signs_only_for_its_own_chain():

@@ -229,9 +229,9 @@ class TestOtherGuards:
         scene = Scene(MAYBE_RESTORED).peer("b", ASKED, self.OTHER).peer("c", LAST)
         assert (scene.check().because, scene.check(NEXT)) == (RefusedBecause.NOT_READY, Watermark(ASKED))
 
-    @pytest.mark.parametrize("held", [(ONE, OTHER), (None, None)])
-    def test_hrs_without_a_single_vote_is_blocked(self, held):
-        assert Scene(MAYBE_RESTORED).peer("b", ASKED, held[0]).peer("c", ASKED, held[1]).tick().raised == Watermark(
+    @pytest.mark.parametrize("stored", [(ONE, OTHER), (None, None)])
+    def test_hrs_without_a_single_vote_is_blocked(self, stored):
+        assert Scene(MAYBE_RESTORED).peer("b", ASKED, stored[0]).peer("c", ASKED, stored[1]).tick().raised == Watermark(
             ASKED
         )
 

@@ -26,8 +26,8 @@ ACD = Plan(members("acd"), 2)
 NEW_EPOCH = b"a new dealing"
 
 
-def at(height, held=None, step=3):
-    return Watermark(hrs(height, 0, step), held)
+def at(height, stored=None, step=3):
+    return Watermark(hrs(height, 0, step), stored)
 
 
 def stated(ballot=2, **watermarks):
@@ -126,7 +126,7 @@ class TestInitialWatermark:
         far = at(7 + MAX_HEIGHT_LEAD, b"y")
         with pytest.raises(RosterError, match="bring one more replica online"):
             starting_watermark(3, 2, [at(6, b"x"), far])
-        assert starting_watermark(3, 2, [at(6, b"x"), far], signed=hrs(7)) == far
+        assert starting_watermark(3, 2, [at(6, b"x"), far], highest_signed=hrs(7)) == far
         assert starting_watermark(3, 2, [at(6, b"x"), far, at(6, b"x")]) == at(6, b"x")
 
     def test_standalone_replica_starts_at_its_watermark(self):
