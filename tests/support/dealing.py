@@ -21,4 +21,4 @@ def run(plan, epochs=None, tamper=lambda _sender, _to, data: data):
                 wire.append(data)
                 for _ in range(2):  # messages may be delivered more than once
                     sessions[to].receive(sender, tamper(sender, to, data))
-    return {name: session.outcome for name, session in sessions.items()}
+    return {name: session.result for name, session in sessions.items()}

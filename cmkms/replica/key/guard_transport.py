@@ -119,7 +119,7 @@ class GuardTransport:
     def answered(self, member: str, identity: bytes, answer: Answered | Peeked | Cosigned) -> None:
         """Pass a guard's response to the quorum. The connection has authenticated `member` and `identity`."""
         if isinstance(answer, Cosigned):
-            guard_response = None if self._shared is None else self._shared.take(member, answer)
+            guard_response = None if self._shared is None else self._shared.handle_response(member, answer)
         else:
             guard_response = answer
         if self.quorum is not None and guard_response is not None:

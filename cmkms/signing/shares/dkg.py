@@ -227,7 +227,7 @@ class DealingSession:
     def __init__(self, group: Group, plan: DealingPlan, me: str, old: Epoch | None = None) -> None:
         self.plan = plan
         self.id = plan.session
-        self.outcome: Made | Failed | None = None
+        self.result: Made | Failed | None = None
         self.outbox: dict[str, list[bytes]] = {}
         """All messages for each of the other parties, in order."""
         self.has_dealt = False
@@ -259,7 +259,7 @@ class DealingSession:
         return sorted(boxes or deals or {*self._index} - {*self._dealt})
 
     def receive(self, sender: str, data: bytes) -> None:
-        if sender not in self._parties or self.outcome is not None:
+        if sender not in self._parties or self.result is not None:
             return
         try:
             message = _MESSAGES.unpack(data)
@@ -273,7 +273,7 @@ class DealingSession:
             self._blame(sender, "it sent a message that its role does not allow")
 
     def _handle(self, sender: str, message: _Message) -> None:
-        if self.outcome is not None:
+        if self.result is not None:
             return
         match message:
             case _Box():
@@ -418,7 +418,7 @@ class DealingSession:
         self._send(self._parties, _Blame(culprit, reason))
 
     def _end(self, result: Made | Failed) -> None:
-        self.outcome = result
+        self.result = result
         self._coefficients = []
         self._epoch = None
         self._box = None

@@ -165,7 +165,7 @@ class SharedKey(SigningKey):
             return Cosign(_NO_ATTEMPT, epoch.number, signatories=(), extension=None, about=message)
         return message
 
-    def take(self, member: str, answer: Cosigned) -> Answered | Peeked | None:
+    def handle_response(self, member: str, answer: Cosigned) -> Answered | Peeked | None:
         """Process a guard's shares and commitments, and return the response that is meant for the quorum."""
         self._restocking.discard(member)
         self._stock.add(member, answer.commitments)

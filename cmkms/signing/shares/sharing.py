@@ -176,7 +176,7 @@ class Sharing(DealingPolicy):
 
     @property
     def under_way(self) -> bool:
-        return self._session is not None and self._session.outcome is None
+        return self._session is not None and self._session.result is None
 
     def lacks(self, member: str) -> bool:
         """Return True if a replica has no share of the current epoch."""
@@ -557,9 +557,9 @@ class Sharing(DealingPolicy):
             for data in outbox[sent_from_outbox:]:
                 self._send(member, SessionMessage(session.id, data))
             self._sent[member] = 1 + len(outbox)
-        if session.outcome is not None and self._times_out_at:
+        if session.result is not None and self._times_out_at:
             self._times_out_at = 0.0
-            self._finish(session.outcome)
+            self._finish(session.result)
 
     def _report_dealing(self, plan: DealingPlan) -> None:
         starter = self._origin.replica

@@ -168,7 +168,7 @@ class TestDealing:
             message = dkg._MESSAGES.unpack(sessions["b"].outbox["a"][step])
             forged = put(message, invalid(group, get(message, sessions["a"]))[number])
             sessions["a"].receive("b", dkg._MESSAGES.write(forged))
-            assert sessions["a"].outcome == Failed("b", NOT_A_SCALAR if is_scalar else NOT_AN_ELEMENT, "a")
+            assert sessions["a"].result == Failed("b", NOT_A_SCALAR if is_scalar else NOT_AN_ELEMENT, "a")
 
     @each_group
     def test_dealer_that_deals_itself_zero_is_blamed(self, group):
@@ -180,7 +180,7 @@ class TestDealing:
         deliver(sessions, 0)
         sessions["a"].receive("b", sessions["b"].outbox["a"][DEAL])
         sessions["a"].receive("c", sessions["c"].outbox["a"][DEAL])
-        assert sessions["a"].outcome == Failed("c", NOT_AN_ELEMENT, "a")
+        assert sessions["a"].result == Failed("c", NOT_AN_ELEMENT, "a")
 
     @each_group
     def test_last_dealer_cannot_make_the_identity_its_public_share(self, group):
@@ -193,7 +193,7 @@ class TestDealing:
         deliver(sessions, 0)
         for dealer in "bc":
             sessions["a"].receive(dealer, sessions[dealer].outbox["a"][DEAL])
-        assert sessions["a"].outcome == Failed("", "the new shares do not belong to this key", "a")
+        assert sessions["a"].result == Failed("", "the new shares do not belong to this key", "a")
 
     def test_plan_with_invalid_point_is_refused(self, tmp_path):
         sharing = SharingCluster(tmp_path, "abc").up().live["a"]

@@ -92,7 +92,7 @@ def test_invalid_plan_is_rejected():
     member = DealingSession(ED25519, leaver.plan, "b", OLD["b"])
     leaver.receive("b", member.outbox["a"][0])
     member.receive("a", member.outbox["a"][0])
-    assert (member.outcome.who, member.outcome.by) == ("a", "b")
+    assert (member.result.who, member.result.by) == ("a", "b")
 
 
 @pytest.mark.parametrize(
