@@ -67,7 +67,7 @@ _UsageError: Final[Any] = typer.BadParameter.__base__
 _TRANSIENT_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EFBIG})
 """Disk errors that may clear up without operator action."""
 
-_READ_ONLY: Final = frozenset({"status", "history", "explain"})
+_READ_ONLY_COMMANDS: Final = frozenset({"status", "history", "explain"})
 _DASH: Final = re.compile("^[\u2010-\u2015\u2212]{1,2}(?=[a-z][a-z-]+(?:=|$))")
 """Matches the typographic dashes that web pages and editors substitute for a flag's leading `--`."""
 
@@ -104,7 +104,7 @@ docs/INSTALL.md#tmkms for the full tmkms mapping.
 _ALIASES: Final = {"--version": "version", "-V": "version", "help": "--help"}
 """Alternative spellings of `version` and `--help`."""
 
-_OPTIONAL: Final = frozenset({"kms-server", "kms-client"})
+_SECRETS_COMMANDS: Final = frozenset({"kms-server", "kms-client"})
 """Commands that need the optional `cmkms[secrets]` dependencies."""
 
 
@@ -118,7 +118,7 @@ class _Commands(SectionedGroup):
         except OSError as error:
             if (translated := _translate_os_error(error)) is None:
                 raise
-            _report(str(translated))
+            _print_error(str(translated))
             sys.exit(EXIT_FAILED if error.errno in _TRANSIENT_ERRORS else EXIT_OPERATOR)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -130,7 +130,7 @@ class _Commands(SectionedGroup):
         """Look up and load a subcommand, raising OperatorError with a suggestion for common mistakes."""
         from cmkms.common.systemd import CriticalStream, is_journal  # noqa: PLC0415 - `--help` does not need it
 
-        _refuse_foreign(args)
+        _reject_foreign_command(args)
         if args[0] not in _COMMANDS and (commands := _commands_named(args[0])):
             raise OperatorError(f"no such command '{args[0]}'; did you mean {' or '.join(commands)}?")
         name, _, rest = super().resolve_command(ctx, args)
@@ -140,7 +140,7 @@ class _Commands(SectionedGroup):
             # The log bypasses `sys.stderr`, which carries only what ends a service: an error or a traceback.
             sys.stderr = CriticalStream(sys.stderr.buffer, "utf-8", "backslashreplace", line_buffering=True)
         command = _load(name)
-        return name, command, _normalize(command, rest)
+        return name, command, _normalize_arguments(command, rest)
 
     def invoke(self, ctx: Any) -> Any:
         """Run the subcommand and report expected errors.
@@ -153,7 +153,7 @@ class _Commands(SectionedGroup):
             with _short_usage_errors(), closing(CONNECTIONS):
                 return super().invoke(ctx)
         except BrokenPipeError:
-            if ctx.invoked_subcommand not in _READ_ONLY:
+            if ctx.invoked_subcommand not in _READ_ONLY_COMMANDS:
                 raise  # The command may have been interrupted before it did its work.
             # The reader closed the pipe, as in `cmkms status | grep -q`, which is not a failure.
             os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
@@ -161,7 +161,7 @@ class _Commands(SectionedGroup):
         except BrokenInvariantError:
             raise
         except CmkmsError as error:
-            _report(str(error))
+            _print_error(str(error))
             raise typer.Exit(_exit_code(error)) from None
 
 
@@ -206,7 +206,7 @@ def _plain_switch(match: re.Match[str]) -> str:
     return f"{dashes}{name}" if true_value else f"{dashes}no-{name}"
 
 
-def _report(message: str) -> None:
+def _print_error(message: str) -> None:
     """Print an error, redacting any argument that looks like a key."""
     for word in filter(is_key, sys.argv[1:]):
         message = message.replace(word, REDACTED)
@@ -218,7 +218,7 @@ def _report(message: str) -> None:
 
 def _commands_named(word: str) -> list[str]:
     """Return the current full name of every subcommand called `word`, for use in a suggestion."""
-    groups = {name: getattr(_load(name), "commands", {}) for name in _COMMANDS if name not in _OPTIONAL}
+    groups = {name: getattr(_load(name), "commands", {}) for name in _COMMANDS if name not in _SECRETS_COMMANDS}
     full_names = [f"{name} {word}" for name, subcommands in groups.items() if word in subcommands]
     return [f"cmkms {RENAMED_COMMANDS.get(name, name)}" for name in full_names]
 
@@ -234,7 +234,7 @@ def _resolve_alias(words: list[str]) -> list[str]:
     return [first, *rest]
 
 
-def _refuse_foreign(words: list[str]) -> None:
+def _reject_foreign_command(words: list[str]) -> None:
     """Raise OperatorError, with the cmkms equivalent, if the words are another tool's command."""
     for foreign_words, (program, equivalent) in _FOREIGN_COMMANDS.items():
         if words[0] == foreign_words[0] and set(foreign_words) <= set(words):
@@ -243,7 +243,7 @@ def _refuse_foreign(words: list[str]) -> None:
             )
 
 
-def _normalize(command: Any, words: list[str]) -> list[str]:
+def _normalize_arguments(command: Any, words: list[str]) -> list[str]:
     """Rewrite `help`, and the syntax of earlier releases, into arguments that `command` accepts."""
     subcommands = getattr(command, "commands", None)
     if subcommands is None:
@@ -251,8 +251,8 @@ def _normalize(command: Any, words: list[str]) -> list[str]:
     if not (words := _resolve_alias(words)):
         return words
     if words[0] in subcommands:
-        return words[:1] + _normalize(subcommands[words[0]], words[1:])
-    _refuse_foreign(words)
+        return words[:1] + _normalize_arguments(subcommands[words[0]], words[1:])
+    _reject_foreign_command(words)
     if words[0] in _COMMANDS:
         raise OperatorError(f"no such command '{command.name} {words[0]}'; did you mean cmkms {words[0]}?")
     return words
@@ -266,7 +266,7 @@ def _load(name: str) -> Any:
     try:
         implementation = getattr(import_module(f"cmkms.cli.{module}"), attribute)
     except ModuleNotFoundError as error:
-        if name not in _OPTIONAL:
+        if name not in _SECRETS_COMMANDS:
             raise
         return _missing_packages_command(name, f"{error.name} is not installed; run pip install 'cmkms[secrets]'")
     parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)

@@ -38,10 +38,10 @@ class Deadline:
     """The time limit for a whole command, not counting the time that the operator takes to answer its prompts."""
 
     def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
+        self._timeout_seconds = seconds
         self._expires_at = CommandClock.now() + seconds
-        self._reported = ""
-        self._report_at = CommandClock.now() + REPORT_AFTER_SECONDS
+        self._last_report = ""
+        self._next_report_at = CommandClock.now() + REPORT_AFTER_SECONDS
 
     @property
     def remaining(self) -> float:
@@ -69,12 +69,12 @@ class Deadline:
                 except WaitAbortedError:
                     raise
                 except _CutShortError as error:
-                    reason = reason or str(error)  # A complete attempt gave a better reason.
+                    reason = reason or str(error)  # Prefer the reason from an earlier, complete attempt.
                 except UnavailableError as error:
                     reason = str(error)
                 if not self.remaining:
                     advice = f". {on_timeout}" if on_timeout else ""
-                    raise UnavailableError(f"timed out after {self._seconds:g} s: {reason}{advice}")
+                    raise UnavailableError(f"timed out after {self._timeout_seconds:g} s: {reason}{advice}")
                 if CommandClock.now() >= quiet_until:
                     self._report(reason)
                 # Polling hundreds of chains keeps the replica busy, so leave it as much time again for signing.
@@ -84,7 +84,7 @@ class Deadline:
             typer.echo(f"\n{on_timeout}", err=True)
             raise
 
-    def each_chain(self, chains: Sequence[_Item], doing: str) -> Iterator[_Item]:
+    def each_chain(self, chains: Sequence[_Item], progress_verb: str) -> Iterator[_Item]:
         """Yield at least the first chain, and report the progress if the rest take long. Use it within `wait_for`.
 
         Raises:
@@ -92,8 +92,8 @@ class Deadline:
         """
         quiet_until = CommandClock.now() + REPORT_AFTER_SECONDS
         for index, chain in enumerate(chains):
-            progress = f"{doing} chain {index + 1} of {len(chains)}"
-            has_expired = self._seconds != 0 and not self.remaining
+            progress = f"{progress_verb} chain {index + 1} of {len(chains)}"
+            has_expired = self._timeout_seconds != 0 and not self.remaining
             if index > 0 and has_expired:
                 raise _CutShortError(progress)
             if CommandClock.now() >= quiet_until:
@@ -101,7 +101,7 @@ class Deadline:
             yield chain
 
     def _report(self, text: str) -> None:
-        if text != self._reported and CommandClock.now() >= self._report_at:
+        if text != self._last_report and CommandClock.now() >= self._next_report_at:
             typer.echo(printable(text), err=True)
-            self._reported = text
-            self._report_at = CommandClock.now() + REPORT_AFTER_SECONDS
+            self._last_report = text
+            self._next_report_at = CommandClock.now() + REPORT_AFTER_SECONDS

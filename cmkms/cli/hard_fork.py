@@ -34,9 +34,9 @@ class HardFork:
         self._config = config
         self._home = config.home
         self._stores = KeyStores(config.home.path, config.key_stores)
-        self._marker = read_key_marker(config.home, old.id)
+        self._shares_marker = read_key_marker(config.home, old.id)
         self.old = old
-        self._new = new
+        self._new_id = new
 
     @classmethod
     def find(cls, config: NodeConfig, new: KeyId, nodes: Collection[ValidatorAddress]) -> HardFork | None:
@@ -59,8 +59,8 @@ class HardFork:
     def key(self) -> KeyReference:
         """The new chain's key. A file is copied, because it may be bound to its chain or be deleted with it."""
         old = self.old.key
-        new_file = str(self._home.chain_key_file(self._new))
-        if self._marker is not None:
+        new_file = str(self._home.chain_key_file(self._new_id))
+        if self._shares_marker is not None:
             return KeyReference(FILE, new_file)
         return old if old.path is None else KeyReference(old.store, new_file, old.pub_key)
 
@@ -68,7 +68,7 @@ class HardFork:
         """Raise `OperatorError` for another key, which suggests a mistyped address rather than a fork."""
         if pub_key != public_key_of(self._config, self.old):
             raise OperatorError(
-                f"chains {self.old.chain_id} and {self._new} would share the validator address, but not the key. "
+                f"chains {self.old.chain_id} and {self._new_id} would share the validator address, but not the key. "
                 "Correct --validator-addr or, to prepare a hard fork, omit --key and --generate-key"
             )
 
@@ -76,19 +76,19 @@ class HardFork:
         """Copy the key or this host's share of it. This is safe to repeat. May raise `CmkmsError`."""
         self._require_no_rotation()
         self._require_no_other_guard()
-        if self._marker is not None:
-            self._copy_share(self._marker)
+        if self._shares_marker is not None:
+            self._copy_share(self._shares_marker)
         elif (path := self.key.path) is not None:
             key = self._stores.load(self.old.key, self._owner(self.old.id))
             if isinstance(key, WholeKey):
                 make_private_dir(path.parent)
-                self._stores.create(self.key, self._owner(self._new), key)
+                self._stores.create(self.key, self._owner(self._new_id), key)
 
     def copy_noise_identity(self) -> None:
         """Keep the identity that `noise://` nodes admit, which cannot be derived from a rotated or split key."""
         identity = stored_noise_identity(self._home, self.old.id)
-        if identity is not None and settled_noise_identity(self._home, self._new) is None:
-            settle_noise_identity(self._home, self._new, identity)
+        if identity is not None and settled_noise_identity(self._home, self._new_id) is None:
+            settle_noise_identity(self._home, self._new_id, identity)
 
     def _require_no_rotation(self) -> None:
         chain = self.old.chain_id
@@ -101,29 +101,29 @@ class HardFork:
             )
 
     def _require_no_other_guard(self) -> None:
-        path = self._home.guard_file(self._new)
+        path = self._home.guard_file(self._new_id)
         if is_missing(path) or (record := readable_record(path)) is None:
             return
         if record.key_hash != load_key(self._config, self.old, ask=False).files.key_hash:
-            next_key_id = key_id_of(chain_of(self._new), number_of(self._new) + 1)
+            next_key_id = key_id_of(chain_of(self._new_id), number_of(self._new_id) + 1)
             raise OperatorError(
-                f"{self._new} already has a guard for another key than the one that {self.old.chain_id} uses now. To "
-                f"give it the current key, add it as {quote(next_key_id)} on every host"
+                f"{self._new_id} already has a guard for another key than the one that {self.old.chain_id} uses now. "
+                f"To give it the current key, add it as {quote(next_key_id)} on every host"
             )
 
     def _copy_share(self, marker: KeyMarker) -> None:
-        existing = read_key_marker(self._home, self._new)
+        existing = read_key_marker(self._home, self._new_id)
         has_other_key = existing is not None and existing.key != marker.key
         if not marker.key or has_other_key:
             raise OperatorError(
-                f"{self._new} cannot use the key of {self.old.chain_id}: either it has shares of another key, or that "
-                "key has not been generated yet. Check --validator-addr"
+                f"{self._new_id} cannot use the key of {self.old.chain_id}: either it has shares of another key, or "
+                "that key has not been generated yet. Check --validator-addr"
             )
-        if not is_missing(self._home.activation_marker(self._new)):
+        if not is_missing(self._home.activation_marker(self._new_id)):
             return  # The chain has been renewing its own shares since.
         source = share_store(self._config, self.old.id, marker, is_owner=False)
-        target = share_store(self._config, self._new, marker, is_owner=False)
-        # An older share may have a lower threshold, which the new chain would adopt. A new host has none yet.
+        target = share_store(self._config, self._new_id, marker, is_owner=False)
+        # The new chain would adopt an older share's lower threshold, so we copy only the latest, if there is one.
         if complete := [epoch for epoch in source.epochs if epoch.id not in source.staged]:
             for epoch in target.epochs:
                 target.wipe(epoch.id)

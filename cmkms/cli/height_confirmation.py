@@ -45,16 +45,16 @@ _IF_GIVEN_UP: Final = (
 def confirm_height(home: str | None, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
     """Allow a running cluster to sign from a height on, once the operator confirms."""
     chain_id = chain_of(key_id)
-    before = _status(home, chain_id)
-    evidence = before.proof if before and before.proof else ProofEvidence(guards=(), endpoints={})
-    for line in (*_evidence(evidence), *condition(evidence, height)):
+    status_before = _status(home, chain_id)
+    evidence = status_before.proof if status_before and status_before.proof else ProofEvidence(guards=(), endpoints={})
+    for line in (*_evidence_lines(evidence), *condition(evidence, height)):
         typer.echo(printable(line), err=True)
     confirm_by_chain_id(key_id, confirm, f"lift the hold on height {height}", yes=yes)
     if ReplicaClient(home, key_id).call(OpenHeight(height=height)).needs_second_replica:
         typer.echo(f"height {height} is confirmed on this replica, but {ON_A_SECOND_REPLICA}")
         return
     typer.echo(printable(f"done: {chain_id} can sign height {height} and above"))
-    typer.echo(printable(_next_step(home, chain_id, before)))
+    typer.echo(printable(_next_step(home, chain_id, status_before)))
 
 
 def _status(home: str | None, chain_id: ChainId) -> ChainStatus | None:
@@ -67,7 +67,7 @@ def _status(home: str | None, chain_id: ChainId) -> ChainStatus | None:
 # ------------------------------------------------------------------------------------------------------- the condition
 
 
-def _evidence(evidence: ProofEvidence) -> Iterator[str]:
+def _evidence_lines(evidence: ProofEvidence) -> Iterator[str]:
     reasons = group_by_text((_REASONS[guard.reason], guard.replica) for guard in evidence.guards if guard.reason)
     for reason, replicas in reasons.items():
         yield f"Proof is needed on {', '.join(replicas)}: {reason}."
@@ -80,11 +80,11 @@ def _evidence(evidence: ProofEvidence) -> Iterator[str]:
 
 
 def _row(guard: GuardEvidence) -> tuple[str, str, str]:
-    voted = f", {_when(guard.voted_at)}" if guard.voted_at else ""
-    return guard.replica, _when(guard.booted_at), guard.last_vote + voted
+    voted = f", {_describe_time(guard.voted_at)}" if guard.voted_at else ""
+    return guard.replica, _describe_time(guard.booted_at), guard.last_vote + voted
 
 
-def _when(timestamp: str) -> str:
+def _describe_time(timestamp: str) -> str:
     if (seconds := unix(timestamp)) is None:
         return "unknown"
     return f"{to_second(timestamp)} ({duration(max(0.0, time.time() - seconds))} ago)"
@@ -104,23 +104,23 @@ def condition(evidence: ProofEvidence, height: int) -> Iterator[str]:
 # --------------------------------------------------------------------------------------------------------- the outcome
 
 
-def _next_step(home: str | None, chain_id: ChainId, before: ChainStatus | None) -> str:
+def _next_step(home: str | None, chain_id: ChainId, status_before: ChainStatus | None) -> str:
     """Return what the operator must do now, waiting only if the node may be about to repeat its request."""
-    if before is None or before.proof is None:
+    if status_before is None or status_before.proof is None:
         return _IF_GIVEN_UP  # The replica runs an earlier release.
 
     def current_advice() -> str:
         chain = _status(home, chain_id)
         if chain is None:
             return _IF_GIVEN_UP
-        if (last := chain.last_signed) is not None and chain.signed_at != before.signed_at:
+        if (last := chain.last_signed) is not None and chain.signed_at != status_before.signed_at:
             return f"The {last.kind} at height {last.height} is signed."
         has_no_node = chain.served == 0
-        if has_no_node and (before.can_sign or chain.can_sign):
+        if has_no_node and (status_before.can_sign or chain.can_sign):
             return "Start the node now. If it restarts again before it has voted, repeat this command."
         if problem := chain.warnings.get(Code.NODE_GAVE_UP):
             return f"A restart of the node is needed: {problem}."
-        if before.can_sign:
+        if status_before.can_sign:
             return "If the node restarts before it has voted, repeat this command."
         raise NotYetError("the node has not repeated its request")
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from cmkms.cli.terminal import CommandPrefix
-from cmkms.config.directory_kind import NEW, DirectoryKind, Folder, classify_folder
+from cmkms.config.directory_kind import USABLE_FOR_NEW_HOME, DirectoryInfo, DirectoryKind, classify_directory
 from cmkms.config.home import IF_EXISTING, as_user
 from cmkms.config.load import find_log_format
 from cmkms.config.settings import HOME, RELAY_HOME
@@ -22,14 +22,17 @@ from cmkms.core.sandbox_hints import explain_limit
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetSettings
 
-_REPLICA: Final = frozenset({DirectoryKind.REPLICA, DirectoryKind.IN_PLACE})
-_ACCEPTED_KINDS: Final = {"init": NEW | _REPLICA, "relay": NEW | {DirectoryKind.RELAY}}
+_REPLICA_KINDS: Final = frozenset({DirectoryKind.REPLICA, DirectoryKind.GO_COMETKMS})
+_ACCEPTED_KINDS: Final = {
+    "init": USABLE_FOR_NEW_HOME | _REPLICA_KINDS,
+    "relay": USABLE_FOR_NEW_HOME | {DirectoryKind.RELAY},
+}
 """The kinds of directory that these commands accept. Every other command needs a replica's home."""
 
-_BY_ADDRESS: Final = frozenset({"status", "cluster wait"})
+_HTTP_COMMANDS: Final = frozenset({"status", "cluster wait"})
 """Commands that can query a replica over HTTP and therefore do not always need a home."""
 
-_OWN_HOMES: Final = "kms-server"
+_KEY_SERVER_COMMAND: Final = "kms-server"
 """Prefix of the commands that validate their own home (see `secrets/server/key_server.py`)."""
 
 
@@ -38,23 +41,23 @@ def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
 
     Otherwise, adopt the running replica's settings, and record the user and home for suggested commands.
     """
-    if command.startswith(_OWN_HOMES):
+    if command.startswith(_KEY_SERVER_COMMAND):
         return
     setting = RELAY_HOME if command == "relay" else HOME
     home, _ = find_home(Flags(home=options["home"]), os.environ, setting)
-    directory = classify_folder(home.path)
+    directory = classify_directory(home.path)
     http_addr = options.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
-    uses_http = command in _BY_ADDRESS and bool(http_addr)
-    if directory.kind not in _ACCEPTED_KINDS.get(command, _REPLICA) and not uses_http:
+    uses_http = command in _HTTP_COMMANDS and bool(http_addr)
+    if directory.kind not in _ACCEPTED_KINDS.get(command, _REPLICA_KINDS) and not uses_http:
         if hidden := explain_limit(OSError(errno.ENOENT, "", home.path)):
             raise OperatorError(f"cannot find the home {home.path}{hidden}")
         raise OperatorError(f"{directory.description}{_remedy(directory)}")
-    if command not in {*_ACCEPTED_KINDS, "start"} and directory.kind in _REPLICA:
+    if command not in {*_ACCEPTED_KINDS, "start"} and directory.kind in _REPLICA_KINDS:
         with suppress(CmkmsError):  # The replica is not running, or runs an older release.
             adopt_settings(call(home.control_socket, GetSettings()).settings)
     if options["home"] is not None:
         CommandPrefix.after = f" --home {shlex.quote(options['home'])}"
-    if directory.kind in _REPLICA:
+    if directory.kind in _REPLICA_KINDS:
         owner = home.path.stat().st_uid
         if owner != os.geteuid() and shutil.which("sudo"):
             CommandPrefix.before = f"sudo -u {shlex.quote(user_name(owner))} "
@@ -69,7 +72,7 @@ def last_log_line(command: str, options: Mapping[str, Any], error: CmkmsError) -
     return last_line(str(error))
 
 
-def _remedy(directory: Folder) -> str:
+def _remedy(directory: DirectoryInfo) -> str:
     """Return the advice to append to the directory's description."""
     quoted_path = shlex.quote(str(directory.path))
     match directory.kind:
@@ -77,19 +80,19 @@ def _remedy(directory: Folder) -> str:
             return f". {IF_EXISTING.format('replica')}. Only for a new replica, run `cmkms init --home {quoted_path}`"
         case DirectoryKind.DANGLING:
             return ""
-        case DirectoryKind.CLOSED:
-            is_closed_inside = directory.closed not in {None, directory.path}
-            if is_closed_inside and directory.path.stat().st_uid == os.geteuid():
+        case DirectoryKind.UNREADABLE:
+            is_entry_unreadable = directory.unreadable_path not in {None, directory.path}
+            if is_entry_unreadable and directory.path.stat().st_uid == os.geteuid():
                 # This usually means that the home was copied as root.
                 return f". Run `sudo chown -R {shlex.quote(user_name(os.geteuid()))} {quoted_path}`"
             return f". Run {as_user(directory.owner)}"
         case DirectoryKind.HOMES:
             return f". Choose one: --home {shlex.quote(str(directory.path / directory.homes[0]))}"
-        case DirectoryKind.PART:
+        case DirectoryKind.INSIDE_HOME:
             return f"; use --home {shlex.quote(directory.homes[0])}, or a different directory"
-        case DirectoryKind.SIGNER:
+        case DirectoryKind.OTHER_SIGNER:
             return f". To import its key and settings, run `cmkms import {quoted_path}`"
-        case DirectoryKind.REPLICA | DirectoryKind.IN_PLACE:
+        case DirectoryKind.REPLICA | DirectoryKind.GO_COMETKMS:
             return ". Use a different --home for the relay"
         case _:
             return ", but this command needs a replica's home; specify one with --home"

@@ -22,11 +22,11 @@ from msgspec.structs import replace
 from cmkms.cli.options import parse_given
 from cmkms.cli.terminal import print_steps
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
-from cmkms.config.directory_kind import DirectoryKind, classify_folder
+from cmkms.config.directory_kind import DirectoryKind, classify_directory
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import key_named
-from cmkms.config.load import list_faults
+from cmkms.config.load import peer_list_errors
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.config.settings import HTTP_ADDR, KEY, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE, USUAL_NODE_PORT
 from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
@@ -52,7 +52,7 @@ FROM_STATE: Final = "--from STATE_FILE    (or --above now, or --never-signed for
 
 def make_home(home: Home) -> Identity:
     """Create a home's directories and identity key if they are missing, and return the identity."""
-    if (existing := classify_folder(home.path)).kind is DirectoryKind.PART:
+    if (existing := classify_directory(home.path)).kind is DirectoryKind.INSIDE_HOME:
         # A new home nested inside the old one would let the replica start without its guard.
         raise OperatorError(f"{existing.description}; use that home, or choose a different --home")
     for directory in (home.path, home.data_dir, home.priv_dir):
@@ -128,7 +128,7 @@ class HomeSet(Struct, frozen=True):
 def parse_replicas(texts: list[str]) -> tuple[Peer, ...]:
     """Parse each replica's `ID=HOST:PORT`, raising ConfigError if the list is invalid."""
     replicas = tuple(map(_parse_replica, split_list(texts)))
-    for fault in list_faults(replicas, None):
+    for fault in peer_list_errors(replicas, None):
         raise ConfigError(f"--replica: {fault}")
     return replicas
 
@@ -252,20 +252,20 @@ def command_for_home(quoted_home: str, command: str) -> str:
     return adapt_advice(f"sudo -u cmkms cmkms {command}") if is_service else f"cmkms {command} --home {quoted_home}"
 
 
-def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]) -> None:
+def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activation: Callable[[str], str]) -> None:
     """Print the steps needed to turn the new homes into a signing cluster.
 
     Args:
         plan: The homes that were created.
-        before: Steps to complete before the homes are copied to their hosts.
-        begin: Returns the activation step, given the path of one replica's home on its host.
+        first_steps: Steps to complete before the homes are copied to their hosts.
+        describe_activation: Returns the activation step, given the path of one replica's home on its host.
     """
     homes = [shlex.quote(str(plan.path(replica))) for replica in plan.replicas]
     dialed = [addr for chain in plan.chains for addr in chain.validator_addr]
     caution = displacement_warning(dialed, plan.old_signer_ports)
     if plan.is_local:
         start = "\n".join(["Start the replicas:", *(f"cmkms start --home {quoted}" for quoted in homes)])
-        print_steps([*before, *_relay_step(plan), *caution, start, begin(homes[0])])
+        print_steps([*first_steps, *_relay_step(plan), *caution, start, describe_activation(homes[0])])
         return
     copy = ["Copy each home to its own host, and nowhere else. For example:"]
     for home, replica in zip(homes, plan.replicas, strict=True):
@@ -280,7 +280,7 @@ def print_next(plan: HomeSet, before: Sequence[str], begin: Callable[[str], str]
         f"-u {{}} + ; rm -r {' '.join(homes)}"
     )
     steps = [*_relay_step(plan), *caution, "\n".join(copy), f"Start the replica on each host:\n{run}"]
-    print_steps([*before, *steps, begin(SERVICE_HOME), destroy])
+    print_steps([*first_steps, *steps, describe_activation(SERVICE_HOME), destroy])
 
 
 def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ()) -> list[str]:
@@ -337,7 +337,7 @@ def _relay_step(plan: HomeSet) -> list[str]:
     return ["\n".join(lines)]
 
 
-def begin_step(command: str, *, is_key_in_store: bool = False) -> str:
+def cutover_step(command: str, *, is_key_in_store: bool = False) -> str:
     """Return the cutover step. A key in a signing store must not be removed, because the replicas use that very key."""
     disarm = "revoke its access to the key" if is_key_in_store else "remove its key"
     stop = f"Stop the old signer, make sure it cannot restart, and {disarm}."

@@ -47,7 +47,7 @@ Output = Annotated[OutputFormat, flag("--output, -o", "Output format.")]
 Chain = Annotated[str, argument("CHAIN", "Chain ID.")]
 OnlyChain = Annotated[str | None, argument("[CHAIN]", "Chain ID. Optional if there is only one chain.")]
 MaybeChain = Annotated[str | None, argument("[CHAIN]", "Chain ID. Default: every chain.")]
-ChainAgain = Annotated[str | None, flag("--confirm CHAIN", "Confirm without prompting, by repeating the chain ID.")]
+ConfirmChain = Annotated[str | None, flag("--confirm CHAIN", "Confirm without prompting, by repeating the chain ID.")]
 Yes = Annotated[bool, flag("--yes", "Do not prompt for confirmation.")]
 Timeout = Annotated[float, flag("--timeout SECONDS", "Time limit for the whole command, not counting prompts.", min=0)]
 StatusAddr = Annotated[

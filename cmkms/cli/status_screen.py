@@ -46,7 +46,7 @@ def print_status(status: NodeStatus) -> None:
     columns, height = shutil.get_terminal_size() if sys.stdout.isatty() else (_COLUMNS, sys.maxsize)
     columns = min(columns, _COLUMNS)
     has_many = len(status.chains) > 1
-    lines = [*_verdict(status), _Line(), *_replicas(status, columns), _Line(), *_chains(status)]
+    lines = [*_verdict_lines(status), _Line(), *_replica_lines(status, columns), _Line(), *_chain_lines(status)]
     version = f"{status.id}, cmkms {status.version}, up {duration(status.uptime_seconds)}"
     lines.append(_Line(version, priority=Priority.DETAIL, label="this replica "))
     if has_many:
@@ -81,7 +81,7 @@ def _wrapped(line: _Line, columns: int) -> list[str]:
     return [typer.style(row.replace("\0", " "), fg=COLORS.get(line.tone)) for row in wrapper.wrap(text)] or [""]
 
 
-def _verdict(status: NodeStatus) -> Iterator[_Line]:
+def _verdict_lines(status: NodeStatus) -> Iterator[_Line]:
     verdict = summary(status)
     yield _Line(verdict.headline, verdict.tone)
     for index, reason in enumerate(verdict.reasons):
@@ -100,7 +100,7 @@ def _verdict(status: NodeStatus) -> Iterator[_Line]:
         yield _Line(f"maintenance until {to_minute(status.maintenance)} UTC", "doubt")
 
 
-def _replicas(status: NodeStatus, columns: int) -> Iterator[_Line]:
+def _replica_lines(status: NodeStatus, columns: int) -> Iterator[_Line]:
     leader = f"leader (term {status.lease.epoch})" if status.lease else "leader"
     rows = replica_rows(status)
     names = ("replica", "role", "node", "guard", "round trip")
@@ -117,7 +117,7 @@ def _replicas(status: NodeStatus, columns: int) -> Iterator[_Line]:
         yield _Line(note, priority=Priority.LOW, label="  ")
 
 
-def _chains(status: NodeStatus) -> Iterator[_Line]:
+def _chain_lines(status: NodeStatus) -> Iterator[_Line]:
     if len(status.chains) == 1:
         for detail in chain_details(status, status.chains[0], time.time()):
             yield _Line(detail.text, detail.tone, detail.priority, f"{detail.label:13}")

@@ -9,9 +9,9 @@ from typing import Final
 from cmkms.cli.terminal import printable
 from cmkms.core.votes.names import KeyId
 from cmkms.diagnosis.doctor import Finding
-from cmkms.monitoring.summaries import group_by_message, summarize_problems
+from cmkms.monitoring.summaries import CHAIN_PLACEHOLDER, group_by_message, summarize_problems
 
-_OF_A_CHAIN: Final = frozenset({"rpc", "validator"})
+_PER_CHAIN_SUBJECTS: Final = frozenset({"rpc", "validator"})
 """Subjects of doctor findings that concern a single chain, which is named in their text."""
 
 
@@ -28,12 +28,16 @@ def aligned(names: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> Iterator
         yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
 
 
-def most_common(problems: Mapping[KeyId, str]) -> str:
-    """Return the most common problem, without listing the affected chains, since that list changes constantly."""
-    groups = group_by_message(problems.items())
-    text = max(groups, key=lambda message: len(groups[message]), default="")
-    chains = groups.get(text, [])
-    return text.replace("CHAIN", chains[0]) if len(chains) == 1 else text
+def most_common_problem(problems: Mapping[KeyId, str]) -> str:
+    """Return the problem that the most chains have, or an empty string if there are no problems.
+
+    The affected chains are not listed, because that list changes constantly.
+    """
+    chains_by_message = group_by_message(problems.items())
+    text = max(chains_by_message, key=lambda message: len(chains_by_message[message]), default="")
+    chains = chains_by_message.get(text, [])
+    # Grouping has masked the chain ID in the text, so we restore it if only one chain has this problem.
+    return text.replace(CHAIN_PLACEHOLDER, chains[0]) if len(chains) == 1 else text
 
 
 def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[Finding]:
@@ -41,19 +45,19 @@ def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[
     all_findings = [*findings]
     shown = dict[tuple[str, str], None]()
     for kind in ("bad", "doubt", "good"):
-        new = dict.fromkeys(_subject(finding, chains) for finding in all_findings if finding.kind == kind)
+        new = dict.fromkeys(_subject_and_text(finding, chains) for finding in all_findings if finding.kind == kind)
         for line in summarize_problems(pair for pair in new if pair not in shown):
             subject, text = line.split(": ", 1)
             yield Finding(kind, subject, text)
         shown |= new
 
 
-def _subject(finding: Finding, chains: Sequence[str]) -> tuple[str, str]:
+def _subject_and_text(finding: Finding, chains: Sequence[str]) -> tuple[str, str]:
     """Return the chain that a finding concerns, if its text names one, and the remaining text."""
     first, _, rest = finding.text.partition(": ")
     if first in chains:
         return first, rest
-    if finding.about in _OF_A_CHAIN:
+    if finding.about in _PER_CHAIN_SUBJECTS:
         words = re.split(r"[ ,]", finding.text)
         for chain in chains:
             if chain in words:

@@ -56,9 +56,9 @@ def _check_command(command: bytes) -> bytes:
 
 Number = Annotated[int, NUMBER]
 Flag = Annotated[bool, FLAG]
-Index = Annotated[int, Fixed("Q", NUMBER.put, within("Q", 1, MAX_INDEX).take)]
+Index = Annotated[int, Fixed("Q", NUMBER.to_wire, within("Q", 1, MAX_INDEX).from_wire)]
 """A log index, bounded so that its successor can also be encoded."""
-Seconds = Annotated[float, Fixed("d", take=within("d", 0, MAX_NUMBER).take)]
+Seconds = Annotated[float, Fixed("d", from_wire=within("d", 0, MAX_NUMBER).from_wire)]
 ViewBytes = Annotated[bytes, Sized[bytes]("I", MAX_VIEW_BYTES)]
 
 

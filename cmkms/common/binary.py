@@ -56,29 +56,29 @@ class Form(Generic[T]):
 class Fixed(Form[T]):
     """A fixed-size value with one `struct` format code.
 
-    `put` and `take` convert it before packing and after unpacking.
+    `to_wire` and `from_wire` convert it before packing and after unpacking.
     """
 
     def __init__(
-        self, code: str, put: Callable[[T], object] | None = None, take: Callable[[Any], T] | None = None
+        self, code: str, to_wire: Callable[[T], object] | None = None, from_wire: Callable[[Any], T] | None = None
     ) -> None:
-        self.put = put
-        self.take = take
-        is_raw_bytes = code.endswith("s") and put is None
-        self._size = int(code[:-1]) if is_raw_bytes else 0
+        self.to_wire = to_wire
+        self.from_wire = from_wire
+        is_raw_bytes = code.endswith("s") and to_wire is None
+        self._required_length = int(code[:-1]) if is_raw_bytes else 0
         """The required length of a bytes value, which `struct` would silently truncate or pad, or 0 for other types."""
         self._struct = struct.Struct(">" + code)
 
     def write(self, value: T) -> bytes:
-        packed: Any = value if self.put is None else self.put(value)
-        if self._size and len(packed) != self._size:
-            raise ValueError(f"got {len(packed)} bytes, expected {self._size}")
+        packed: Any = value if self.to_wire is None else self.to_wire(value)
+        if self._required_length and len(packed) != self._required_length:
+            raise ValueError(f"got {len(packed)} bytes, expected {self._required_length}")
         return self._struct.pack(packed)
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
         (value,) = self._struct.unpack_from(data, at)
-        if self.take is not None:
-            value = self.take(value)
+        if self.from_wire is not None:
+            value = self.from_wire(value)
         return value, at + self._struct.size
 
 
@@ -94,7 +94,7 @@ def within(code: str, lowest: float, highest: float) -> Fixed[Any]:
             raise ValueError(f"{value} is out of range")
         return value
 
-    return Fixed(code, put=check, take=check)
+    return Fixed(code, to_wire=check, from_wire=check)
 
 
 def enumeration(values: Mapping[int, T]) -> Fixed[T]:
@@ -102,8 +102,8 @@ def enumeration(values: Mapping[int, T]) -> Fixed[T]:
     numbers = {value: number for number, value in values.items()}
     if all(value == number for value, number in numbers.items()):
         # Values such as those of an IntEnum can be packed as they are, which saves a lookup.
-        return Fixed("B", take=values.__getitem__)
-    return Fixed("B", put=numbers.__getitem__, take=values.__getitem__)
+        return Fixed("B", from_wire=values.__getitem__)
+    return Fixed("B", to_wire=numbers.__getitem__, from_wire=values.__getitem__)
 
 
 MAX_NUMBER: Final = 2**63 - 1
@@ -119,7 +119,7 @@ def check_counter(number: int) -> int:
 
 U8: Final = Fixed[int]("B")
 U32: Final = Fixed[int]("I")
-U64: Final = Fixed[int]("Q", take=check_counter)
+U64: Final = Fixed[int]("Q", from_wire=check_counter)
 NUMBER: Final = within("Q", 0, MAX_NUMBER)
 FLAG: Final = enumeration({0: False, 1: True})
 
@@ -140,17 +140,17 @@ class Sized(Form[T]):
         self._limit = limit
         self._encode = encode
         self._decode = decode
-        self._length = struct.Struct(">" + code)
+        self._length_prefix = struct.Struct(">" + code)
 
     def write(self, value: T) -> bytes:
         data = cast("bytes", value) if self._encode is None else self._encode(value)
         _check_limit(len(data), self._limit)
-        return self._length.pack(len(data)) + data
+        return self._length_prefix.pack(len(data)) + data
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
-        (length,) = self._length.unpack_from(data, at)
+        (length,) = self._length_prefix.unpack_from(data, at)
         _check_limit(length, self._limit)
-        at += self._length.size
+        at += self._length_prefix.size
         end = at + length
         if self._decode is None:
             return cast("T", data[at:end]), end
@@ -259,18 +259,18 @@ class Many(Form[tuple[T, ...]]):
     """A count-prefixed sequence of at most `limit` values. `code` is the `struct` format code of the count."""
 
     def __init__(self, code: str, limit: int, form: Form[T]) -> None:
-        self._count = struct.Struct(">" + code)
+        self._count_prefix = struct.Struct(">" + code)
         self._limit = limit
         self._form = form
 
     def write(self, value: Sequence[T]) -> bytes:
         _check_limit(len(value), self._limit)
-        return self._count.pack(len(value)) + b"".join([self._form.write(item) for item in value])
+        return self._count_prefix.pack(len(value)) + b"".join([self._form.write(item) for item in value])
 
     def read(self, data: bytes, at: int) -> tuple[tuple[T, ...], int]:
-        (count,) = self._count.unpack_from(data, at)
+        (count,) = self._count_prefix.unpack_from(data, at)
         _check_limit(count, self._limit)
-        at += self._count.size
+        at += self._count_prefix.size
         values = []
         for _ in range(count):
             value, at = self._form.read(data, at)
@@ -294,15 +294,15 @@ class Record(Form[T]):
         if {*order} != {*fields}:
             raise TypeError(f"{struct_type.__name__} has the fields {', '.join(order)}")
         self._check = check
-        self._writes = [(attrgetter(field), form.write) for field, form in fields.items()]
-        self._reads = [(field, form.read) for field, form in fields.items()]
+        self._writers = [(attrgetter(field), form.write) for field, form in fields.items()]
+        self._readers = [(field, form.read) for field, form in fields.items()]
 
     def write(self, value: T) -> bytes:
-        return b"".join([write(get(value)) for get, write in self._writes])
+        return b"".join([write(get(value)) for get, write in self._writers])
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
         values = {}
-        for field, read in self._reads:
+        for field, read in self._readers:
             values[field], at = read(data, at)
         value = self.type(**values)
         if self._check is not None:
@@ -353,11 +353,11 @@ class OneOf(Form[T]):
         }
         self._constant_tags = {value: bytes((tag,)) for tag, value in self._constants.items()}
         forms = {tag: variant for tag, variant in variants.items() if isinstance(variant, Form)}
-        self._reads = {tag: form.read for tag, form in forms.items()}
-        self._writes = {form.type: (bytes((tag,)), form.write) for tag, form in forms.items()}
+        self._readers = {tag: form.read for tag, form in forms.items()}
+        self._writers = {form.type: (bytes((tag,)), form.write) for tag, form in forms.items()}
 
     def write(self, value: T) -> bytes:
-        writer = self._writes.get(type(value))
+        writer = self._writers.get(type(value))
         if writer is None:
             return self._constant_tags[value]
         tag, write = writer
@@ -365,7 +365,7 @@ class OneOf(Form[T]):
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
         tag = data[at]
-        read = self._reads.get(tag)
+        read = self._readers.get(tag)
         if read is not None:
             return read(data, at + 1)
         if tag in self._constants:

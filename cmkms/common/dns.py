@@ -72,7 +72,7 @@ class DnsHost:
         self.is_gone = False
         self._answered_at = -inf
         self._used_at = -inf
-        self._failure = ""
+        self._failure_reason = ""
         """Why the last lookup failed, or empty if it did not."""
         self._lookup: _Lookup | None = None
         self._lock = threading.Lock()
@@ -80,7 +80,7 @@ class DnsHost:
     @property
     def delay(self) -> DnsSlow | None:
         """The problem that connections are waiting for a slow first lookup, if they are."""
-        if not self._is_new or self._lookup is None:
+        if not self._awaits_first_result or self._lookup is None:
             return None
         is_slow = time.monotonic() >= self._lookup.began + SLOW_SECONDS
         return DnsSlow(self.name) if is_slow else None
@@ -90,7 +90,7 @@ class DnsHost:
         """The problem that a name has stopped resolving. If it never did, its users report a `ResolveError`."""
         if not self.known:
             return None
-        failure = self._failure  # Read this once, because the lookup thread may clear it.
+        failure = self._failure_reason  # Read this once, because the lookup thread may clear it.
         if not failure:
             return None
         return NameGone(self.name) if self.is_gone else DnsFails(self.name, failure)
@@ -115,26 +115,26 @@ class DnsHost:
 
     def wait(self) -> None:
         """Block until the first lookup has succeeded or failed."""
-        if self._is_new:
+        if self._awaits_first_result:
             self.refresh().result()
 
     def resolve(self, *, even_if_gone: bool = False) -> tuple[str, ...]:
         """Return the current addresses, or the last known ones unless DNS responds promptly. Raises `ResolveError`."""
         if not self.is_numeric:
-            wait([self.refresh()], self._patience())
-        return self._addresses(even_if_gone=even_if_gone)
+            wait([self.refresh()], self._remaining_wait())
+        return self._require_addresses(even_if_gone=even_if_gone)
 
     async def get(self, *, even_if_gone: bool = False) -> tuple[str, ...]:
         """Return the last known addresses, waiting only if there are none. Raises `ResolveError`."""
         if not self.usable(even_if_gone=even_if_gone):
             lookup = asyncio.wrap_future(self.refresh())
             try:
-                await asyncio.wait([lookup], timeout=self._patience())
+                await asyncio.wait([lookup], timeout=self._remaining_wait())
             finally:
                 lookup.cancel()  # The lookup itself continues, and may outlive this event loop.
         elif not self.is_numeric:
             self.refresh(LOOK_UP_SECONDS)
-        return self._addresses(even_if_gone=even_if_gone)
+        return self._require_addresses(even_if_gone=even_if_gone)
 
     def usable(self, *, even_if_gone: bool = False) -> tuple[str, ...]:
         """Return the addresses that may be used, without a lookup."""
@@ -148,25 +148,25 @@ class DnsHost:
             if self._answered_at >= asked_at:
                 return None
             await asyncio.wrap_future(self.refresh(max_age))
-            if self._failure and not self.is_gone:  # DNS is down, so limit the rate of further lookups.
+            if self._failure_reason and not self.is_gone:  # DNS is down, so limit the rate of further lookups.
                 max_age = LOOK_UP_SECONDS
                 await asyncio.sleep(PROMPT_SECONDS)
-        return ResolveError(self.name, self._failure or f"its address is no longer {address}")
+        return ResolveError(self.name, self._failure_reason or f"its address is no longer {address}")
 
     @property
-    def _is_new(self) -> bool:
-        return not (self.known or self._failure)
+    def _awaits_first_result(self) -> bool:
+        return not (self.known or self._failure_reason)
 
-    def _patience(self) -> float | None:
+    def _remaining_wait(self) -> float | None:
         """Return how many more seconds to wait for the current lookup, or None to wait until the first one ends."""
-        if self._is_new or self._lookup is None:
+        if self._awaits_first_result or self._lookup is None:
             return None
         return max(0.0, self._lookup.began + PROMPT_SECONDS - time.monotonic())
 
-    def _addresses(self, *, even_if_gone: bool) -> tuple[str, ...]:
-        failure = self._failure  # Read this first, because a lookup that succeeds clears it last.
+    def _require_addresses(self, *, even_if_gone: bool) -> tuple[str, ...]:
+        failure = self._failure_reason  # Read this first, because a lookup that succeeds clears it last.
         if not (addresses := self.usable(even_if_gone=even_if_gone)):
-            raise ResolveError(self.name, failure or self._failure)
+            raise ResolveError(self.name, failure or self._failure_reason)
         return addresses
 
     def _look_up(self) -> None:
@@ -176,27 +176,29 @@ class DnsHost:
         began = time.monotonic()
         slow_warning = threading.Timer(SLOW_SECONDS, _LOG.warning, ("%s", DnsSlow(self.name)))
         slow_warning.daemon = True
-        if self._is_new:
+        if self._awaits_first_result:
             slow_warning.start()
         try:
             entries = socket.getaddrinfo(self.name, None, socket.AF_UNSPEC, socket.SOCK_STREAM)
         except UnicodeError:
-            self._failure = "one of its labels is empty or longer than 63 characters"
+            self._failure_reason = "one of its labels is empty or longer than 63 characters"
         except OSError as error:
-            was_failing = bool(self._failure)
-            self._failure = error.strerror or type(error).__name__
+            was_failing = bool(self._failure_reason)
+            self._failure_reason = error.strerror or type(error).__name__
             if self.known and is_missing(self.name, error):
                 if not self.is_gone:
                     _LOG.warning("%s no longer exists in DNS", self.name)
                 self.is_gone = True
                 self._answered_at = began
             elif self.known and not was_failing:
-                _LOG.warning("using the last known address of %s, because DNS failed: %s", self.name, self._failure)
+                _LOG.warning(
+                    "using the last known address of %s, because DNS failed: %s", self.name, self._failure_reason
+                )
         else:
             self.known = tuple(dict.fromkeys(str(sockaddr[0]) for *_, sockaddr in entries))
             self.is_gone = False
             self._answered_at = began
-            self._failure = ""
+            self._failure_reason = ""
         finally:
             slow_warning.cancel()
 
@@ -213,21 +215,21 @@ class FailedLookups:
     """
 
     def __init__(self, names: Callable[[], Container[str]]) -> None:
-        self._names = names
+        self._configured_names = names
 
     @property
     def problems(self) -> list[Problem]:
-        return [problem for host in self._failing() if (problem := host.problem)]
+        return [problem for host in self._failing_hosts() if (problem := host.problem)]
 
     async def keep_retrying(self) -> None:
         """Repeat the lookups. An open connection needs none, so a report would otherwise outlast its cause."""
         while True:
             await asyncio.sleep(LOOK_UP_SECONDS)
-            for host in self._failing():
+            for host in self._failing_hosts():
                 host.refresh(LOOK_UP_SECONDS)
 
-    def _failing(self) -> list[DnsHost]:
+    def _failing_hosts(self) -> list[DnsHost]:
         if not (failing := [host for host in _HOSTS.copy().values() if host.problem]):
             return []
-        names = self._names()
+        names = self._configured_names()
         return [host for host in failing if host.name in names or host.is_in_use]

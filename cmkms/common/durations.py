@@ -29,16 +29,16 @@ class Durations(deque[float]):
             has_taken_long = count > 1 and total >= _EVIDENCE_SECONDS
             if count == _EVIDENCE_COUNT or has_taken_long:
                 fastest = min(islice(self, count))
-                return max(fastest, self._erratic)
+                return max(fastest, self._mean_if_erratic)
         return 0.0
 
     @property
     def high(self) -> float:
         """At least the longest of the last three, or infinity if there has been none."""
-        return max(*islice(self, 3), self._erratic) if self else inf
+        return max(*islice(self, 3), self._mean_if_erratic) if self else inf
 
     @property
-    def _erratic(self) -> float:
+    def _mean_if_erratic(self) -> float:
         """The mean without the longest, if delays that come and go add up to enough evidence, and otherwise 0."""
         total = sum(self) - max(self)
         return total / len(self) if total >= _EVIDENCE_SECONDS else 0.0

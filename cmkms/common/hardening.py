@@ -10,7 +10,7 @@ from typing import Final
 _PR_SET_DUMPABLE: Final = 4
 """The prctl(2) option that disables core dumps and tracing by the same user."""
 _PRIVATE_UMASK: Final = 0o077
-_FILES: Final = 4096
+_MAX_OPEN_FILES: Final = 4096
 """The open file limit, as in our systemd units. A shell defaults to 1024, and every node needs a connection."""
 
 
@@ -19,7 +19,7 @@ def harden_process() -> None:
     os.umask(_PRIVATE_UMASK)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if 0 <= soft < _FILES:  # -1 means unlimited
-        raised = _FILES if hard < 0 else min(hard, _FILES)
+    if 0 <= soft < _MAX_OPEN_FILES:  # -1 means unlimited
+        raised = _MAX_OPEN_FILES if hard < 0 else min(hard, _MAX_OPEN_FILES)
         resource.setrlimit(resource.RLIMIT_NOFILE, (raised, hard))
     ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)

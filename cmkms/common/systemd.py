@@ -13,7 +13,7 @@ from shlex import quote
 from typing import Final
 
 _UNIT: Final = "cmkms.service"
-_UNITS: Final = (
+_UNIT_DIRS: Final = (
     "/etc/systemd/system",
     "/run/systemd/system",
     "/usr/local/lib/systemd/system",
@@ -56,7 +56,7 @@ class CriticalStream(io.TextIOWrapper):
 
 def start_command(home: Path) -> str:
     """Return the command that starts the replica for `home` on this host."""
-    if home == _HOME and any(Path(folder, _UNIT).exists() for folder in _UNITS):
+    if home == _HOME and any(Path(folder, _UNIT).exists() for folder in _UNIT_DIRS):
         return "sudo systemctl start cmkms"
     return f"cmkms start --home {quote(str(home))}"
 

@@ -126,14 +126,14 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
     failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing is listening there")
     untried = [*hosts]
     refused = list[str]()
-    trying: dict[asyncio.Future[_Connection], str] = {}
+    attempts: dict[asyncio.Future[_Connection], str] = {}
     try:
-        while untried or trying:
+        while untried or attempts:
             if untried:
                 host = untried.pop(0)
-                trying[asyncio.ensure_future(connect(host))] = host
+                attempts[asyncio.ensure_future(connect(host))] = host
             pause = HEAD_START_SECONDS if untried or refused else None
-            done, _ = await asyncio.wait(trying, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(attempts, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
             if not done and not untried:
                 untried = refused
                 refused = []
@@ -141,16 +141,16 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
                 try:
                     connection = attempt.result()
                 except ConnectionRefusedError:
-                    refused.append(trying.pop(attempt))
+                    refused.append(attempts.pop(attempt))
                 except OSError as error:
-                    del trying[attempt]
+                    del attempts[attempt]
                     if isinstance(failure, ConnectionRefusedError):  # Report the first error other than a refusal.
                         failure = error
                 else:
-                    del trying[attempt]
+                    del attempts[attempt]
                     return connection
     finally:
-        for attempt in trying:
+        for attempt in attempts:
             attempt.cancel()
             attempt.add_done_callback(_close_unused)
     raise failure
@@ -172,7 +172,7 @@ async def connect(host: str, port: int, seconds: float | None = None) -> socket.
         if code == errno.EINPROGRESS:
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if not code:
-                await _writable(sock, seconds)
+                await _wait_until_writable(sock, seconds)
                 code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         # If the kernel picks the destination port as the source port, the socket connects to itself.
         if not code and sock.getsockname() == sock.getpeername():
@@ -180,7 +180,7 @@ async def connect(host: str, port: int, seconds: float | None = None) -> socket.
     except BaseException:
         sock.close()
         raise
-    return _connected(sock, code)
+    return _require_connected(sock, code)
 
 
 async def connect_unix(path: str) -> socket.socket:
@@ -192,10 +192,10 @@ async def connect_unix(path: str) -> socket.socket:
     except BaseException:
         sock.close()
         raise
-    return _connected(sock, code)
+    return _require_connected(sock, code)
 
 
-def _connected(sock: socket.socket, code: int) -> socket.socket:
+def _require_connected(sock: socket.socket, code: int) -> socket.socket:
     """Return the socket if `code` is 0. Otherwise close it and raise the corresponding `OSError`."""
     if code:
         sock.close()
@@ -203,7 +203,7 @@ def _connected(sock: socket.socket, code: int) -> socket.socket:
     return sock
 
 
-async def _writable(sock: socket.socket, seconds: float | None) -> None:
+async def _wait_until_writable(sock: socket.socket, seconds: float | None) -> None:
     loop = asyncio.get_running_loop()
     descriptor = sock.fileno()
     ready = asyncio.Event()
@@ -315,5 +315,5 @@ def kernel_silence(transport: asyncio.BaseTransport | None) -> float:
 
 def kernel_round_trip(transport: asyncio.BaseTransport | None) -> float:
     """Return the kernel's estimate in seconds, or 0 for a Unix socket or a closed one."""
-    _, smoothed, least = _tcp_info(transport)
-    return float(max(min(least, smoothed) / 1e6, smoothed / 1e6 - _DELAYED_ACK_SECONDS))
+    _, smoothed_micros, min_micros = _tcp_info(transport)
+    return float(max(min(min_micros, smoothed_micros) / 1e6, smoothed_micros / 1e6 - _DELAYED_ACK_SECONDS))

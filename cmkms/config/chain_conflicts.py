@@ -33,7 +33,7 @@ def without_own_addresses(config: NodeConfig) -> NodeConfig:
         own = {addr: setting for addr in key.validator_addrs if (setting := config.own_listener_at(addr))}
         nodes = tuple(addr for addr in key.validator_addrs if addr not in own)
         if not nodes:
-            return key  # `_Owners.conflicts` reports this as an error.
+            return key  # `_ConflictIndex.conflicts` reports this as an error.
         ignored = tuple(OwnValidatorAddress(str(addr), setting) for addr, setting in own.items())
         return structs.replace(key, validator_addrs=nodes, ignored_addrs=ignored)
 
@@ -43,25 +43,25 @@ def without_own_addresses(config: NodeConfig) -> NodeConfig:
 def chain_conflicts(config: NodeConfig) -> list[str]:
     """Return a message for every conflict among the configured chains."""
     counts = Counter(key.id for key in config.chains)
-    conflicts = [_duplicate(key_id) for key_id in sorted(counts) if counts[key_id] > 1]
-    owners = _Owners(config)
+    conflicts = [_describe_duplicate(key_id) for key_id in sorted(counts) if counts[key_id] > 1]
+    index = _ConflictIndex(config)
     for key in {key.id: key for key in config.chains}.values():
-        conflicts += owners.conflicts(key)
-        owners.add(key)
+        conflicts += index.conflicts(key)
+        index.add(key)
     return conflicts
 
 
 def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
     """Drop each chain that conflicts with an earlier one, recording the reason in `faulty`."""
     kept: dict[KeyId, ChainConfig] = {}
-    owners = _Owners(config)
+    index = _ConflictIndex(config)
     for key in config.chains:
-        conflicts = [_duplicate(key.id)] if key.id in kept else owners.conflicts(key)
+        conflicts = [_describe_duplicate(key.id)] if key.id in kept else index.conflicts(key)
         if conflicts:
             faulty[key.id] = "; ".join(conflicts)
         else:
             kept[key.id] = key
-            owners.add(key)
+            index.add(key)
     if not kept:
         raise_problems(list(faulty.values()))
     return replace(config, chains=tuple(kept.values()), faulty=faulty)
@@ -87,11 +87,11 @@ def within_key_limit(config: NodeConfig, served: Collection[KeyId] = ()) -> Node
     return replace(config, chains=kept, faulty={**config.faulty, **excess})
 
 
-def _duplicate(key_id: KeyId) -> str:
+def _describe_duplicate(key_id: KeyId) -> str:
     return f"chain {toml_string(key_id)} has two [[{CHAIN_TABLE}]] tables; expected one per chain"
 
 
-class _Owners:
+class _ConflictIndex:
     """An index of the first user of each chain ID, state file and node, for constant-time conflict checks."""
 
     def __init__(self, config: NodeConfig) -> None:
@@ -102,9 +102,9 @@ class _Owners:
 
     def add(self, key: ChainConfig) -> None:
         self._first_keys.setdefault(key.chain_id, key)
-        self._state_files.setdefault(_state_file(key), key.id)
+        self._state_files.setdefault(_real_state_path(key), key.id)
         for addr in key.validator_addrs:
-            self._nodes.setdefault(_node(addr), (key.chain_id, addr))
+            self._nodes.setdefault(_node_location(addr), (key.chain_id, addr))
 
     def conflicts(self, key: ChainConfig) -> list[str]:
         """Return a key's conflicts with the keys added so far and within its own settings."""
@@ -117,17 +117,17 @@ class _Owners:
                 f"{toml_string(first.id)} and {name} look like two keys for chain {chain_id}, but have different nodes"
             )
             conflicts.append(f"{message}; if they are separate chains, run a separate replica for each")
-        state_owner = self._state_files.get(_state_file(key), key.id)
+        state_owner = self._state_files.get(_real_state_path(key), key.id)
         if state_owner != key.id:
             message = f"chains {toml_string(state_owner)} and {name} share the state file {key.state_file}"
             conflicts.append(f"{message}; give each chain its own key and state")
         nodes: set[str] = set()
         for addr in key.validator_addrs:
-            node = _node(addr)
-            owner, written = self._nodes.get(node, (key.chain_id, addr))
-            if owner != key.chain_id and written != addr:
+            node = _node_location(addr)
+            owner, owner_addr = self._nodes.get(node, (key.chain_id, addr))
+            if owner != key.chain_id and owner_addr != addr:
                 message = f"chains {toml_string(owner)} and {chain_id} share the validator {addr}"
-                conflicts.append(f"{message}; if one is a hard fork of the other, write it as {written} for both")
+                conflicts.append(f"{message}; if one is a hard fork of the other, write it as {owner_addr} for both")
             elif node in nodes:
                 # A node accepts only one signer connection, so a second one would wait forever.
                 conflicts.append(f"validator_addr lists {addr} twice; expected each node once")
@@ -137,9 +137,9 @@ class _Owners:
         return conflicts
 
 
-def _state_file(key: ChainConfig) -> str:
+def _real_state_path(key: ChainConfig) -> str:
     return os.path.realpath(key.state_file)  # Different paths can refer to the same file.
 
 
-def _node(addr: ValidatorAddress) -> str:
+def _node_location(addr: ValidatorAddress) -> str:
     return str(addr) if addr.scheme is Scheme.UNIX else str(HostPort(addr.host, addr.port))

@@ -24,7 +24,7 @@ _MAX_BYTES: Final = 256 * 1024
 
 CONFIG_FILES: Final = ("*.toml", "*.yaml", "*.yml", "config/config.toml")
 
-_SIGNERS: Final = {
+_SIGNER_BY_SETTING: Final = {
     "providers": "tmkms",
     "chains": "cosmos/kms",
     "chainNodes": "Horcrux",
@@ -46,33 +46,33 @@ _LOST_AND_FOUND: Final = "lost+found"
 
 
 class DirectoryKind(Enum):
-    """The kinds of directory. Each value is the template for `Folder.description`."""
+    """The kinds of directory. Each value is the template for `DirectoryInfo.description`."""
 
     MISSING = "there is no home directory at {path}"
     DANGLING = "{path} relies on a symlink whose target does not exist; mount that disk, or correct the link"
     EMPTY = "{path} is empty"
-    CLOSED = "{closed} is owned by user {owner} and is not readable by user {user}"
+    UNREADABLE = "{unreadable_path} is owned by user {owner} and is not readable by user {user}"
     REPLICA = "{path} is a cmkms replica's home"
-    IN_PLACE = "{path} is a Go CometKMS home"
+    GO_COMETKMS = "{path} is a Go CometKMS home"
     """A home that `cmkms init` can convert in place."""
     RELAY = "{path} is a relay's home"
     KEY_SERVER = "{path} is a key server's home"
-    SIGNER = "{path} is the home of {signer}"
+    OTHER_SIGNER = "{path} is the home of {signer}"
     HOMES = "{path} contains the homes {homes}"
-    PART = "{path} is inside the home {homes}"
+    INSIDE_HOME = "{path} is inside the home {homes}"
     OTHER = "{path} is not a home directory"
 
 
-NEW: Final = frozenset({DirectoryKind.MISSING, DirectoryKind.EMPTY, DirectoryKind.OTHER})
+USABLE_FOR_NEW_HOME: Final = frozenset({DirectoryKind.MISSING, DirectoryKind.EMPTY, DirectoryKind.OTHER})
 """The kinds of directory in which a new home can be created."""
 
 
-class Folder(Struct, frozen=True):
+class DirectoryInfo(Struct, frozen=True):
     """The classification of a directory.
 
     Attributes:
-        signer: The other signer's name, for `DirectoryKind.SIGNER`.
-        owner: The user who owns the inaccessible path, `closed`.
+        signer: The other signer's name, for `DirectoryKind.OTHER_SIGNER`.
+        owner: The user who owns the inaccessible path, `unreadable_path`.
         homes: The names of the homes inside the directory, or the path of the home that contains it.
     """
 
@@ -80,7 +80,7 @@ class Folder(Struct, frozen=True):
     kind: DirectoryKind
     signer: str = ""
     owner: int = 0
-    closed: Path | None = None
+    unreadable_path: Path | None = None
     homes: tuple[str, ...] = ()
 
     @property
@@ -89,16 +89,21 @@ class Folder(Struct, frozen=True):
         owner = user_name(self.owner)
         user = user_name(os.geteuid())
         return self.kind.value.format(
-            path=self.path, signer=self.signer, closed=self.closed, homes=", ".join(self.homes), owner=owner, user=user
+            path=self.path,
+            signer=self.signer,
+            unreadable_path=self.unreadable_path,
+            homes=", ".join(self.homes),
+            owner=owner,
+            user=user,
         )
 
 
-def classify_folder(path: Path) -> Folder:
-    """Classify the directory at `path`. This never raises; an unreadable directory is `DirectoryKind.CLOSED`."""
+def classify_directory(path: Path) -> DirectoryInfo:
+    """Classify the directory at `path`. This never raises; an unreadable directory is `DirectoryKind.UNREADABLE`."""
     directory = _inspect(path)
     # Viewed in isolation, priv/ looks like a relay's home.
-    if directory.kind in {*NEW, DirectoryKind.RELAY} and (home := _home_around(path)) is not None:
-        return Folder(path, DirectoryKind.PART, homes=(str(home),))
+    if directory.kind in {*USABLE_FOR_NEW_HOME, DirectoryKind.RELAY} and (home := _home_around(path)) is not None:
+        return DirectoryInfo(path, DirectoryKind.INSIDE_HOME, homes=(str(home),))
     return directory
 
 
@@ -114,18 +119,18 @@ def _home_around(path: Path) -> Path | None:
     return None
 
 
-def _inspect(path: Path) -> Folder:
+def _inspect(path: Path) -> DirectoryInfo:
     try:
         return _classify(path)
     except FileNotFoundError as error:
         is_dangling = any(part.is_symlink() and not part.exists() for part in (Path(error.filename), *path.parents))
-        return Folder(path, DirectoryKind.DANGLING if is_dangling else DirectoryKind.MISSING)
+        return DirectoryInfo(path, DirectoryKind.DANGLING if is_dangling else DirectoryKind.MISSING)
     except NotADirectoryError:
-        return Folder(path, DirectoryKind.OTHER if path.is_file() else DirectoryKind.MISSING)
+        return DirectoryInfo(path, DirectoryKind.OTHER if path.is_file() else DirectoryKind.MISSING)
     except PermissionError as error:
-        return _closed_folder(path, Path(error.filename))
+        return _unreadable_directory(path, Path(error.filename))
     except OSError:
-        return Folder(path, DirectoryKind.OTHER)
+        return DirectoryInfo(path, DirectoryKind.OTHER)
 
 
 def has_begun(home: Home) -> bool:
@@ -137,45 +142,52 @@ def has_begun(home: Home) -> bool:
     return any(record.armed for record in records if record)
 
 
-def _classify(path: Path) -> Folder:
-    names = set(os.listdir(path)) - {_LOST_AND_FOUND}  # noqa: PTH208 - only the names are needed
-    if not names:
-        return Folder(path, DirectoryKind.EMPTY)
+def _classify(path: Path) -> DirectoryInfo:
+    entry_names = set(os.listdir(path)) - {_LOST_AND_FOUND}  # noqa: PTH208 - only the names are needed
+    if not entry_names:
+        return DirectoryInfo(path, DirectoryKind.EMPTY)
     home = Home(path)
-    settings = _setting_names(path / "config.toml")
-    if (kind := _cmkms_home_kind(home, names, settings)) is not None:
-        return Folder(path, kind)
+    setting_names = _setting_names(path / "config.toml")
+    if (kind := _cmkms_home_kind(home, entry_names, setting_names)) is not None:
+        return DirectoryInfo(path, kind)
     fields = {key for pattern in CONFIG_FILES for file in path.glob(pattern) for key in _setting_names(file)}
-    if foreign := fields & _SIGNERS.keys():
-        return Folder(path, DirectoryKind.SIGNER, _SIGNERS[min(foreign)])
-    homes = tuple(name for name in sorted(names) if _is_home(path / name))
-    return Folder(path, DirectoryKind.HOMES, homes=homes) if homes else Folder(path, DirectoryKind.OTHER)
+    if foreign := fields & _SIGNER_BY_SETTING.keys():
+        return DirectoryInfo(path, DirectoryKind.OTHER_SIGNER, _SIGNER_BY_SETTING[min(foreign)])
+    homes = tuple(name for name in sorted(entry_names) if _is_home(path / name))
+    return DirectoryInfo(path, DirectoryKind.HOMES, homes=homes) if homes else DirectoryInfo(path, DirectoryKind.OTHER)
 
 
-def _cmkms_home_kind(home: Home, names: set[str], settings: set[str]) -> DirectoryKind | None:
-    """Classify a home by the names of its entries and its settings, or return None if cmkms cannot use it as one."""
-    if home.identity_file.name in names:  # A replica keeps this file in priv/ instead.
+def _cmkms_home_kind(home: Home, entry_names: set[str], setting_names: set[str]) -> DirectoryKind | None:
+    """Return which kind of home a directory is, or None if cmkms cannot use it as one.
+
+    `entry_names` lists the directory, and `setting_names` its config.toml.
+    Raises PermissionError if priv/ or data/ is unreadable.
+    """
+    if home.identity_file.name in entry_names:  # Only a relay keeps its identity key at the top level.
         return DirectoryKind.RELAY
-    has_subdirectories = home.priv_dir.name in names or home.data_dir.name in names
-    if settings & _RELAY_SETTINGS and not has_subdirectories:
+    has_subdirectories = home.priv_dir.name in entry_names or home.data_dir.name in entry_names
+    if setting_names & _RELAY_SETTINGS and not has_subdirectories:
         return DirectoryKind.RELAY
-    if home.priv_dir.name not in names and home.config_file.name not in names:
+    has_config = home.config_file.name in entry_names
+    if home.priv_dir.name not in entry_names and not has_config:
         return None
-    if settings & _SIGNERS.keys():
+    belongs_to_other_signer = bool(setting_names & _SIGNER_BY_SETTING.keys())
+    if belongs_to_other_signer:
         return None
     for subdirectory in (home.priv_dir, home.data_dir):
-        if subdirectory.name in names:
+        if subdirectory.name in entry_names:
             os.listdir(subdirectory)  # noqa: PTH208 - raises if the directory is unreadable
     if home.key_servers_file.exists():
         return DirectoryKind.KEY_SERVER
-    is_ours = home.identity_file.exists() or home.config_file.name not in names
-    return DirectoryKind.REPLICA if is_ours else DirectoryKind.IN_PLACE
+    # The Go CometKMS has the same layout as a replica, but no identity key.
+    is_go_home = not home.identity_file.exists() and has_config
+    return DirectoryKind.GO_COMETKMS if is_go_home else DirectoryKind.REPLICA
 
 
 def _is_home(path: Path) -> bool:
     with suppress(OSError):
-        names = set(os.listdir(path))  # noqa: PTH208 - only the names are needed
-        return _cmkms_home_kind(Home(path), names, _setting_names(path / "config.toml")) is not None
+        entry_names = set(os.listdir(path))  # noqa: PTH208 - only the names are needed
+        return _cmkms_home_kind(Home(path), entry_names, _setting_names(path / "config.toml")) is not None
     return False
 
 
@@ -188,8 +200,8 @@ def _setting_names(file: Path) -> set[str]:
     return set()
 
 
-def _closed_folder(path: Path, closed: Path) -> Folder:
+def _unreadable_directory(path: Path, unreadable_path: Path) -> DirectoryInfo:
     """Describe an inaccessible path by its owner, or by the owner of its nearest visible ancestor."""
-    ancestors = (closed, *closed.parents)
+    ancestors = (unreadable_path, *unreadable_path.parents)
     visible = next(ancestor for ancestor in ancestors if os.access(ancestor.parent, os.X_OK, effective_ids=True))
-    return Folder(path, DirectoryKind.CLOSED, owner=visible.stat().st_uid, closed=visible)
+    return DirectoryInfo(path, DirectoryKind.UNREADABLE, owner=visible.stat().st_uid, unreadable_path=visible)

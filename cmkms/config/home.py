@@ -160,7 +160,7 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
     The checks use the open descriptor, so they apply to the file that is actually read. It must be a regular file
     rather than a symlink, be owned by the current user or root, and be inaccessible to group and others. Its directory
     must also be owned by the current user or root, and nobody else may be able to replace files in it. `_exposed_bits`
-    and `_secret_version` make exceptions for Kubernetes volumes.
+    and `_kubernetes_data_dir` make exceptions for Kubernetes volumes.
 
     Raises:
         SecretFileError: If a check fails. The message includes the command that fixes it.
@@ -169,7 +169,7 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
         with ExitStack() as opened:
             directory_fd = _open_directory(path.parent, opened)
             _check_directory(path.parent, directory_fd)
-            version = _secret_version(path.name, directory_fd)
+            version = _kubernetes_data_dir(path.name, directory_fd)
             if version:
                 directory_fd = _open_directory(Path(version), opened, within=directory_fd)
                 _check_directory(path.parent / version, directory_fd)
@@ -196,7 +196,7 @@ def _open_directory(path: Path, opened: ExitStack, within: int | None = None) ->
     return descriptor
 
 
-def _secret_version(name: str, directory_fd: int) -> str | None:
+def _kubernetes_data_dir(name: str, directory_fd: int) -> str | None:
     """Return the directory that holds this file in a Kubernetes Secret volume, or None for any other file.
 
     The kubelet creates the symlinks NAME -> ..data/NAME and ..data -> ..TIME, and replaces the second symlink when the
@@ -228,17 +228,17 @@ def _exposed_bits(
     only if the current user is the group's sole member, as far as a container can tell; it cannot see its host's users.
     `is_volume` means that the file has already been recognized as part of a Secret volume.
     """
-    open_to = status.st_mode & bits
-    if not open_to & stat.S_IRWXG:
-        return open_to
+    granted_bits = status.st_mode & bits
+    if not granted_bits & stat.S_IRWXG:
+        return granted_bits
     if access := _access_list(path):
-        group_bits = open_to >> 3
-        is_open = any(entry.permissions & group_bits for entry in access if entry.is_for_others)
+        group_bits = granted_bits >> 3
+        group_has_others = any(entry.permissions & group_bits for entry in access if entry.is_for_others)
     else:
         inherits_group = bool(directory.st_mode & stat.S_ISGID) and directory.st_gid == status.st_gid
         is_volume = is_volume or inherits_group
-        is_open = not is_volume or not _is_private_group(status.st_gid)
-    return open_to if is_open else open_to & stat.S_IRWXO
+        group_has_others = not is_volume or not _is_private_group(status.st_gid)
+    return granted_bits if group_has_others else granted_bits & stat.S_IRWXO
 
 
 class _AclEntry(NamedTuple):
@@ -284,8 +284,10 @@ def _check_directory(directory: Path, descriptor: int) -> None:
         raise SecretFileError(f"{message}; {_remedy_for_owner(directory, status)}")
     # In a sticky directory such as /tmp, users cannot replace each other's files.
     if not status.st_mode & stat.S_ISVTX and _exposed_bits(status, status, f"/proc/self/fd/{descriptor}", 0o022):
-        message = f"{directory} is writable by other users (mode {_octal(status)}), who could replace the secrets in it"
-        raise SecretFileError(f"{message}; run: chmod go-w {_shell(directory)}")
+        message = (
+            f"{directory} is writable by other users (mode {_octal_mode(status)}), who could replace the secrets in it"
+        )
+        raise SecretFileError(f"{message}; run: chmod go-w {_shell_quoted(directory)}")
 
 
 def _check_secret(path: Path, descriptor: int, directory_fd: int, max_bytes: int, *, is_volume: bool) -> None:
@@ -297,10 +299,10 @@ def _check_secret(path: Path, descriptor: int, directory_fd: int, max_bytes: int
         raise SecretFileError(f"{message}; {_remedy_for_mount(path, status) or _remedy_for_owner(path, status)}")
     if _exposed_bits(status, os.fstat(directory_fd), f"/proc/self/fd/{descriptor}", 0o077, is_volume=is_volume):
         message = (
-            f"{path} is accessible to group or others (mode {_octal(status)}), but a secret must be private to "
+            f"{path} is accessible to group or others (mode {_octal_mode(status)}), but a secret must be private to "
             "its owner"
         )
-        remedy = _remedy_for_mount(path, status) or f"run: chmod 600 {_shell(path)}"
+        remedy = _remedy_for_mount(path, status) or f"run: chmod 600 {_shell_quoted(path)}"
         raise SecretFileError(f"{message}; {remedy}")
     if status.st_size > max_bytes:
         raise SecretFileError(too_long(path, status, max_bytes))
@@ -327,7 +329,7 @@ def _remedy_for_mount(path: Path, status: os.stat_result) -> str:
 def _remedy_for_owner(path: Path, status: os.stat_result) -> str:
     if os.geteuid() != 0 and path.parent.stat().st_uid == os.geteuid():
         # This usually means that the file was copied into the home as root.
-        return f"run: sudo chown {shlex.quote(user_name(os.geteuid()))} {_shell(path)}"
+        return f"run: sudo chown {shlex.quote(user_name(os.geteuid()))} {_shell_quoted(path)}"
     if os.geteuid() != 0 and not is_in_home(path):
         # The file's owner could read it, but could not then open the service's home.
         return f"use a copy of the file: sudo install -o {shlex.quote(user_name(os.geteuid()))} -m 600 FILE /run/"
@@ -359,11 +361,11 @@ def check_private_dir(path: Path) -> None:
         _check_directory(path, directory_fd)
 
 
-def _octal(status: os.stat_result) -> str:
+def _octal_mode(status: os.stat_result) -> str:
     return f"{stat.S_IMODE(status.st_mode):04o}"
 
 
-def _shell(path: Path) -> str:
+def _shell_quoted(path: Path) -> str:
     return shlex.quote(str(path))
 
 

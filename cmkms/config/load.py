@@ -31,7 +31,7 @@ from cmkms.config.chain_conflicts import (
 from cmkms.config.home import Home, is_private
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.model import MAX_CLUSTER_KEYS, ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer
-from cmkms.config.rotated_keys import with_later_keys
+from cmkms.config.rotated_keys import with_rotated_keys
 from cmkms.config.saved_peers import SavedPeerList, merge_peer_list, read_saved_peers, write_saved_peers
 from cmkms.config.secret_sources import names_source
 from cmkms.config.settings import CHAIN_TABLE, Setting
@@ -57,7 +57,7 @@ MAX_REPLICAS: Final = 9
 MAX_CHAIN_TABLES: Final = 2048
 """Upper bound on the tables in one file, which take about a second to examine. A cluster's key limit is lower."""
 
-_SOLE_ADDR: Final = HostPort("127.0.0.1", 9430)
+_STANDALONE_ADDR: Final = HostPort("127.0.0.1", 9430)
 """A standalone replica's peer address. It has no peers, so the address only needs to be valid and local."""
 
 
@@ -93,7 +93,7 @@ def resolve_config(
     config = read_values(reader, home)
     raise_problems(reader.problems)
     label = given_peers.label if given_peers else settings.PEER.key
-    faults = [f"{label}: {fault}" for fault in list_faults(config.peers, config.id)]
+    faults = [f"{label}: {fault}" for fault in peer_list_errors(config.peers, config.id)]
     if config.raft_addr.port == 0 and len(config.peers) > 1:
         message = f"raft_addr {config.raft_addr}: port 0 selects a random port, which the other replicas cannot find"
         faults.append(f"{message}. Use the port from this replica's entry in peer")
@@ -117,7 +117,9 @@ def _with_saved_peers(config: NodeConfig, reader: Reader) -> NodeConfig:
         return config
     file = config.home.saved_peers_file
     peers = merge_peer_list(config.peers, saved)
-    raise_problems([f"{file}, merged with later changes to peer: {fault}" for fault in list_faults(peers, config.id)])
+    raise_problems(
+        [f"{file}, merged with later changes to peer: {fault}" for fault in peer_list_errors(peers, config.id)]
+    )
     reader.values = [value for value in reader.values if value.key != settings.PEER.key]
     reader.record(settings.PEER, tuple(map(str, peers)), file.name)
     return _with_peers(config, peers, saved.removed)
@@ -136,7 +138,7 @@ def save_peer_list(config: NodeConfig, lines: Sequence[str]) -> NodeConfig:
         peers = tuple(sorted(map(syntax.parse_peer, lines), key=lambda peer: peer.id))
     except ValueError as error:
         raise ConfigError(f"the peer list: {error}") from None
-    raise_problems([f"the peer list {fault}" for fault in list_faults(peers, config.id)])
+    raise_problems([f"the peer list {fault}" for fault in peer_list_errors(peers, config.id)])
     after = _with_peers(config, peers, config.removed.union(peer.id for peer in config.peers))
     check_key_limit(len(after.chains), len(after.peers))
     write_saved_peers(config.home, SavedPeerList(peers, config.peer_setting, tuple(sorted(after.removed))))
@@ -173,7 +175,7 @@ def read_values(reader: Reader, home: Home) -> NodeConfig:
         log_level=reader.one(settings.LOG_LEVEL, syntax.parse_log_level),
         log_format=reader.one(settings.LOG_FORMAT, syntax.parse_log_format),
         allow_unsafe_disk=reader.one(settings.ALLOW_UNSAFE_DISK, syntax.parse_switch),
-        chains=with_later_keys(home, _read_chains(reader, home)),
+        chains=with_rotated_keys(home, _read_chains(reader, home)),
         key_stores=_read_key_stores(reader),
         renew_seconds=shares.one(settings.RENEW, syntax.parse_renewal),
         recovery_key=recovery or b"",
@@ -193,9 +195,9 @@ def _check_keys(reader: Reader) -> None:
 
 
 def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Reader:
-    inner = reader.within(name, reader.table.get(name, {}))
-    inner.check_keys([setting.key for setting in allowed], {})
-    return inner
+    table_reader = reader.within(name, reader.table.get(name, {}))
+    table_reader.check_keys([setting.key for setting in allowed], {})
+    return table_reader
 
 
 def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
@@ -204,18 +206,18 @@ def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
     for store, allowed in settings.KEY_STORES.items():
         names = [store, *(alias for alias, name in settings.KEY_STORE_ALIASES.items() if name == store)]
         table_name = next((name for name in names if name in reader.table), store)
-        inner = _open_table(reader, table_name, allowed)
-        given = [setting for setting in allowed if inner.given(setting) is not None]
+        table_reader = _open_table(reader, table_name, allowed)
+        given = [setting for setting in allowed if table_reader.given(setting) is not None]
         if given:
             # Joining with commas is safe because none of these values can contain one.
-            stores[store] = {setting.key: ",".join(map(str, inner.many(setting, str))) for setting in given}
-        secrets = [setting.key for setting in allowed if setting.secret and setting.key in inner.table]
+            stores[store] = {setting.key: ",".join(map(str, table_reader.many(setting, str))) for setting in given}
+        secrets = [setting.key for setting in allowed if setting.secret and setting.key in table_reader.table]
         for key in secrets:
-            if not names_source(str(inner.table[key])) and not is_private(reader.file):
+            if not names_source(str(table_reader.table[key])) and not is_private(reader.file):
                 reason = (
                     f"this is a secret, but other users can read the file; run: chmod 600 {quote(str(reader.file))}"
                 )
-                inner.refuse_key(key, reason)
+                table_reader.refuse_key(key, reason)
     return stores
 
 
@@ -244,7 +246,7 @@ def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
         listening = None
         with contextlib.suppress(ValueError):
             listening = syntax.parse_listen_addr(raft_addr.texts[0]) if raft_addr and raft_addr.texts else None
-        sole = sole_entry(replica_id or settings.ID.example, listening)
+        sole = standalone_entry(replica_id or settings.ID.example, listening)
         reader.problems.append(
             f'{key} is missing. For a cluster, list every replica as "id=host:port" under {key} in {reader.file}, '
             f"or pass each with {flag}, using the same list on every replica. For a standalone replica, set {key} = "
@@ -253,11 +255,11 @@ def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
     return ()
 
 
-def sole_entry(replica_id: str, listening: HostPort | None) -> Peer:
+def standalone_entry(replica_id: str, listening: HostPort | None) -> Peer:
     """Return a standalone replica's peer list entry, using its listen address if it includes a host and port."""
     if listening is not None and _can_be_dialed(listening):
         return Peer(replica_id, listening)
-    return Peer(replica_id, _SOLE_ADDR)
+    return Peer(replica_id, _STANDALONE_ADDR)
 
 
 def _can_be_dialed(listening: HostPort) -> bool:
@@ -273,7 +275,7 @@ def _read_raft_addr(reader: Reader, replica_id: str) -> HostPort:
     if own is not None:
         reader.record(settings.RAFT_ADDR, (str(own),), settings.PEER.key)
     # The fallback is never used, because a replica that is missing from its own peer list is rejected.
-    return own or _SOLE_ADDR
+    return own or _STANDALONE_ADDR
 
 
 def _listed_addr(reader: Reader, replica_id: str | None) -> HostPort | None:
@@ -327,7 +329,7 @@ def find_own_entry(flags: Flags, environ: Mapping[str, str]) -> OwnEntry:
     return OwnEntry(home, replica_id, listed)
 
 
-def list_faults(peers: tuple[Peer, ...], replica_id: str | None) -> list[str]:
+def peer_list_errors(peers: tuple[Peer, ...], replica_id: str | None) -> list[str]:
     """Return the errors in a peer list, in which fingerprints are optional.
 
     The list must include `replica_id`, unless that is None. A valid list never lets two replicas each form a majority.
@@ -354,7 +356,7 @@ def _repeated(values: Iterable[str]) -> list[str]:
     return sorted(value for value, count in Counter(values).items() if count > 1)
 
 
-def foreign_pin(peers: tuple[Peer, ...], own: Peer, pin: str) -> Problem | None:
+def fingerprint_problem(peers: tuple[Peer, ...], own: Peer, pin: str) -> Problem | None:
     """Return a problem if the entry `own` in `peers` is inconsistent with the local fingerprint `pin`."""
     other = next((peer.id for peer in peers if peer.pin == pin and peer.id != own.id), None)
     if other is not None:
@@ -379,26 +381,28 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
             f"{MAX_CHAIN_TABLES:,} chains, and a cluster {MAX_CLUSTER_KEYS}; move the rest to another home"
         )
     if not tables:
-        return (_read_chain(reader, settings.CHAIN_SETTINGS, home, several=False),)
+        return (_read_chain(reader, settings.CHAIN_SETTINGS, home, has_own_directory=False),)
     chains: list[ChainConfig] = []
     if settings.CHAIN_ID.key in reader.table:
-        chains.append(_read_chain(reader, settings.CHAIN_SETTINGS, home, several=False))
+        chains.append(_read_chain(reader, settings.CHAIN_SETTINGS, home, has_own_directory=False))
     else:
         for given in filter(None, map(reader.given, settings.CHAIN_SETTINGS)):
             message = f"cannot be combined with the [[{CHAIN_TABLE}]] tables in {reader.file}, which set it per chain"
             reader.problems.append(f"{given.label}: {message}; use one form or the other")
     above = f"must be at the top of the file, before the first [[{CHAIN_TABLE}]]"
     misplaced = {setting.key: above for setting in settings.NODE_SETTINGS}
-    several = len(tables) + len(chains) > 1
+    has_own_directory = len(tables) + len(chains) > 1
     state_files = {chain.state_file for chain in chains}
     for number, table in enumerate(cast("list[object]", tables), 1):
-        inner = reader.within(_table_label(table, number), table)
+        table_reader = reader.within(_table_label(table, number), table)
         if reader.faulty is not None:
-            inner.problems = []  # Collect this chain's problems separately, so that they do not fail the others.
-        inner.check_keys([setting.key for setting in settings.CHAIN_TABLE_SETTINGS], misplaced, settings.FORMER_KEYS)
-        chain = _read_chain(inner, settings.CHAIN_TABLE_SETTINGS, home, several=several)
-        if reader.faulty is not None and inner.problems:
-            reader.faulty[chain.id or KeyId(inner.name)] = "; ".join(inner.problems)
+            table_reader.problems = []  # Collect this chain's problems separately, so that they do not fail the others.
+        table_reader.check_keys(
+            [setting.key for setting in settings.CHAIN_TABLE_SETTINGS], misplaced, settings.FORMER_KEYS
+        )
+        chain = _read_chain(table_reader, settings.CHAIN_TABLE_SETTINGS, home, has_own_directory=has_own_directory)
+        if reader.faulty is not None and table_reader.problems:
+            reader.faulty[chain.id or KeyId(table_reader.name)] = "; ".join(table_reader.problems)
         else:
             chains.append(_with_own_state(chain, state_files, home))
             state_files.add(chains[-1].state_file)
@@ -420,7 +424,9 @@ def _with_own_state(chain: ChainConfig, taken: Container[Path], home: Home) -> C
     return structs.replace(chain, state_file=home.chain_state_file(chain.id))
 
 
-def _read_chain(reader: Reader, chain_settings: tuple[Setting, ...], home: Home, *, several: bool) -> ChainConfig:
+def _read_chain(
+    reader: Reader, chain_settings: tuple[Setting, ...], home: Home, *, has_own_directory: bool
+) -> ChainConfig:
     """Read one chain, using the top-level or the table's form of `chain_settings`. Invalid values are read as None."""
     id_setting, addr_setting, *_, rpc_setting = chain_settings
     key = reader.one(settings.KEY, partial(parse_key_reference, home=home.path))
@@ -428,7 +434,7 @@ def _read_chain(reader: Reader, chain_settings: tuple[Setting, ...], home: Home,
     if reader.given(settings.STATE) is not None or key is None:
         state_file = reader.one(settings.STATE, partial(_path_within, home))
     else:
-        state_file = default_state_file(home, key, key_id if several else None)
+        state_file = default_state_file(home, key, key_id if has_own_directory else None)
         reader.record(settings.STATE, (str(state_file),), "default")
     return ChainConfig(
         id=key_id,

@@ -104,7 +104,7 @@ class HostPort(Struct, frozen=True):
         listens_locally = self.is_loopback or self.is_every_interface
         return connects_locally and listens_locally
 
-    def reached_at(self, other: HostPort) -> bool:
+    def may_be_reached_at(self, other: HostPort) -> bool:
         """Return whether a listener at this address might be reachable at `other`, without resolving names."""
         if self.port != other.port:
             return False
@@ -310,6 +310,6 @@ class NodeConfig:
         elif count % 2 == 0:
             warnings.append(EvenReplicaCount(count, count - 1, count + 1, tolerated, tolerated + 1))
         own = self.own_peer.addr
-        if count > 1 and not self.raft_addr.reached_at(own):
+        if count > 1 and not self.raft_addr.may_be_reached_at(own):
             warnings.append(ListenAddressDiffers(str(self.raft_addr), str(own)))
         return tuple(dict.fromkeys(warnings))

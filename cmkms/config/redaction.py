@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 REDACTED: Final = "(not shown)"
 
 _BASE64: Final = re.compile(r"(?<![\w+/])[A-Za-z0-9+/]{43,}={0,2}(?![\w+/])")
-_KEY_CHARS: Final = frozenset({43, 44, 86, 87, 88, 128})
+_KEY_LENGTHS: Final = frozenset({43, 44, 86, 87, 88, 128})
 """The possible lengths of 32, 64 and 96 bytes in base64."""
 _MIN_CAPITALS: Final = 6
 """Minimum number of capitals in a random key. One key in 10,000 has fewer, while paths rarely have this many."""
@@ -26,7 +26,7 @@ def is_key(text: str) -> bool:
     is_json_or_pem = "{" in text or "-----" in text
     if is_json_or_pem and _KEY_FILE.search(text):
         return True
-    if _BASE64.fullmatch(text) and _is_random(text):
+    if _BASE64.fullmatch(text) and _looks_like_base64_key(text):
         return True
     return bool(_HEX.fullmatch(text) or _MNEMONIC.fullmatch(text))
 
@@ -36,7 +36,7 @@ def redact(text: str) -> str:
         return REDACTED
     for pattern in (_PASSWORD, _QUERY, _MNEMONIC, _HEX):
         text = pattern.sub(REDACTED, text)
-    return _BASE64.sub(lambda match: REDACTED if _is_random(match[0]) else match[0], text)
+    return _BASE64.sub(lambda match: REDACTED if _looks_like_base64_key(match[0]) else match[0], text)
 
 
 def redact_url(text: str) -> str:
@@ -49,5 +49,5 @@ def redact_url(text: str) -> str:
     return f"{scheme}{host_and_port}{ellipsis}"
 
 
-def _is_random(text: str) -> bool:
-    return len(text) in _KEY_CHARS and sum(map(str.isupper, text)) >= _MIN_CAPITALS
+def _looks_like_base64_key(text: str) -> bool:
+    return len(text) in _KEY_LENGTHS and sum(map(str.isupper, text)) >= _MIN_CAPITALS

@@ -74,7 +74,7 @@ def read_rotated_keys(home: Home) -> dict[KeyId, RotatedKey]:
     except OperatorError as error:
         raise ConfigError(str(error)) from None
     except ValueError:
-        raise _damaged(home) from None
+        raise _corrupt_file_error(home) from None
 
 
 @contextmanager
@@ -108,7 +108,7 @@ def update_rotated_key(home: Home, key_id: KeyId, **changes: object) -> None:
         keys[key_id] = structs.replace(keys.get(key_id, RotatedKey()), **changes)
 
 
-def with_later_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainConfig, ...]:
+def with_rotated_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainConfig, ...]:
     """Expand each chain into one entry per live key, oldest first."""
     keys = read_rotated_keys(home)
     located = {key_id for key_id, entry in keys.items() if entry.key}
@@ -129,12 +129,12 @@ def _later_key(home: Home, chain: ChainConfig, key_id: KeyId, reference: str) ->
     try:
         key = parse_key_reference(reference, home.path)
     except ValueError:
-        raise _damaged(home) from None
+        raise _corrupt_file_error(home) from None
     state_file = home.chain_state_file(key_id)
     return structs.replace(chain, id=key_id, key=key, state_file=state_file, names_state=False, is_rotated=True)
 
 
-def _damaged(home: Home) -> ConfigError:
+def _corrupt_file_error(home: Home) -> ConfigError:
     return ConfigError(
         f"{home.rotated_keys_file} is corrupt; copy it from another replica, since all replicas have the same file"
     )

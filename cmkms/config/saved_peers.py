@@ -44,19 +44,22 @@ def merge_peer_list(peer: tuple[Peer, ...], saved: SavedPeerList) -> tuple[Peer,
     return tuple(entry for entry in merged if entry is not None)
 
 
-def _merge_line(now: Peer | None, before: Peer | None, line: Peer | None) -> Peer | None:
-    """Merge one replica's entries: `now` and `before` come from `peer`, and `line` from the command."""
-    if before is None:
-        return now or line
-    if now is None:  # The operator has deleted it from `peer` since.
+def _merge_line(configured_now: Peer | None, configured_before: Peer | None, saved: Peer | None) -> Peer | None:
+    """Apply any later edit of one replica's entry in `peer` to the entry that a command `saved`.
+
+    None, as an argument or the result, means that the replica is not in that list.
+    """
+    if configured_before is None:
+        return configured_now or saved
+    if configured_now is None:  # The operator has deleted it from `peer` since.
         return None
-    has_new_pin = now.pin not in {None, before.pin}
-    if line is None:  # The command removed it, and only a new identity brings it back.
-        return now if has_new_pin else None
+    has_new_pin = configured_now.pin not in {None, configured_before.pin}
+    if saved is None:  # The command removed it, and only a new identity brings it back.
+        return configured_now if has_new_pin else None
     # A fingerprint removed from `peer` stays in effect if the command had already replaced it.
-    is_pin_removed = now.pin is None and line.pin == before.pin
-    addr = line.addr if now.addr == before.addr else now.addr
-    return Peer(line.id, addr, now.pin if has_new_pin or is_pin_removed else line.pin)
+    is_pin_removed = configured_now.pin is None and saved.pin == configured_before.pin
+    addr = saved.addr if configured_now.addr == configured_before.addr else configured_now.addr
+    return Peer(saved.id, addr, configured_now.pin if has_new_pin or is_pin_removed else saved.pin)
 
 
 def read_saved_peers(home: Home) -> SavedPeerList | None:

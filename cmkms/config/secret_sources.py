@@ -25,7 +25,7 @@ _SOURCE: Final = re.compile(r"(file|credential):.+|fd:[0-9]+|prompt")
 _MAX_BYTES: Final = 4096
 _LINE_END: Final = b"\r\n"
 """Trailing characters to strip, because `echo` and editors append them."""
-_READ_ONCE: Final = threading.Lock()
+_READ_ONCE_LOCK: Final = threading.Lock()
 """Keys are loaded concurrently, but a descriptor or a prompt can be read only once."""
 
 
@@ -52,13 +52,13 @@ def read_source(source: str, home: Path, what: str, *, again: bool = False) -> b
         case "file":
             content = read_secret(home / name, _MAX_BYTES)
         case "fd":
-            with _READ_ONCE:
+            with _READ_ONCE_LOCK:
                 content = _read_descriptor(int(name), what)
         case "credential":
             content = _read_credential(name, what)
         case _:
-            with _READ_ONCE:
-                content = _ask(what, again=again)
+            with _READ_ONCE_LOCK:
+                content = _prompt(what, again=again)
     if not (secret := normalize_utf8(content).rstrip(_LINE_END)):
         raise SecretFileError(f"{what}: {source} is empty")
     return secret
@@ -89,7 +89,7 @@ def _read_credential(name: str, what: str) -> bytes:
 
 
 @cache
-def _ask(what: str, *, again: bool) -> bytes:
+def _prompt(what: str, *, again: bool) -> bytes:
     if not sys.stdin.isatty():
         raise OperatorError(f"{what}: cannot prompt without a terminal; use another source: {FORMS}")
     from getpass import getpass  # noqa: PLC0415 - rarely needed

@@ -17,7 +17,7 @@ from cmkms.config import settings
 from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.chain_conflicts import chain_conflicts, without_own_addresses
 from cmkms.config.home import Home
-from cmkms.config.load import list_faults, read_values, sole_entry
+from cmkms.config.load import peer_list_errors, read_values, standalone_entry
 from cmkms.config.model import CELESTIA, Peer
 from cmkms.config.settings import CHAIN_TABLE, CHAIN_TABLE_SETTINGS, ENV_PREFIXES, Setting
 from cmkms.config.syntax import parse_listen_addr
@@ -86,7 +86,7 @@ def render_sample(given: Flags, chains: Sequence[ChainTable] = ()) -> str:
     proposed: dict[Setting, Given] = {}
     if CELESTIA.fullmatch(given.chain_id or ""):
         proposed[settings.RAW_BYTES] = Given(("celestia",), source="", label="")
-    paragraphs = [_render(setting, reader.given(setting) or proposed.get(setting)) for setting in top_level]
+    paragraphs = [_render_setting(setting, reader.given(setting) or proposed.get(setting)) for setting in top_level]
     tables = [_new_chain_table(chain) for chain in chains]
     return "\n".join([_HEAD, *paragraphs, *(tables or [_TAIL])])
 
@@ -106,7 +106,7 @@ def check_flags(given: Flags) -> tuple[Peer, ...]:
     # A new home has no files yet. The working directory cannot stand in for it, because it may be unreadable.
     config = read_values(reader, Home(Path("/nonexistent")))
     raise_problems(reader.problems)
-    faults = list_faults(config.peers, config.id) if given.peer else []
+    faults = peer_list_errors(config.peers, config.id) if given.peer else []
     raise_problems([f"{settings.PEER.flag}: {fault}" for fault in faults])
     # Fail now rather than at startup, after the homes and keys have been created.
     raise_problems(chain_conflicts(without_own_addresses(config)))
@@ -127,11 +127,11 @@ def check_new_ids(*ids: str) -> None:
             )
 
 
-def listed_alone(given: Flags) -> Flags:
+def with_standalone_peer(given: Flags) -> Flags:
     """Add a standalone peer list to validated flags, raising ConfigError if they already list several peers."""
     if not given.peer:
         listening = parse_listen_addr(given.raft_addr) if given.raft_addr else None
-        return replace(given, peer=(str(sole_entry(given.id or DEFAULT_ID, listening)),))
+        return replace(given, peer=(str(standalone_entry(given.id or DEFAULT_ID, listening)),))
     count = len(split_list(given.peer))
     if count > 1:
         raise ConfigError(
@@ -140,7 +140,7 @@ def listed_alone(given: Flags) -> Flags:
     return given
 
 
-def _render(setting: Setting, given: Given | None) -> str:
+def _render_setting(setting: Setting, given: Given | None) -> str:
     meaning = setting.meaning + ("" if setting.hint else " File only.")
     lines = [f"# {line}" for line in textwrap.wrap(meaning, _WIDTH, break_long_words=False, break_on_hyphens=False)]
     if given is None:
@@ -175,7 +175,7 @@ def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str |
     section = content[span.body : span.end]
     for key, value in values.items():
         section = _with_line(section, key, f"{key} = {toml_string(value)}")
-    return _checked(content[: span.body] + section + content[span.end :], expected)
+    return _if_parses_to(content[: span.body] + section + content[span.end :], expected)
 
 
 def _table_index(table: Mapping[str, Any], chain_id: str) -> int | None:
@@ -213,7 +213,7 @@ def _is_chain_header(line: str) -> bool:
     return line.partition("#")[0].strip() == f"[[{CHAIN_TABLE}]]"
 
 
-def _checked(edited: str, expected: Mapping[str, Any]) -> str | None:
+def _if_parses_to(edited: str, expected: Mapping[str, Any]) -> str | None:
     """Return the edited file if it parses to exactly the expected values, and None otherwise."""
     try:
         return edited if parse_toml(edited) == expected else None
@@ -246,7 +246,7 @@ def _with_tables_only(content: str) -> str:
     first = _TABLE_HEADER.search(content)
     end = first.start() if first else len(content)
     above = _commented_out(content[:end], [setting.key for setting in settings.CHAIN_SETTINGS])
-    return _checked(f"{above.rstrip()}\n\n{_chain_table(table)}\n{content[end:]}", expected) or content
+    return _if_parses_to(f"{above.rstrip()}\n\n{_chain_table(table)}\n{content[end:]}", expected) or content
 
 
 def without_chain(content: str, chain_id: str) -> str | None:
@@ -264,11 +264,11 @@ def without_chain(content: str, chain_id: str) -> str | None:
             return None
         keys = [setting.key for setting in settings.CHAIN_SETTINGS]
         expected = {key: value for key, value in expected.items() if key not in keys}
-        return _checked(_commented_out(content[: span.end], keys) + content[span.end :], expected)
+        return _if_parses_to(_commented_out(content[: span.end], keys) + content[span.end :], expected)
     del expected[CHAIN_TABLE][index]
     if not expected[CHAIN_TABLE]:
         del expected[CHAIN_TABLE]
-    return _checked(content[: span.header] + content[span.end :], expected)
+    return _if_parses_to(content[: span.header] + content[span.end :], expected)
 
 
 def _commented_out(section: str, keys: Sequence[str]) -> str:
@@ -299,7 +299,7 @@ def with_table_value(content: str, table: str, key: str, value: str) -> str | No
         edited = content[: header.end()] + _with_line(content[header.end() : end], key, line) + content[end:]
     else:
         edited = f"{content.rstrip()}\n\n[{table}]\n{line}\n"
-    return _checked(edited, expected)
+    return _if_parses_to(edited, expected)
 
 
 def write_config(file: Path, content: str) -> None:

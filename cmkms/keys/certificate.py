@@ -21,8 +21,8 @@ from cmkms.common.unpicklable import Unpicklable
 from cmkms.core.errors import PeerError
 from cmkms.keys.identity import Identity
 
-_FROM: Final = dt.datetime(1971, 1, 1, tzinfo=dt.UTC)
-_UNTIL: Final = dt.datetime(9999, 1, 1, tzinfo=dt.UTC)
+_VALID_FROM: Final = dt.datetime(1971, 1, 1, tzinfo=dt.UTC)
+_VALID_UNTIL: Final = dt.datetime(9999, 1, 1, tzinfo=dt.UTC)
 _LEAF_NAME: Final = "cmkms replica"
 _PUBLIC_KEY_BYTES: Final = 32
 _LEAVES_ONLY: Final = 0
@@ -77,7 +77,7 @@ def issuer_of(certificate: bytes) -> bytes:
     try:
         with warnings.catch_warnings(action="error"):
             leaf = x509.load_der_x509_certificate(certificate)
-        issuer = _named_key(leaf)
+        issuer = _key_in_issuer_name(leaf)
         Ed25519PublicKey.from_public_bytes(issuer).verify(leaf.signature, leaf.tbs_certificate_bytes)
     except InvalidSignature:
         raise PeerError(f"{_FOREIGN}: it was not signed by its issuer") from None
@@ -88,7 +88,7 @@ def issuer_of(certificate: bytes) -> bytes:
     return issuer
 
 
-def _named_key(leaf: x509.Certificate) -> bytes:
+def _key_in_issuer_name(leaf: x509.Certificate) -> bytes:
     names = leaf.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
     key = bytes.fromhex(str(names[0].value)) if names else b""
     if len(key) != _PUBLIC_KEY_BYTES:
@@ -104,8 +104,8 @@ def _certificate(issuer: str, subject: str, key: Ed25519PublicKey, path_length: 
         .subject_name(_name(subject))
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_FROM)
-        .not_valid_after(_UNTIL)
+        .not_valid_before(_VALID_FROM)
+        .not_valid_after(_VALID_UNTIL)
         .add_extension(x509.BasicConstraints(ca=path_length is not None, path_length=path_length), critical=True)
     )
 

@@ -43,7 +43,7 @@ _MEMORY_BYTES: Final = 64 * 1024 * 1024
 _MAX_PASSES: Final = 64
 _MAX_MEMORY_BYTES: Final = 2**30
 """Upper bounds on a file's parameters, so that it cannot make startup take minutes or exhaust the host's memory."""
-_DERIVING: Final = threading.Lock()
+_DERIVATION_LOCK: Final = threading.Lock()
 """Keys are loaded concurrently, and each derivation needs `_MEMORY_BYTES`."""
 _SALT_BYTES: Final = 16
 _KEY_BYTES: Final = 32
@@ -110,7 +110,7 @@ class Sealer(Unpicklable):
 
     def _derive_key(self, derivation: _Derivation, passphrase: bytes) -> bytes:
         if (derivation, passphrase) not in self._keys:
-            with _DERIVING:
+            with _DERIVATION_LOCK:
                 self._keys[derivation, passphrase] = argon2id.kdf(
                     _KEY_BYTES, passphrase, derivation.salt, derivation.passes, derivation.memory
                 )
@@ -164,15 +164,15 @@ class EitherSealer:
 
     def __init__(self, before: OwnSealer | None, after: OwnSealer) -> None:
         """Pass None for `before` if the files were not encrypted."""
-        self._before = before
-        self._after = after
+        self._old_sealer = before
+        self._new_sealer = after
         self.seal = after.seal
 
     def open(self, content: bytes, path: Path) -> bytes:
-        if self._before is not None:
+        if self._old_sealer is not None:
             with suppress(SecretFileError):
-                return self._before.open(content, path)
-        return self._after.open(content, path)
+                return self._old_sealer.open(content, path)
+        return self._new_sealer.open(content, path)
 
 
 class SealedFile(TextStore):

@@ -30,11 +30,11 @@ _SCALAR_KEY_TYPE: Final = "cmkms/PrivKeyEd25519Expanded"
 CometBFT rejects the name instead of misreading the value.
 """
 
-_PRIVATE: Final = {kind.priv_key_name: kind.load for kind in KEY_TYPES.values()} | {
+_PRIVATE_KEY_LOADERS: Final = {kind.priv_key_name: kind.load for kind in KEY_TYPES.values()} | {
     _SCALAR_KEY_TYPE: Ed25519ScalarKey,
     "/tm.PrivKeyEd25519": ED25519.load,
 }
-_PUBLIC: Final = {kind.pub_key_name: kind.check_pub_key for kind in KEY_TYPES.values()} | {
+_PUBLIC_KEY_CHECKS: Final = {kind.pub_key_name: kind.check_pub_key for kind in KEY_TYPES.values()} | {
     "/tm.PubKeyEd25519": ED25519.check_pub_key
 }
 """The public key validators by type name. Names that start with a slash are gno.land's."""
@@ -59,16 +59,16 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
     if (bare_key := decode_bare_key(content, loaders, path)) is not None:
         return bare_key
     document = parse_key_document(content, path, _EXPECTED)
-    key = decode_entry(document.get("priv_key"), "priv_key", _PRIVATE, path)
+    key = decode_entry(document.get("priv_key"), "priv_key", _PRIVATE_KEY_LOADERS, path)
     if "pub_key" not in document and "address" not in document:
         raise SecretFileError(
             f"{path} has neither an address nor a public key, so it may be the node's P2P key (node_key.json); the "
             "validator's key is in priv_validator_key.json"
         )
     if "pub_key" in document:
-        stated = decode_entry(document["pub_key"], "pub_key", _PUBLIC, path)
+        stated = decode_entry(document["pub_key"], "pub_key", _PUBLIC_KEY_CHECKS, path)
         if stated != key.pub_key:
-            raise SecretFileError(_mismatch(path, "pub_key", stated.hex(), key.pub_key.hex()))
+            raise SecretFileError(_describe_mismatch(path, "pub_key", stated.hex(), key.pub_key.hex()))
     if "address" in document:
         _check_address(document["address"], key, path)
     return key
@@ -80,10 +80,10 @@ def _check_address(address: object, key: WholeKey, path: Path) -> None:
     if isinstance(address, str) and address.upper() in {key.address, in_bech32.upper()}:
         return
     shown = address if isinstance(address, str) and _ADDRESS.fullmatch(address) else "not a valid address"
-    raise SecretFileError(_mismatch(path, "address", shown, key.address))
+    raise SecretFileError(_describe_mismatch(path, "address", shown, key.address))
 
 
-def _mismatch(path: Path, field: str, stated: str, derived: str) -> str:
+def _describe_mismatch(path: Path, field: str, stated: str, derived: str) -> str:
     message = f"{path}: {field} is {stated}, but the private key in the same file belongs to {derived}"
     return f"{message}; two keys have been mixed up, so restore the node's original file"
 

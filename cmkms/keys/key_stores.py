@@ -69,7 +69,7 @@ _PASSPHRASE_BYTES: Final = 32
 """The entropy of a generated passphrase, which makes it as strong as the derived key."""
 _START_TIMEOUT_SECONDS: Final = 15.0
 """How long to retry at startup if the public key is unknown. Then cmkms exits, within systemd's 30 s timeout."""
-_CACHING: Final = threading.Lock()
+_CACHE_LOCK: Final = threading.Lock()
 """Keys are loaded concurrently, and their public keys are cached in one file."""
 
 
@@ -91,7 +91,7 @@ class KeyStores:
         self._tables = tables
         self._log = log
         self._public_keys_file = Home(home).public_keys_file
-        self._opened: dict[tuple[str, Owner], TextStore | SigningStore] = {}
+        self._open_stores: dict[tuple[str, Owner], TextStore | SigningStore] = {}
 
     def load(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
         """Read a key and check it against its reference. Raises `OperatorError` or `UnavailableError`."""
@@ -117,10 +117,10 @@ class KeyStores:
         retries. Raises `OperatorError` or `UnavailableError`.
         """
         copy = self.fallback(reference, owner)
-        last_read = self._last_read(reference, owner)
-        cached = last_read or reference
+        last_read = self._cached_reference(reference, owner)
+        best_reference = last_read or reference
         existing_copy = copy if copy and not is_missing(Path(copy.name)) else None
-        timeout = _start_timeout(has_copy=existing_copy is not None, has_pub_key=bool(cached.pub_key))
+        timeout = _start_timeout(has_copy=existing_copy is not None, has_pub_key=bool(best_reference.pub_key))
         try:
             key = self._retry_while_unavailable(reference, owner, timeout if waits else 0.0)
         except MissingKeyError:
@@ -132,11 +132,11 @@ class KeyStores:
             usable_copy = None if isinstance(error, RefusedError) else existing_copy
             if usable_copy and (key_and_notice := self._load_fallback(reference, usable_copy, owner)):
                 return key_and_notice
-            if not cached.pub_key:
+            if not best_reference.pub_key:
                 raise
             if isinstance(error, LoginSuspendedError) and not waits:
                 raise
-            return self.defer(cached, owner), ""
+            return self.defer(best_reference, owner), ""
         if reference.store != FILE:
             self._cache_pub_key(replace(reference, pub_key=key.pub_key.hex()), owner)
         if copy is not None:
@@ -161,7 +161,7 @@ class KeyStores:
         self._log.warning(notice, chain=owner.key_id)
         return key, notice
 
-    def _last_read(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
+    def _cached_reference(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
         """Return the reference with its public key if a running replica has read it before, otherwise None."""
         with suppress(ValueError):
             cached = parse_key_reference(read_cache(self._public_keys_file).get(owner.key_id, ""), self._home)
@@ -173,7 +173,7 @@ class KeyStores:
     def _cache_pub_key(self, reference: KeyReference, owner: Owner) -> None:
         """Cache the public key, so that the replica can start while the store is unreachable."""
         try:
-            with _CACHING:
+            with _CACHE_LOCK:
                 cached = read_cache(self._public_keys_file)
                 written = reference.written(self._home)
                 if cached.get(owner.key_id) != written:
@@ -301,7 +301,7 @@ class KeyStores:
             return None
         from cmkms.keys.encrypted_file import OwnSealer  # noqa: PLC0415 - imported only if used
 
-        return OwnSealer("share", owner.replica, owner.key_id, partial(self._passphrase, source, owner))
+        return OwnSealer("share", owner.replica, owner.key_id, partial(self._read_passphrase, source, owner))
 
     def retry_share_passphrase(self, owner: Owner, sealed_by: str) -> None:
         """Read the shares' passphrase if its store has rejected the replica, so that a success ends the wait."""
@@ -309,11 +309,11 @@ class KeyStores:
         store = source.partition(":")[0]
         rejections_file = Home(self._home).rejected_logins_file(KEY_STORE_ALIASES.get(store, store))
         if not is_missing(rejections_file):
-            self._passphrase(source, owner, again=False)
+            self._read_passphrase(source, owner, again=False)
 
     def make_passphrase(self, source: str, owner: Owner) -> bool:
         """Generate a passphrase if `source` names a store that has none yet, and return True if one was created."""
-        store, name = self._store_of(source, owner)
+        store, name = self._passphrase_store(source, owner)
         if store is None:
             return False
         try:
@@ -330,9 +330,9 @@ class KeyStores:
 
     def _open(self, store: str, owner: Owner) -> TextStore | SigningStore:
         """Open a store and cache it, because opening an encrypted file derives its key."""
-        if (store, owner) not in self._opened:
-            self._opened[store, owner] = self._new_store(store, owner)
-        return self._opened[store, owner]
+        if (store, owner) not in self._open_stores:
+            self._open_stores[store, owner] = self._new_store(store, owner)
+        return self._open_stores[store, owner]
 
     def _table(self, store: str) -> StoreTable:
         name = STORES_WITHOUT_TABLE.get(store, store)
@@ -366,12 +366,12 @@ class KeyStores:
             case _:
                 from cmkms.keys.encrypted_file import OwnSealer, SealedFile  # noqa: PLC0415 - as above
 
-                passphrase = partial(self._passphrase, table.needed("passphrase"), owner)
+                passphrase = partial(self._read_passphrase, table.require("passphrase"), owner)
                 return SealedFile(OwnSealer("consensus key", owner.replica, owner.key_id, passphrase))
 
-    def _passphrase(self, source: str, owner: Owner, *, again: bool) -> bytes:
+    def _read_passphrase(self, source: str, owner: Owner, *, again: bool) -> bytes:
         """Read the passphrase for encrypted files, possibly from another store. It is never stored in `config.toml`."""
-        store, name = self._store_of(source, owner)
+        store, name = self._passphrase_store(source, owner)
         if store is not None:
             return store.read(name).strip()
         passphrase = read_source(source, self._home, "passphrase of encrypted-file", again=again)
@@ -381,7 +381,7 @@ class KeyStores:
             )
         return passphrase
 
-    def _store_of(self, source: str, owner: Owner) -> tuple[TextStore | None, str]:
+    def _passphrase_store(self, source: str, owner: Owner) -> tuple[TextStore | None, str]:
         """Return the store that holds a passphrase and its name there, or `(None, "")` for any other source."""
         store, _, name = source.partition(":")
         store = KEY_STORE_ALIASES.get(store, store)

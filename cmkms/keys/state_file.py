@@ -79,11 +79,11 @@ def parse_state(
         verify: Checks a signature by that key, given the sign-bytes and the signature.
         ours: Whether cmkms wrote the file, in which case it may contain a roster number.
     """
-    fields = _load(data, source)
-    roster_number = _number(fields.get(_ROSTER_FIELD, 0), _ROSTER_FIELD, source) if ours else 0
-    hrs = _hrs(fields, source)
-    sign_bytes = _optional(fields, "signbytes", source, _hex_or_base64)
-    signature = _optional(fields, "signature", source, _base64)
+    fields = _parse_fields(data, source)
+    roster_number = _parse_number(fields.get(_ROSTER_FIELD, 0), _ROSTER_FIELD, source) if ours else 0
+    hrs = _parse_hrs(fields, source)
+    sign_bytes = _decode_optional(fields, "signbytes", source, _hex_or_base64)
+    signature = _decode_optional(fields, "signature", source, _base64)
     if sign_bytes is None and signature is None:
         if hrs.height == 0:
             return SignState(NEVER, roster_number=roster_number)
@@ -134,7 +134,7 @@ def render_state(state: SignState, *, ours: bool = False) -> bytes:
     return (json.dumps(fields, indent=2) + "\n").encode()
 
 
-def _load(data: bytes, source: str) -> dict[str, Any]:
+def _parse_fields(data: bytes, source: str) -> dict[str, Any]:
     if len(data) > MAX_STATE_FILE_BYTES:
         _refuse(source, f"it is {len(data)} bytes long, which is too large for a state file")
     try:
@@ -153,8 +153,8 @@ def _load(data: bytes, source: str) -> dict[str, Any]:
     return fields
 
 
-def _hrs(fields: dict[str, Any], source: str) -> HRS:
-    height, round_, step = (_number(fields[name], name, source) for name in ("height", "round", "step"))
+def _parse_hrs(fields: dict[str, Any], source: str) -> HRS:
+    height, round_, step = (_parse_number(fields[name], name, source) for name in ("height", "round", "step"))
     if _TMKMS_FIELD in fields and step <= _TMKMS_MAX_STEP:
         # tmkms numbers the proposal, prevote and precommit steps from 0.
         step = min(step + 1, Step.PRECOMMIT)
@@ -164,7 +164,7 @@ def _hrs(fields: dict[str, Any], source: str) -> HRS:
         _refuse(source, f"it contains {height}/{round_}/{step}, which is not a valid height/round/step; {_COPY_AGAIN}")
 
 
-def _number(value: object, name: str, source: str) -> int:
+def _parse_number(value: object, name: str, source: str) -> int:
     """Parse a non-negative integer, which some signers write as a string."""
     if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= _MAX_DIGITS:
         return int(value)
@@ -185,7 +185,7 @@ def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, key_id: KeyId, source: str) -
         _refuse(source, f"it claims to be at {hrs}, but its signbytes are for {signed_hrs}; {_COPY_AGAIN}")
 
 
-def _optional(fields: dict[str, Any], name: str, source: str, decode: Callable[[str], bytes]) -> bytes | None:
+def _decode_optional(fields: dict[str, Any], name: str, source: str, decode: Callable[[str], bytes]) -> bytes | None:
     text = fields.get(name)
     if text is None or text == "":
         return None

@@ -6,6 +6,9 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+CHAIN_PLACEHOLDER: Final = "CHAIN"
+"""Stands for the chain ID in a message, so that the same message about different chains compares equal."""
+
 _MAX_NAMED: Final = 4
 
 _VARIABLE_PARTS: Final = re.compile(r"\w+://\S+|\S+:\d+|\b[0-9A-F]{40}\b|(?<![\w-])\d[\d.]*")
@@ -31,12 +34,12 @@ def name_some(names: Sequence[str]) -> str:
 
 
 def group_by_message(problems: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
-    """Group chains by problem message. The chain ID in each message is replaced with "CHAIN"."""
+    """Group chains by problem message. The chain ID in each message is replaced with `CHAIN_PLACEHOLDER`."""
     return group_by_text((mask_chain_id(chain, why), chain) for chain, why in problems)
 
 
 def mask_chain_id(chain: str, text: str) -> str:
-    return re.sub(rf"(?<![\w.-]){re.escape(chain)}(?![\w-])", "CHAIN", text) if chain in text else text
+    return re.sub(rf"(?<![\w.-]){re.escape(chain)}(?![\w-])", CHAIN_PLACEHOLDER, text) if chain in text else text
 
 
 def mask_variable_parts(text: str) -> str:
@@ -53,8 +56,8 @@ def summarize_problems(problems: Iterable[tuple[str, str]], total: int = 0) -> I
         if len(similar) >= _MAX_NAMED:  # Too many variants, so the first stands for all.
             example, _ = similar[0]
             first, *others = (chain for _, chains in similar for chain in chains)
-            yield f"{first}: {example.replace('CHAIN', first)}. Similar problems on {name_some(others)}"
+            yield f"{first}: {example.replace(CHAIN_PLACEHOLDER, first)}. Similar problems on {name_some(others)}"
             continue
         for masked, chains in similar:
-            text = masked if len(chains) > 1 else masked.replace("CHAIN", chains[0])
+            text = masked if len(chains) > 1 else masked.replace(CHAIN_PLACEHOLDER, chains[0])
             yield text if len(chains) == total else f"{name_some(chains)}: {text}"

@@ -15,7 +15,7 @@ from types import GeneratorType
 
 import pytest
 
-from cmkms.config.directory_kind import DirectoryKind, classify_folder
+from cmkms.config.directory_kind import DirectoryKind, classify_directory
 from judge.signer_process import CMKMS
 from tests.matrix import states
 from tests.support.command_lines import SERVE, every_command, named_in, secrets_in
@@ -151,5 +151,5 @@ def test_states_cover_every_kind_of_directory(tmp_path):
         if name[0] != "_" and not runs:
             folder = tmp_path / name
             folder.mkdir()
-            kinds.add(classify_folder(make(folder)).kind)
-    assert set(DirectoryKind) - {DirectoryKind.CLOSED, DirectoryKind.OTHER} <= kinds
+            kinds.add(classify_directory(make(folder)).kind)
+    assert set(DirectoryKind) - {DirectoryKind.UNREADABLE, DirectoryKind.OTHER} <= kinds

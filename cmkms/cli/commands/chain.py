@@ -82,7 +82,7 @@ def add(
     old_content = _read_config(replica_home)
     config = saved_config(home)
     fork = HardFork.find(config, key_id, addresses) if config else None
-    inherits_key = key is None and not new_key and not _has_later_key(replica_home, key_id)
+    inherits_key = key is None and not new_key and not _has_rotated_key(replica_home, key_id)
     if fork and inherits_key:
         reference = fork.key.written(replica_home.path)
         whole_key = None
@@ -118,7 +118,7 @@ def add(
     )
     if rpc and len(rpc) > 1:
         typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
-    _reload(home, chain, is_served=True)
+    _reload_and_report(home, chain, should_serve=True)
 
 
 def _warn_of_displacement(chain: str, new_nodes: list[str]) -> None:
@@ -152,7 +152,7 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
     key_ids = [*read_rotated_keys(replica_home), *(key.id for key in config.chains)]
     content = _without_first_listed(old_content, [chain, *keys_of(chain_named(chain), key_ids)])
     # A chain that was already deleted from the file by hand can still be removed from the running replica.
-    if content is None and (chain in ids or chain not in _served(home)):
+    if content is None and (chain in ids or chain not in _served_chain_ids(home)):
         raise OperatorError(
             f"cannot remove chain {chain} from {replica_home.config_file}; the configured chains are {', '.join(ids)}"
         )
@@ -168,7 +168,7 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
         _write_config(
             replica_home, content, f"Remove the settings for {chain} from config.toml, then run this command again"
         )
-    _reload(home, chain, is_served=False)
+    _reload_and_report(home, chain, should_serve=False)
     if shares := duplicate_shares(config, chain_named(chain)):
         typer.echo("Another chain has the same key, and this chain's shares of it are no longer renewed.")
         typer.echo(f"If you will never resume {chain}, delete them: shred -u {shlex.join(map(str, shares))}")
@@ -182,7 +182,7 @@ def _without_first_listed(content: str, names: list[str]) -> str | None:
     return None
 
 
-def _served(home: str | None) -> tuple[str, ...]:
+def _served_chain_ids(home: str | None) -> tuple[str, ...]:
     """Return the chains that the running replica serves, which may include some that are no longer configured."""
     try:
         return ask_status(home).chain_ids
@@ -196,15 +196,18 @@ def list_chains(home: HomeDir = None, output: Output = OutputFormat.TEXT) -> Non
     status = ask_status(home)
     if output is OutputFormat.JSON:
         print_json(
-            [{"chain": chain.chain_id, "validator": chain.address, "state": _state(chain)} for chain in status.chains]
+            [
+                {"chain": chain.chain_id, "validator": chain.address, "state": _describe_state(chain)}
+                for chain in status.chains
+            ]
         )
         return
     width = max((len(chain.chain_id) for chain in status.chains), default=0)
     for chain in status.chains:
-        typer.echo(printable(f"{chain.chain_id:{width}}  {_state(chain)}"))
+        typer.echo(printable(f"{chain.chain_id:{width}}  {_describe_state(chain)}"))
 
 
-def _state(chain: ChainStatus) -> str:
+def _describe_state(chain: ChainStatus) -> str:
     if chain.jail:
         return chain.notice
     if not chain.can_sign:
@@ -224,7 +227,7 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
         return reference, generate_key(ED25519)
     if key is None:
         lacks_key_and_shares = is_missing(key_file) and is_missing(home.shares_marker(key_id))
-        if lacks_key_and_shares and not _has_later_key(home, key_id):
+        if lacks_key_and_shares and not _has_rotated_key(home, key_id):
             raise OperatorError(
                 f"no key for {key_id}; pass the same key on every host with --key FILE. For a new validator, use "
                 "--generate-key on the first host"
@@ -246,7 +249,7 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
     return reference, None
 
 
-def _has_later_key(home: Home, key_id: KeyId) -> bool:
+def _has_rotated_key(home: Home, key_id: KeyId) -> bool:
     """Return True if a rotation has left this home with a live key for the chain."""
     stored = read_rotated_keys(home)
     return any(stored[later].key and not stored[later].has_ended for later in keys_of(chain_of(key_id), stored))
@@ -264,37 +267,37 @@ def _read_config(home: Home) -> str:
     return read_config_text(home.config_file)
 
 
-def _write_config(home: Home, content: str, instead: str) -> None:
-    """Write config.toml, or print the manual steps in `instead` and exit if it is not writable."""
+def _write_config(home: Home, content: str, manual_steps: str) -> None:
+    """Write config.toml, or print the manual steps in `manual_steps` and exit if it is not writable."""
     try:
         write_config(home.config_file, content)
     except (CmkmsError, OSError) as error:
         typer.echo(f"cannot write {home.config_file} ({error})", err=True)
-        typer.echo(instead)
+        typer.echo(manual_steps)
         raise typer.Exit from None
 
 
-def _reload(home: str | None, chain: str, *, is_served: bool) -> None:
-    """Have the replica reload its settings, and wait until it has added (`is_served`) or removed the chain."""
+def _reload_and_report(home: str | None, chain: str, *, should_serve: bool) -> None:
+    """Have the replica reload its settings, and wait until it has added (`should_serve`) or removed the chain."""
     replica = ReplicaClient(home)
     try:
-        replica.call(Reload(removed=None if is_served else chain))
+        replica.call(Reload(removed=None if should_serve else chain))
     except UnavailableError:
         typer.echo("done. The replica is not running and will use the new settings when it starts")
         return
 
-    def loaded() -> ChainStatus | None:
+    def require_reloaded() -> ChainStatus | None:
         chains = {listed.chain_id: listed for listed in ask_status(home).chains}
         shown = chains.get(ChainId(chain))
         # The status lists a served `net#2` as `net`. After a removal, however, `net` may be a different chain.
-        if shown is None and is_served:
+        if shown is None and should_serve:
             shown = chains.get(chain_named(chain))
         is_listed = shown is not None
-        if is_listed != is_served:
+        if is_listed != should_serve:
             raise NotYetError("the replica has not reloaded its configuration yet")
         return shown
 
-    if (status := Deadline(LOADING_SECONDS).wait_for(loaded)) is None:
+    if (status := Deadline(LOADING_SECONDS).wait_for(require_reloaded)) is None:
         typer.echo(f"done: this host no longer signs for {chain}; its key and guard have been kept")
         return
-    typer.echo(printable(f"{chain}: {_state(status)}"))
+    typer.echo(printable(f"{chain}: {_describe_state(status)}"))

@@ -19,11 +19,11 @@ import typer
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.height_confirmation import confirm_height
-from cmkms.cli.migration.export import WHERE_TO, ExportFormat, render_for
+from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for
 from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import (
     Chain,
-    ChainAgain,
+    ConfirmChain,
     HomeDir,
     MaybeChain,
     OnlyChain,
@@ -65,7 +65,7 @@ from cmkms.replica.home import guard_recovery
 from cmkms.replica.home.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
 from cmkms.replica.home.key_loading import LoadedKey
 
-_BLOCKED: Final = ", blocked: nothing at or below it can be signed"
+_BLOCKED_SUFFIX: Final = ", blocked: nothing at or below it can be signed"
 _HOLDERS: Final = {
     Holder.OURS: "",
     Holder.EXPORTED: "exported to another signer",
@@ -83,7 +83,7 @@ state = typer.Typer()
 # --------------------------------------------------------------------------------------------------- inspecting a guard
 
 
-def _fields(report: GuardReport) -> dict[str, Any]:
+def _json_fields(report: GuardReport) -> dict[str, Any]:
     """Return a guard's JSON fields. Those that come from its record are None if the record is unreadable."""
     record = report.record
     disabled = report.disabled
@@ -111,10 +111,10 @@ def _fields(report: GuardReport) -> dict[str, Any]:
     }
 
 
-def _watermark(record: GuardRecord) -> str:
+def _describe_watermark(record: GuardRecord) -> str:
     # Every new guard is blocked at 0/0/0, which is not worth showing because nothing can be signed there.
     is_blocked = record.sign_bytes is None and record.hrs.height > 0
-    return f"{record.hrs} (height/round/step){_BLOCKED if is_blocked else ''}"
+    return f"{record.hrs} (height/round/step){_BLOCKED_SUFFIX if is_blocked else ''}"
 
 
 def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
@@ -125,7 +125,7 @@ def _text_fields(report: GuardReport) -> Iterator[tuple[str, object]]:
     yield "file", report.path
     yield "state", describe_guard(report.state)
     if record is not None:
-        yield "watermark", _watermark(record)
+        yield "watermark", _describe_watermark(record)
         # The timestamp is 0 if it was unknown when the guard was created.
         yield "recorded", rfc3339(record.accepted_at) if record.accepted_at else ""
         yield "members", f"{', '.join(report.members)} (membership version {record.roster_id.number})"
@@ -145,7 +145,7 @@ def show_guard(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     all_files = [loaded.files for loaded in load_chains(home, chain)]
     reports = [inspect_guard(files) for files in all_files]
     if output is OutputFormat.JSON:
-        print_json([_fields(report) for report in reports])
+        print_json([_json_fields(report) for report in reports])
     else:
         typer.echo("\n\n".join(map(_format_report, reports)))
     _fail_if_lost(all_files, reports)
@@ -192,13 +192,13 @@ def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     reports = [inspect_guard(files) for files in all_files]
     if output is OutputFormat.JSON:
         shown = ("chain_id", "height", "round", "step", "sealed", "problems")
-        print_json([{name: _fields(report)[name] for name in shown} for report in reports])
+        print_json([{name: _json_fields(report)[name] for name in shown} for report in reports])
     else:
         for report in reports:
             if report.record is None or report.successors:
                 text = "; ".join(map(str, report.problems))
             else:
-                text = _watermark(report.record)
+                text = _describe_watermark(report.record)
             typer.echo(f"{report.key_id}: {printable(text)}")
     _fail_if_lost(all_files, reports)
 
@@ -218,7 +218,7 @@ def replace(
     ] = False,
     home: HomeDir = None,
     yes: Yes = False,
-    confirm: ChainAgain = None,
+    confirm: ConfirmChain = None,
 ) -> None:
     """Replace a lost, damaged or disabled guard while the replica is stopped.
 
@@ -238,9 +238,9 @@ def replace(
             f"in a cluster, all guards must be reset together; run `cmkms cluster reset-watermark {quote(chain)} --to "
             "HEIGHT` while all replicas are running"
         )
-    broken = [key for key in keys if _is_broken(key.files)]
+    broken = [key for key in keys if _needs_replacement(key.files)]
     has_height = from_state is not None or above is not None or lower
-    if not has_height and not _needs_height(in_use):
+    if not has_height and not _needs_height_from_operator(in_use):
         to_discard = broken or _in_use_or_active(keys)
         _discard_guards([key.files for key in to_discard], confirm, yes=yes)
         return
@@ -273,7 +273,7 @@ def replace(
         typer.echo("Start the replica within a minute. After that, it cannot tell the reset from a restore.", err=True)
 
 
-def _needs_height(files: GuardFiles) -> bool:
+def _needs_height_from_operator(files: GuardFiles) -> bool:
     """Return True if the guard may have signed, and has no peers that could supply its watermark."""
     return files.alone and guard_recovery.may_have_been_active(files)
 
@@ -285,7 +285,7 @@ def _in_use_or_active(keys: Sequence[LoadedKey]) -> list[LoadedKey]:
 
 
 def _require_not_behind_chain(key: LoadedKey, above: int) -> None:
-    newest = _newest_block(key)
+    newest = _latest_block_height(key)
     if newest > above:
         raise OperatorError(
             f"--above {above}: the chain is at height {newest}, and the key may have signed up to that point; specify "
@@ -293,7 +293,8 @@ def _require_not_behind_chain(key: LoadedKey, above: int) -> None:
         )
 
 
-def _is_broken(files: GuardFiles) -> bool:
+def _needs_replacement(files: GuardFiles) -> bool:
+    """Return True if a guard has a problem, and is either disabled or may have been active."""
     report = inspect_guard(files)
     if not report.problems:
         return False
@@ -313,7 +314,7 @@ def _plan_replacements(
     else:
         signer = keys[0]
         height = source
-    too_high = [key for key in keys if _is_above(key.files, height)] if lowers else []
+    too_high = [key for key in keys if _is_watermark_above(key.files, height)] if lowers else []
     chosen = [key for key in keys if key in broken or key in too_high] or [signer]
     return [
         (key.files, guard_recovery.plan_replacement(key.files, source if key is signer else height, lowers=lowers))
@@ -321,12 +322,12 @@ def _plan_replacements(
     ]
 
 
-def _is_above(files: GuardFiles, height: int) -> bool:
+def _is_watermark_above(files: GuardFiles, height: int) -> bool:
     record = inspect_guard(files).record
     return record is not None and record.hrs.height > height
 
 
-def _newest_block(loaded: LoadedKey) -> int:
+def _latest_block_height(loaded: LoadedKey) -> int:
     readers = (ValidatorReader(NodeRpc(url), loaded.config.id, loaded.key.address) for url in loaded.config.rpc)
     return max((reader.read().report.height for reader in readers), default=0)
 
@@ -380,7 +381,7 @@ def retry_activation(
         bool, flag("--restart", "Discard this replica's inactive guard, so that the next start creates a new one.")
     ] = False,
     yes: Yes = False,
-    confirm: ChainAgain = None,
+    confirm: ConfirmChain = None,
 ) -> None:
     """Recover from an activation that cannot complete.
 
@@ -416,7 +417,7 @@ def allow_height(
     height: Annotated[int, argument("HEIGHT", "A height that the chain has actually reached.", min=1)],
     home: HomeDir = None,
     yes: Yes = False,
-    confirm: ChainAgain = None,
+    confirm: ConfirmChain = None,
 ) -> None:
     """Allow signing at a height that cmkms is refusing to sign.
 
@@ -473,7 +474,7 @@ def import_state(
     result = guard_recovery.import_state(files, Disk(), file)
     _warn_of_limits(files)
     if result.moved:
-        blocked = _BLOCKED if result.sealed else ""
+        blocked = _BLOCKED_SUFFIX if result.sealed else ""
         typer.echo(f"{chain}: raised the guard from {result.before} to {result.after}{blocked}")
     else:
         typer.echo(f"{chain}: the guard is already at {result.before}; nothing to raise")
@@ -547,7 +548,7 @@ def export(
             printable("The key has been rotated. Give the new signer the key that `cmkms key show` lists as signing."),
             err=True,
         )
-    where = WHERE_TO[signer].format(chain=quote(chain_id))
+    where = STATE_DESTINATIONS[signer].format(chain=quote(chain_id))
     retire = (
         f"run `cmkms chain remove {quote(chain_id)}` on every replica, and leave them running for the other chains"
         if len(load_config(Flags(home=str(in_use.files.home.path)), os.environ).chain_ids) > 1

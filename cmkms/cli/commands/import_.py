@@ -22,11 +22,11 @@ from cmkms.cli.home_setup import (
     FROM_STATE,
     HomeChain,
     HomeSet,
-    begin_step,
     command_for_home,
+    cutover_step,
     make_homes,
     parse_replicas,
-    print_next,
+    print_setup_steps,
 )
 from cmkms.cli.migration.keys import key_files, prefer_named_key, read_key, read_shares
 from cmkms.cli.migration.signers import ForeignChain, ForeignDevice
@@ -54,16 +54,16 @@ _SINGLE_NODE: Final = "node-0=127.0.0.1:9430"
 _ADD_THE_OTHERS: Final = "Once the replicas exist, add the remaining chains with `cmkms chain add`"
 
 
-class _Imported(Struct, frozen=True):
-    """What was found for one of the other signer's chains. If `key` is None, `why_no_key` explains why."""
+class _ImportedChain(Struct, frozen=True):
+    """What was found for one of the other signer's chains. If `key` is None, `no_key_reason` explains why."""
 
     id: str | None
     key: WholeKey | None
-    why_no_key: str
+    no_key_reason: str
     nodes: tuple[str, ...]
     sources: tuple[ForeignChain, ...]
     last: HRS
-    where: str
+    last_signed_source: str
     """The file that contains the last signed height, or the reason that there is none."""
     left_out: tuple[str, ...]
     device: ForeignDevice | None
@@ -75,7 +75,7 @@ class _Imported(Struct, frozen=True):
         return self.device.place if self.device else None
 
     @property
-    def origin(self) -> str | None:
+    def key_origin(self) -> str | None:
         """Where the key was found, or None if it was not."""
         if self.device:
             return self.device.description
@@ -95,16 +95,16 @@ class _Imported(Struct, frozen=True):
         return ports - {0}  # A Unix socket has no port.
 
     @property
-    def gaps(self) -> list[str]:
+    def missing_details(self) -> list[str]:
         """Descriptions of the information that the operator still has to provide."""
-        gaps: list[str] = []
+        missing_details: list[str] = []
         if not self.key and not self.place:
-            gaps.append(self.why_no_key)
+            missing_details.append(self.no_key_reason)
         if not self.nodes:
-            gaps.append("its node's address is unknown")
+            missing_details.append("its node's address is unknown")
         if self.last == NEVER:
-            gaps.append(f"its last signed height is unknown: {self.where}")
-        return gaps
+            missing_details.append(f"its last signed height is unknown: {self.last_signed_source}")
+        return missing_details
 
 
 @takes_settings(without=("home", "id", "peer"))
@@ -147,7 +147,7 @@ def import_(
     chains = [
         _read_chain(chain_id, [chain for chain in sources if chain.id in {None, chain_id}]) for chain_id in wanted
     ]
-    given_nodes = _per_chain("--validator-addr", flags.validator_addr, wanted)
+    given_nodes = _values_by_chain("--validator-addr", flags.validator_addr, wanted)
     chains = [replace(chain, nodes=given_nodes[chain.id] or chain.nodes) for chain in chains]
     if len(chains) > 1:
         _show_all(chains)
@@ -163,7 +163,7 @@ def import_(
     _print_result(homes, chains, paths)
 
 
-def _print_result(homes: HomeSet, chains: list[_Imported], paths: list[Path]) -> None:
+def _print_result(homes: HomeSet, chains: list[_ImportedChain], paths: list[Path]) -> None:
     """Say which homes were created from the files at `paths`, and what to do next."""
     created = ", ".join(str(homes.path(replica)) for replica in homes.replicas)
     in_device = ", ".join(chain.place for chain in chains if chain.place)
@@ -179,12 +179,12 @@ def _print_result(homes: HomeSet, chains: list[_Imported], paths: list[Path]) ->
 
     def activation_step(home: str) -> str:
         command = command_for_home(home, f"cluster activate{chain_argument}")
-        return begin_step(f"{command} {state_options}", is_key_in_store=bool(in_device))
+        return cutover_step(f"{command} {state_options}", is_key_in_store=bool(in_device))
 
-    print_next(homes, [*_node_step(homes), *_access_steps(chains)], activation_step)
+    print_setup_steps(homes, [*_node_step(homes), *_access_steps(chains)], activation_step)
 
 
-def _state_options(homes: HomeSet, chains: list[_Imported], paths: list[Path]) -> str:
+def _state_options(homes: HomeSet, chains: list[_ImportedChain], paths: list[Path]) -> str:
     """Return the `--from` options for the activation, or a placeholder unless `paths` clearly lead to the state."""
     sources = [source for chain in chains for source in chain.sources]
     if not any(source.files.states for source in sources):
@@ -202,7 +202,9 @@ def _state_options(homes: HomeSet, chains: list[_Imported], paths: list[Path]) -
 def _check_named_keys(sources: list[ForeignChain]) -> None:
     """Reject a key file that would override different keys on several chains."""
     key_file = next((chain.home for chain in sources if chain.is_key_file), None)
-    keys = {chain.id: (chain.files.keys, chain.devices, chain.why_no_key) for chain in sources if chain.id is not None}
+    keys = {
+        chain.id: (chain.files.keys, chain.devices, chain.no_key_reason) for chain in sources if chain.id is not None
+    }
     if key_file is not None and len(set(keys.values())) > 1:
         raise OperatorError(
             f"{key_file}: cannot tell which of {', '.join(map(str, keys))} this key belongs to; select the chain with "
@@ -227,12 +229,12 @@ def _find_key(sources: list[ForeignChain]) -> WholeKey | ForeignDevice:
     return next(iter(devices))
 
 
-def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _Imported:
+def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _ImportedChain:
     """Read one chain's key, nodes and last signed height, raising OperatorError if its state is corrupt."""
     sources = prefer_named_key(sources)
     key = None
     device = None
-    why_no_key = ""
+    no_key_reason = ""
     try:
         located = _find_key(sources)
         if isinstance(located, ForeignDevice):
@@ -240,7 +242,7 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _Imported:
         else:
             key = located
     except OperatorError as error:
-        why_no_key = str(error)
+        no_key_reason = str(error)
     nodes: list[str] = []
     left_out = dict.fromkeys(setting for chain in sources for setting in chain.left_out)
     for addr in dict.fromkeys(addr for chain in sources for addr in chain.nodes):
@@ -251,63 +253,63 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _Imported:
         except ValueError as error:
             left_out[f"the node at {addr}: {error}"] = None
     last = NEVER
-    where = ""
+    last_signed_source = ""
     if candidates := ambiguous_states(sources):
-        where = describe_ambiguity(candidates)
+        last_signed_source = describe_ambiguity(candidates)
     elif chain_id is not None:
         # For a key in a device, the state's signature is verified at the cutover instead.
         verify = partial(signed_by, key.pub_key) if key else lambda *_: True
-        state, where = last_signature_of(sources, key_named(chain_id), verify)
+        state, last_signed_source = last_signature_of(sources, key_named(chain_id), verify)
         last = state.hrs
-    return _Imported(
+    return _ImportedChain(
         id=chain_id,
         key=key,
-        why_no_key=why_no_key,
+        no_key_reason=no_key_reason,
         nodes=tuple(nodes),
         sources=tuple(sources),
         last=last,
-        where=where,
+        last_signed_source=last_signed_source,
         left_out=tuple(left_out),
         device=device,
     )
 
 
-def _show(chain: _Imported) -> None:
+def _show(chain: _ImportedChain) -> None:
     """Print what was found for a single chain."""
-    last = f"{chain.last.words} ({chain.where})"
+    last = f"{chain.last.words} ({chain.last_signed_source})"
     if chain.last == NEVER:
-        last = f"unknown: {chain.where}" if chain.where else "unknown"
+        last = f"unknown: {chain.last_signed_source}" if chain.last_signed_source else "unknown"
     lines = [("chain", chain.id or "unknown; add --chain-id")]
     lines += [("from", f"{source.signer}: {source.home}") for source in chain.sources]
     if chain.key:
         lines.append(("validator", chain.key.address))
     else:
-        lines.append(("validator", chain.place or chain.why_no_key))
-    if chain.origin:
-        lines.append(("key from", chain.origin))
+        lines.append(("validator", chain.place or chain.no_key_reason))
+    if chain.key_origin:
+        lines.append(("key from", chain.key_origin))
     if chain.key:
         lines.append(("public key", genesis_pub_key(chain.key.pub_key)["value"]))
     lines.append(("last signed", last))
     lines.append(("node", ", ".join(chain.nodes) or "unknown; add --validator-addr"))
     typer.echo()
-    _print([*lines, *_differences([chain])])
+    _print_labeled([*lines, *_differences([chain])])
 
 
-def _show_all(chains: list[_Imported]) -> None:
+def _show_all(chains: list[_ImportedChain]) -> None:
     """Print a table of several chains, starting with those that are missing information."""
-    incomplete = [chain for chain in chains if chain.gaps]
-    complete = [chain for chain in chains if not chain.gaps]
+    incomplete = [chain for chain in chains if chain.missing_details]
+    complete = [chain for chain in chains if not chain.missing_details]
     rows = [_table_row(chain) for chain in incomplete + complete]
     typer.echo()
     typer.echo("\n".join(aligned(("chain", "validator", "key", "node", "last signed"), rows)))
-    for line in summarize_problems((chain.id or "", ". ".join(chain.gaps)) for chain in incomplete):
+    for line in summarize_problems((chain.id or "", ". ".join(chain.missing_details)) for chain in incomplete):
         typer.echo(printable(line))
     typer.echo()
-    _print(_origins(chains))
-    _print(_differences(chains))
+    _print_labeled(_origins(chains))
+    _print_labeled(_differences(chains))
 
 
-def _table_row(chain: _Imported) -> tuple[str, ...]:
+def _table_row(chain: _ImportedChain) -> tuple[str, ...]:
     validator = short_address(chain.key.address) if chain.key else ""
     if chain.key:
         key = chain.key.type_name
@@ -325,51 +327,53 @@ def _short_node_address(addr: str) -> str:
     return addr.rpartition("@")[2].removeprefix("tcp://")
 
 
-def _origins(chains: list[_Imported]) -> list[tuple[str, str]]:
+def _origins(chains: list[_ImportedChain]) -> list[tuple[str, str]]:
     """Return a label and a text for each home that was read, and for each key that was found."""
     homes = dict.fromkeys(f"{source.signer}: {source.home}" for chain in chains for source in chain.sources)
     lines = [("from", home) for home in homes]
     for chain in chains:
-        if chain.origin:
+        if chain.key_origin:
             validator = f", validator {chain.key.address}" if chain.key else ""
-            lines.append(("key from", f"{chain.id}: {chain.origin}{validator}"))
+            lines.append(("key from", f"{chain.id}: {chain.key_origin}{validator}"))
     return lines
 
 
-def _differences(chains: list[_Imported]) -> list[tuple[str, str]]:
+def _differences(chains: list[_ImportedChain]) -> list[tuple[str, str]]:
     """Return the ways in which the new homes differ from the old signer, merging identical lines across nodes."""
     celestia = [chain.id for chain in chains if chain.id and CELESTIA.fullmatch(chain.id)]
     scope = f" for {name_some(celestia)}" if len(chains) > 1 else ""
     lines = [("raw bytes", f'also signed{scope}; the new homes set raw_bytes = "celestia"')] if celestia else []
     if any(source.has_extension_setting for chain in chains for source in chain.sources):
         lines.append(("extensions", "always signed on request, so sign_extensions is not needed"))
-    alike = group_by_text((_for_each_node(text, chain.nodes), text) for chain in chains for text in chain.left_out)
+    alike = group_by_text(
+        (_mask_node_addresses(text, chain.nodes), text) for chain in chains for text in chain.left_out
+    )
     for merged, originals in alike.items():
         lines.append(("not imported", merged if len(originals) > 1 else originals[0]))
     return lines
 
 
-def _for_each_node(text: str, nodes: Iterable[str]) -> str:
+def _mask_node_addresses(text: str, nodes: Iterable[str]) -> str:
     for addr in nodes:
         text = text.replace(addr, "each node")
     return text
 
 
-def _print(lines: Iterable[tuple[str, str]]) -> None:
+def _print_labeled(lines: Iterable[tuple[str, str]]) -> None:
     for label, text in lines:
         typer.echo(printable(f"{label:12} {text}"))
 
 
 def _home_set(
-    flags: Flags, replica_texts: list[str], out: Path, chains: list[_Imported], *, in_shares: bool
+    flags: Flags, replica_texts: list[str], out: Path, chains: list[_ImportedChain], *, in_shares: bool
 ) -> HomeSet:
     """Describe the homes to create, raising OperatorError if required information is missing."""
     replicas = parse_replicas(replica_texts)
-    rpcs = _per_chain("--rpc", flags.rpc, [chain.id for chain in chains])
+    rpcs = _values_by_chain("--rpc", flags.rpc, [chain.id for chain in chains])
     for imported in chains:
         if not imported.key and not imported.place:
             prefix = f"{imported.id}: " if len(chains) > 1 else ""
-            raise OperatorError(f"{prefix}{imported.why_no_key}. Nothing was written")
+            raise OperatorError(f"{prefix}{imported.no_key_reason}. Nothing was written")
     usable = [
         HomeChain(chain.id, chain.nodes, chain.key, chain.place or "", rpcs[chain.id]) for chain in chains if chain.id
     ]
@@ -393,10 +397,12 @@ def _home_set(
         flags = chain_flags if len(usable) == 1 else replace(flags, validator_addr=(), rpc=())
     homes = HomeSet(out.absolute(), replicas, flags, tuple(usable), key_stores=stores, http_addrs=http_addrs)
     homes = replace(homes, old_signer_ports=frozenset(port for chain in chains for port in chain.old_ports))
-    return _in_shares(homes, chains[0].sources) if in_shares else homes
+    return _with_key_shares(homes, chains[0].sources) if in_shares else homes
 
 
-def _per_chain(option: str, values: Sequence[str], ids: Sequence[str | None]) -> dict[str | None, tuple[str, ...]]:
+def _values_by_chain(
+    option: str, values: Sequence[str], ids: Sequence[str | None]
+) -> dict[str | None, tuple[str, ...]]:
     """Assign an option's values to chains. With several chains, each value must start with `CHAIN=`."""
     assigned: dict[str | None, tuple[str, ...]] = dict.fromkeys(ids, ())
     any_id = "|".join(re.escape(name or "") for name in ids)
@@ -441,21 +447,21 @@ def _keep_settings(
     return kept, http_addrs
 
 
-def _store_tables(chains: list[_Imported]) -> dict[str, dict[str, str]]:
+def _store_tables(chains: list[_ImportedChain]) -> dict[str, dict[str, str]]:
     """Return the table for each signing store that holds a key. All chains on a replica share these tables."""
     tables: dict[str, dict[str, str]] = {}
     devices = [chain.device for chain in chains if chain.device]
-    reached_by: dict[str, str] = {}
+    slot_or_connector: dict[str, str] = {}
     for device in devices:
         # The first key that needs a setting determines its value, and the others must agree.
         table = tables.setdefault(device.store, {})
         for name, value in device.table:
             table.setdefault(name, value)
-        reached_by.setdefault(device.store, device.reached_by)
+        slot_or_connector.setdefault(device.store, device.slot_or_connector)
         has_other_settings = any(table[name] != value for name, value in device.table)
-        if has_other_settings or reached_by[device.store] != device.reached_by:
+        if has_other_settings or slot_or_connector[device.store] != device.slot_or_connector:
             same_store = (chain for chain in chains if chain.device and chain.device.store == device.store)
-            which = "; ".join(f"{chain.id} in {chain.origin}" for chain in same_store)
+            which = "; ".join(f"{chain.id} in {chain.key_origin}" for chain in same_store)
             raise OperatorError(
                 f"the keys need different [{device.store}] settings, but a replica supports only one set: {which}. "
                 "Import each chain into a separate cluster, using --chain-id, a different --out, and different ports "
@@ -464,12 +470,12 @@ def _store_tables(chains: list[_Imported]) -> dict[str, dict[str, str]]:
     return {store: {name: value for name, value in table.items() if value} for store, table in tables.items()}
 
 
-def _access_steps(chains: list[_Imported]) -> list[str]:
+def _access_steps(chains: list[_ImportedChain]) -> list[str]:
     steps = dict.fromkeys(chain.device.access for chain in chains if chain.device)
     return [f"{step}, then verify access to the key with `cmkms key check`." for step in steps]
 
 
-def _in_shares(homes: HomeSet, sources: tuple[ForeignChain, ...]) -> HomeSet:
+def _with_key_shares(homes: HomeSet, sources: tuple[ForeignChain, ...]) -> HomeSet:
     """Give each replica one Horcrux cosigner's share, or arrange for the key to be split."""
     threshold, shares = read_shares(list(sources))
     count = len(homes.replicas)

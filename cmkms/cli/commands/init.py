@@ -12,18 +12,18 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.home_setup import FROM_STATE, begin_step, command_for_home, displacement_warning, make_home
+from cmkms.cli.home_setup import FROM_STATE, command_for_home, cutover_step, displacement_warning, make_home
 from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.terminal import print_steps
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
-from cmkms.config.load import foreign_pin, load_unfinished
+from cmkms.config.load import fingerprint_problem, load_unfinished
 from cmkms.config.model import Peer
 from cmkms.config.settings import ALLOW_UNSAFE_DISK
 from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text, split_list
-from cmkms.config.writing import DEFAULT_ID, check_flags, listed_alone, render_sample, write_config
+from cmkms.config.writing import DEFAULT_ID, check_flags, render_sample, with_standalone_peer, write_config
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.signing.shares.group import ED25519
@@ -59,16 +59,16 @@ def init(
         if key and flags.chain_id and has_only_chain_id:
             _set_public_key(home, flags.chain_id, key)
             return
-        _complete(home, nothing_given=not alone and flags == Flags(home=flags.home))
+        _add_missing_files(home, has_no_options=not alone and flags == Flags(home=flags.home))
         return
     peers = check_flags(flags)
     if shares and (alone or flags.chain_id is None):
         raise OperatorError("--shares requires --chain-id and other replicas to share the key with")
     if alone:
-        flags = listed_alone(flags)
+        flags = with_standalone_peer(flags)
     identity = make_home(home)
     own_entry = next((peer for peer in peers if peer.id == (flags.id or DEFAULT_ID)), None)
-    if own_entry is not None and (fault := foreign_pin(peers, own_entry, identity.public_key.hex())):
+    if own_entry is not None and (fault := fingerprint_problem(peers, own_entry, identity.public_key.hex())):
         raise OperatorError(f"{home.identity_file}: {fault}; config.toml was not created")
     if shares:
         write_key_marker(home, key_named(flags.chain_id or ""), KeyMarker(key))
@@ -81,7 +81,7 @@ def init(
     if shares and not key:
         typer.echo(EXPORT_WARNING, err=True)
     line = Peer(own_entry.id, own_entry.addr, identity.public_key.hex()) if own_entry is not None else "LINE"
-    print_steps(_steps(home, flags, f"cmkms cluster add {line}", in_shares=shares))
+    print_steps(_next_steps(home, flags, f"cmkms cluster add {line}", in_shares=shares))
 
 
 def _parse_public_key(text: str) -> bytes:
@@ -109,9 +109,9 @@ def _set_public_key(home: Home, name: str, key: bytes) -> None:
     typer.echo(f"This replica will accept a share only of the key {key.hex()}")
 
 
-def _complete(home: Home, *, nothing_given: bool) -> None:
+def _add_missing_files(home: Home, *, has_no_options: bool) -> None:
     """Add any missing files and directories to a home that already has a configuration."""
-    if not nothing_given:
+    if not has_no_options:
         inside = ", ".join(sorted(entry.name for entry in home.path.iterdir()))
         message = f"{home.path} is already a home directory (it contains {inside}). Nothing was changed"
         raise OperatorError(f"{message}. Edit {home.config_file}, or choose a different --home")
@@ -121,7 +121,7 @@ def _complete(home: Home, *, nothing_given: bool) -> None:
         return
     rewritten = False
     if home.identity_file in missing:  # The home was not created by cmkms.
-        rewritten = _keep_guard_protected(home)
+        rewritten = _disallow_unsafe_disk(home)
     make_home(home)
     added = [str(path.relative_to(home.path)) for path in missing]
     if rewritten:
@@ -131,7 +131,7 @@ def _complete(home: Home, *, nothing_given: bool) -> None:
     typer.echo(f"Next: cmkms config check --home {shlex.quote(str(home.path))}")
 
 
-def _keep_guard_protected(home: Home) -> bool:
+def _disallow_unsafe_disk(home: Home) -> bool:
     """Add `allow_unsafe_disk = false` if the file sets the Go CometKMS's `allow_unsafe`; return True if so."""
     table = read_config_file(home)
     if ALLOW_UNSAFE_DISK.key in table or not table.get(ALLOW_UNSAFE_DISK.formerly):
@@ -141,13 +141,13 @@ def _keep_guard_protected(home: Home) -> bool:
     return True
 
 
-def _steps(home: Home, flags: Flags, join_command: str, *, in_shares: bool) -> list[str]:
+def _next_steps(home: Home, flags: Flags, join_command: str, *, in_shares: bool) -> list[str]:
     where = shlex.quote(str(home.path))
     chain = shlex.quote(flags.chain_id) if flags.chain_id else "CHAIN"
     missing = [key for key in ("chain_id", "validator_addr") if not getattr(flags, key)]
     steps = [f"Set {' and '.join(missing)} in {home.config_file}."] if missing else []
     if not flags.peer:
-        (sole,) = listed_alone(flags).peer
+        (sole,) = with_standalone_peer(flags).peer
         steps.append(f"""\
 Set peer in that file to every replica's "id=host:port", using the same list in every home.
 For a standalone replica: peer = ["{sole}"]""")
@@ -160,7 +160,7 @@ For a standalone replica: peer = ["{sole}"]""")
             start,
             f"Run this on as many members as the signing threshold requires:\n{join_command}",
         ]
-    activation = begin_step(f"{command_for_home(where, f'cluster activate {chain}')} {FROM_STATE}")
+    activation = cutover_step(f"{command_for_home(where, f'cluster activate {chain}')} {FROM_STATE}")
     if len(flags.peer) > 1:
         activation = (
             f"To join a cluster that already signs for this chain, run this on one of its members:\n{join_command}\n"

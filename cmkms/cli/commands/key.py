@@ -66,7 +66,7 @@ _DISCARDED: Final = """
 A discarded key is never offered again, but will still sign if its transaction reaches the chain. Once you are sure that
 the transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."""
 
-_Forms = dict[str, str | dict[str, str]]
+_KeyFields = dict[str, str | dict[str, str]]
 KeyTypeName = Annotated[
     str, flag("--type TYPE", f"Type of key to generate, as required by the chain: {' or '.join(KEY_TYPES)}.")
 ]
@@ -94,7 +94,7 @@ def generate(chain_id: OnlyChain = None, home: HomeDir = None, key_type: KeyType
         # With several chains, each key has its own directory, which may not exist yet.
         make_private_dir(key_config.key.path.parent)
     stores.create(key_config.key, owner, key)
-    typer.echo(_format_forms(_forms(config.home, owner.key_id, key_config.key.place, key)))
+    typer.echo(_format_fields(_key_fields(config.home, owner.key_id, key_config.key.place, key)))
     typer.echo(_REGISTER)
     can_be_copied = isinstance(stores.load(key_config.key, owner), WholeKey)
     typer.echo(
@@ -122,7 +122,7 @@ def show(
         raise OperatorError(f"--prefix {prefix!r}: expected lowercase letters, such as cosmos or osmo")
     config = load_unfinished(Flags(home=home), os.environ)
     keys = _keys_named(config, chain_id, every_chain=True)
-    states = _states(config, keys)
+    states = _states_by_key(config, keys)
     # A threshold key that is being rotated in has no public key until the DKG completes.
     generated = [key for key in keys if not (key.is_rotated and _is_being_generated(config.home, key.id))]
     keys = generated or keys
@@ -130,17 +130,17 @@ def show(
     if output is OutputFormat.JSON:
         print_json(descriptions[0] if len(descriptions) == 1 else descriptions)
         return
-    for key, forms in zip(keys, descriptions, strict=True):
+    for key, fields in zip(keys, descriptions, strict=True):
         heading = printable(f"\nchain {key.chain_id}\n") if len(keys) > 1 else ""
         in_shares = not is_missing(config.home.shares_marker(key.id or key_named(chain_id or "")))
         if in_shares:
-            forms["export"] = EXPORT_NOTE
-        typer.echo(heading + _format_forms(forms))
+            fields["export"] = EXPORT_NOTE
+        typer.echo(heading + _format_fields(fields))
     if KeyState.DISCARDED in {states[key.id] for key in keys}:
         typer.echo(_DISCARDED)
 
 
-def _states(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[KeyId, KeyState]:
+def _states_by_key(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[KeyId, KeyState]:
     stored = read_rotated_keys(config.home)
     heights = stored_heights(config.home, (key.id for key in config.chains))
     return {
@@ -155,7 +155,7 @@ def _is_being_generated(home: Home, key_id: KeyId) -> bool:
     return marker is not None and not marker.key
 
 
-def _describe_key(config: NodeConfig, key_config: ChainConfig, chain_id: str | None, prefix: str) -> _Forms:
+def _describe_key(config: NodeConfig, key_config: ChainConfig, chain_id: str | None, prefix: str) -> _KeyFields:
     stores, owner = _stores_for(config, key_config, chain_id)
     if _is_being_generated(config.home, owner.key_id):
         raise OperatorError(
@@ -163,9 +163,9 @@ def _describe_key(config: NodeConfig, key_config: ChainConfig, chain_id: str | N
         )
     marker = read_key_marker(config.home, owner.key_id) if owner.key_id else None
     if marker is not None:
-        return _forms(config.home, owner.key_id, "none: in shares", KeyInShares(marker.key), prefix)
+        return _key_fields(config.home, owner.key_id, "none: in shares", KeyInShares(marker.key), prefix)
     key = stores.load(key_config.key, owner)
-    return _forms(config.home, owner.key_id, key_config.key.place, key, prefix)
+    return _key_fields(config.home, owner.key_id, key_config.key.place, key, prefix)
 
 
 @app.command()
@@ -226,19 +226,19 @@ def move(
         raise OperatorError(
             f"{file} does not exist, so the key's new location cannot be recorded; create it with `cmkms init`"
         )
-    with _one_at_a_time(config.home.path):
+    with _key_move_lock(config.home.path):
         target = parse_given("--to", to, partial(parse_key_reference, home=config.home.path))
         # If every key is in shares, keep them all, so that `_move` explains why they cannot be moved.
         whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
         in_use = stored_key_in_use(config, keys[0].chain_id)
         first = in_use if in_use in whole else whole[0]
         # The reader may close the pipe after the first line, so print nothing until every key has been moved.
-        lines = [line for key in whole for line in _move(config, key, chain_id, target, is_beside=key != first)]
+        lines = [line for key in whole for line in _move(config, key, chain_id, target, next_to_target=key != first)]
     typer.echo("\n".join(lines))
 
 
 def _move(
-    config: NodeConfig, key_config: ChainConfig, chain_id: str | None, target: KeyReference, *, is_beside: bool
+    config: NodeConfig, key_config: ChainConfig, chain_id: str | None, target: KeyReference, *, next_to_target: bool
 ) -> list[str]:
     """Move one key to `target`, or next to it as a rotation would, and return the lines to print."""
     _refuse_shares(config.home, key_config.id)
@@ -247,7 +247,7 @@ def _move(
     source = key_config.key
     stores, owner = _stores_for(config, key_config, chain_id)
     key = stores.load(source, owner)
-    if is_beside:
+    if next_to_target:
         target = place_beside(target, config.home, key.address)
     target = replace(target, pub_key=key.pub_key.hex())
     # Prepare the edit first, so that a failure changes nothing. A rotated key is not recorded in config.toml.
@@ -259,7 +259,7 @@ def _move(
     if isinstance(key, WholeKey):
         stores.create(target, owner, key)
     elif target.place != source.place:
-        _require_copy(stores, owner, source, target)
+        _require_key_at_target(stores, owner, source, target)
     next_step = "\nThen run the same command again to delete the old copy"
     if key_config.is_rotated:
         file = config.home.rotated_keys_file
@@ -285,7 +285,7 @@ def _move(
     return lines
 
 
-def _require_copy(stores: KeyStores, owner: Owner, source: KeyReference, target: KeyReference) -> None:
+def _require_key_at_target(stores: KeyStores, owner: Owner, source: KeyReference, target: KeyReference) -> None:
     """Check that `target` already holds a key that `source` will not reveal."""
     try:
         stores.load(target, owner)
@@ -297,7 +297,7 @@ def _require_copy(stores: KeyStores, owner: Owner, source: KeyReference, target:
 
 
 @contextmanager
-def _one_at_a_time(home_dir: Path) -> Generator[None]:
+def _key_move_lock(home_dir: Path) -> Generator[None]:
     """Lock the home so that a concurrent `key move` cannot delete the key this one is about to refer to."""
     descriptor = os.open(home_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -356,15 +356,15 @@ def _stores_for(config: NodeConfig, key: ChainConfig, chain_id: str | None) -> t
     return KeyStores(config.home.path, config.key_stores), Owner(config.id, key.id or key_named(chain_id or ""))
 
 
-def _format_forms(forms: _Forms) -> str:
+def _format_fields(fields: _KeyFields) -> str:
     return "\n".join(
-        f"{name:16}  {form if isinstance(form, str) else json.dumps(form)}" for name, form in forms.items()
+        f"{name:16}  {form if isinstance(form, str) else json.dumps(form)}" for name, form in fields.items()
     )
 
 
-def _forms(home: Home, key_id: KeyId, place: str, key: ConsensusKey, prefix: str = "cosmos") -> _Forms:
+def _key_fields(home: Home, key_id: KeyId, place: str, key: ConsensusKey, prefix: str = "cosmos") -> _KeyFields:
     """Return the representations of a public key that `key show` prints, by label."""
-    forms: _Forms = {
+    fields: _KeyFields = {
         "file": place,
         "type": key.type_name,
         "address": key.address,
@@ -374,5 +374,5 @@ def _forms(home: Home, key_id: KeyId, place: str, key: ConsensusKey, prefix: str
         "create_validator": sdk_pub_key(key.pub_key),
     }
     if (identity := identity_for_nodes(home, key_id, key)) is not None:
-        forms["noise_id"] = peer_id(identity.public_key)
-    return forms
+        fields["noise_id"] = peer_id(identity.public_key)
+    return fields

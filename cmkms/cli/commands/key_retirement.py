@@ -92,7 +92,9 @@ def _discarded_keys(config: NodeConfig, home: str | None) -> dict[KeyId, bytes |
     """
     stored = read_rotated_keys(config.home)
     candidates = [key for key in config.chains if stored.get(key.id, RotatedKey()).is_discarded]
-    lost = {key.id for key in candidates if _is_lost(config, key) and key.id in unopened_keys(home, key.chain_id)}
+    lost = {
+        key.id for key in candidates if _is_key_file_lost(config, key) and key.id in unopened_keys(home, key.chain_id)
+    }
     require_open(home, ignoring=lost)
     pub_keys = {key.id: None if key.id in lost else public_key_of(config, key) for key in candidates}
     reported = {(chain.chain_id, key.address): key.state for chain in ask_status(home).chains for key in chain.keys}
@@ -104,7 +106,7 @@ def _discarded_keys(config: NodeConfig, home: str | None) -> dict[KeyId, bytes |
     return discarded
 
 
-def _is_lost(config: NodeConfig, settings: ChainConfig) -> bool:
+def _is_key_file_lost(config: NodeConfig, settings: ChainConfig) -> bool:
     """Return True if a whole key's file no longer exists."""
     return (
         settings.key.path is not None
@@ -117,7 +119,9 @@ def _forget(options: _Options, key_id: KeyId) -> None:
     """Remove a discarded key that was never generated, or whose file is lost, from the list."""
     home = options.load_config().home
     if is_missing(home.shares_marker(key_id)):
-        _confirm_despite(options, key_id, f"cannot confirm that key {key_id} is unused, because its file is missing")
+        _confirm_despite_warning(
+            options, key_id, f"cannot confirm that key {key_id} is unused, because its file is missing"
+        )
     typer.echo(printable(f"{chain_of(key_id)}: discarded key {key_id}, which this host does not have"))
     confirm("Delete it from the list?", yes=options.yes)
     update_rotated_key(home, key_id, is_deleted=True)
@@ -162,7 +166,7 @@ def _confirm_deletion(
     entry = read_rotated_keys(config.home)[key_id]
     ask_chains = partial(check_with_chains, config, key_id, pub_key)
     if (obstacle := ask_chains()) is not None:
-        _confirm_despite(options, key_id, f"cannot confirm that key {address} is unused, because {obstacle}")
+        _confirm_despite_warning(options, key_id, f"cannot confirm that key {address} is unused, because {obstacle}")
     if entry.is_discarded:
         typer.echo(printable(f"{chain}: discarded key {address}"))
         typer.echo("If its rotation transaction still reaches the chain, the validator will stop signing.")
@@ -177,7 +181,7 @@ def _confirm_deletion(
         ask_chains()  # The transaction may have been included while the prompt was waiting.
 
 
-def _confirm_despite(options: _Options, key_id: KeyId, warning: str) -> None:
+def _confirm_despite_warning(options: _Options, key_id: KeyId, warning: str) -> None:
     """Require the chain ID, which `--yes` does not stand in for, to delete a key that the chain might need."""
     can_prompt = not options.yes and options.confirmed_chain is None
     if not can_prompt and not signs_for(key_id, options.confirmed_chain or ""):

@@ -42,7 +42,7 @@ from cmkms.replica.control.requests import (
 
 _GRACE_SECONDS: Final = 5.0
 """How long a problem must persist before the command gives up. This allows for a reconnect or a store retry."""
-_BEFORE: Final = """\
+_TRANSACTION_CHECKLIST: Final = """\
 Before you send the transaction:
 - {backup}
   The chain allows one rotation per unbonding period and it cannot be undone, so a validator that loses its new key
@@ -100,22 +100,22 @@ def rotate(
     typer.echo(printable(f"The new key for {chain_of(plan.key_id)} is ready on all replicas: validator {address}\n"))
     # A resumed rotation may have been started with other flags, so the plan does not say how its key is stored.
     in_shares = any(key.in_shares for key in replica.served_keys() if key.id == plan.key_id)
-    typer.echo(_BEFORE.format(backup=_BACK_UP_SHARES if in_shares else _BACK_UP_KEY))
+    typer.echo(_TRANSACTION_CHECKLIST.format(backup=_BACK_UP_SHARES if in_shares else _BACK_UP_KEY))
     typer.echo(f"simd tx staking rotate-cons-pub-key '{json.dumps(registered)}' --from OPERATOR")
 
 
 def _check_chain(plan: RotationPlan) -> None:
     """Check that an RPC endpoint is up to date and that the chain allows this validator to rotate its key."""
     with ThreadPoolExecutor() as pool:
-        reports = list(pool.map(partial(_ask_node, plan), plan.rpc))
-    current = [report for report in reports if not report.trouble]
+        reports = list(pool.map(partial(_query_endpoint, plan), plan.rpc))
+    up_to_date = [report for report in reports if not report.trouble]
     problems = "; ".join(report.trouble for report in reports if report.trouble)
-    if not current:
+    if not up_to_date:
         raise UnavailableError(
             f"no endpoint in `rpc` is up to date, so the replicas would not see the key change: {problems}. Fix one, "
             "or add another to config.toml on every host"
         )
-    newest = max(current, key=lambda report: report.height)
+    newest = max(up_to_date, key=lambda report: report.height)
     if newest.is_jailed:
         raise OperatorError(f"{exclusion(newest)}. The chain does not allow it to rotate its key")
     if newest.is_outside:
@@ -123,7 +123,7 @@ def _check_chain(plan: RotationPlan) -> None:
             f"validator {plan.address} is not in the validator set. If it is jailed, unjail it before rotating its "
             "key. If you have just sent a rotation transaction, check `cmkms status`"
         )
-    if len(current) == 1:
+    if len(up_to_date) == 1:
         warning = (
             "warning: only one endpoint in `rpc` is up to date; if it fails during the key change, a few blocks "
             "will be missed"
@@ -140,7 +140,7 @@ def _check_relays(chain: ChainStatus) -> None:
     typer.echo(printable(f"warning: {notice}"), err=True)
 
 
-def _ask_node(plan: RotationPlan, rpc: str) -> OnChain:
+def _query_endpoint(plan: RotationPlan, rpc: str) -> OnChain:
     """Return what an endpoint reports about the validator, with `trouble` set if it fails or is behind."""
     node = NodeRpc(rpc)
     report = ValidatorReader(node, plan.signing, plan.address).read().report

@@ -96,7 +96,7 @@ def _renew(client: ReplicaClient, deadline: Deadline) -> SharesReply:
     before = client.call(GetShares())
     client.call(RenewShares())
 
-    def renewed() -> SharesReply:
+    def require_renewed() -> SharesReply:
         info = client.call(GetShares())
         if info.epoch != before.epoch:
             return info
@@ -104,7 +104,7 @@ def _renew(client: ReplicaClient, deadline: Deadline) -> SharesReply:
             raise WaitAbortedError(f"nothing was changed: {info.waiting_for}")
         raise NotYetError(info.waiting_for or "the new shares are being generated")
 
-    return deadline.wait_for(renewed, "Check the progress with `cmkms shares show`")
+    return deadline.wait_for(require_renewed, "Check the progress with `cmkms shares show`")
 
 
 def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:
@@ -250,14 +250,14 @@ def rename(
         moves = [_plan_move(config, *ids) for ids in _renamed_keys(config.home, old, new)]
         if not moves:
             raise OperatorError(f"{config.home.path} has no key shares for chain {old}")
-        if not delete_old and any(_with_former_threshold(move.source) for move in moves):
+        if not delete_old and any(_shares_with_former_threshold(move.source) for move in moves):
             raise OperatorError(
                 "nothing was changed: this replica still has its share from before the last threshold change, so the "
                 "new chain would revert to that threshold. To delete that share, run `cmkms shares rename "
                 f"{shlex.join([old, new])} --delete-old`"
             )
         for move in moves:
-            for epoch in _with_former_threshold(move.source):
+            for epoch in _shares_with_former_threshold(move.source):
                 move.source.wipe(epoch.id)
             if move.new_id != new:  # Only the first key has the chain's own ID, so this is a rotated one.
                 write_rotated_key(config.home, move.new_id, read_rotated_keys(config.home)[move.old_id])
@@ -273,14 +273,14 @@ def rename(
         )
 
 
-class _Move(NamedTuple):
+class _ShareMove(NamedTuple):
     old_id: KeyId
     new_id: KeyId
     source: ShareStore
     target: ShareStore
 
 
-def _with_former_threshold(store: ShareStore) -> list[Epoch]:
+def _shares_with_former_threshold(store: ShareStore) -> list[Epoch]:
     """Return the old shares whose threshold a new chain would adopt instead of the latest; see `needed_at_first`."""
     complete = [epoch for epoch in store.epochs if epoch.id not in store.staged]
     return [
@@ -312,7 +312,7 @@ def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
     return [(old_id, new_id) for old_id, new_id in reversed(renamed) if read_key_marker(home, old_id) is not None]
 
 
-def _plan_move(config: NodeConfig, old: KeyId, new: KeyId) -> _Move:
+def _plan_move(config: NodeConfig, old: KeyId, new: KeyId) -> _ShareMove:
     marker = read_key_marker(config.home, old) or KeyMarker()
     if read_key_marker(config.home, new) not in {None, marker}:
         raise OperatorError(f"{config.home.path} already has shares of a different key for chain {chain_of(new)}")
@@ -322,7 +322,7 @@ def _plan_move(config: NodeConfig, old: KeyId, new: KeyId) -> _Move:
         raise OperatorError(
             f"nothing was changed: {source.damage[0]}. Delete the damaged share file; the next renewal will replace it"
         )
-    return _Move(old, new, source, target)
+    return _ShareMove(old, new, source, target)
 
 
 def _show_all(keys: Sequence[SharesReply]) -> None:

@@ -30,12 +30,12 @@ EXIT_DANGER: Final = 3
 """Exit code of `--check` when another signer is, or may be, using the key."""
 
 _CHECK_PREFIXES: Final = {Outcome.CANNOT_SIGN: "cannot sign", Outcome.NO_NODE: "warning"}
-_NO_NODE: Final = frozenset({"no-node", "no-relay"})
+_NO_NODE_CODES: Final = frozenset({"no-node", "no-relay"})
 
 _MAX_EXPLANATIONS: Final = 3
 """Maximum number of results from `explain`, since a short word can match many entries."""
 
-_CLEARED: Final = "\x1b[H\x1b[2J"
+_CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
 
 
 def status(
@@ -99,7 +99,7 @@ def _show(
     if output is OutputFormat.JSON:
         typer.echo(text if chain is None else status_json(body))
     else:
-        typer.echo(_CLEARED if clear else "", nl=False)
+        typer.echo(_CLEAR_SCREEN if clear else "", nl=False)
         print_status(body)
 
 
@@ -110,7 +110,7 @@ def print_can_sign(body: NodeStatus) -> None:
     troubled = []
     for chain, verdict in verdicts(body):
         # A new cluster passes the check before it has a node, which is no cause for a warning.
-        awaits_first_node = verdict.passes_check and verdict.code in _NO_NODE
+        awaits_first_node = verdict.passes_check and verdict.code in _NO_NODE_CODES
         if verdict.why and not awaits_first_node:
             troubled.append((chain, verdict))
     for warning in (*one_line_each(troubled), *summary(body).others):
@@ -150,12 +150,12 @@ def explain(
 ) -> None:
     """Look up a problem code, message or alert, and show its cause and remedy."""
     text = " ".join(words)
-    fitting = next(filter(None, map(search, search_terms(text))), None)
-    if not fitting:
+    matches = next(filter(None, map(search, search_terms(text))), None)
+    if not matches:
         raise OperatorError(
             f"no entry matches '{printable(text)}'; try a single word from the message, or run `cmkms doctor`"
         )
-    for entry in fitting[:_MAX_EXPLANATIONS]:
+    for entry in matches[:_MAX_EXPLANATIONS]:
         typer.secho(f"{plain(entry.symptoms)} ({entry.code})", bold=True)
         typer.echo(f"  {plain(entry.explanation)}\n  What to do: {adapt_advice(plain(entry.remedy)) or 'nothing'}")
         if entry.incident:

@@ -24,7 +24,7 @@ class ExportFormat(StrEnum):
     COMETBFT = "cometbft"
 
 
-WHERE_TO: Final = {
+STATE_DESTINATIONS: Final = {
     ExportFormat.TMKMS: "to the path set as state_file in tmkms.toml",
     ExportFormat.HORCRUX: "to every Horcrux cosigner and run: horcrux state import {chain} < FILE",
     ExportFormat.COSMOS_KMS: "to state/{chain}.json in the cosmos/kms home directory",

@@ -44,7 +44,7 @@ def read_key(sources: list[ForeignChain]) -> WholeKey:
     Raises OperatorError if there is no key, if two keys differ, or if there are too few shares.
     """
     if not (files := key_files(sources)):
-        raise OperatorError(f"{sources[0].home}: {sources[0].why_no_key}")
+        raise OperatorError(f"{sources[0].home}: {sources[0].no_key_reason}")
     keys = _read_all(sources)
     # Reversing the list lets each key's first file overwrite its later ones.
     by_key = {key.pub_key: path for path, key in reversed([*zip(files, keys, strict=True)])}
@@ -55,7 +55,7 @@ def read_key(sources: list[ForeignChain]) -> WholeKey:
         )
     if whole_keys := [key for key in keys if not isinstance(key, Share)]:
         return whole_keys[0]
-    key = _join([share for share in keys if isinstance(share, Share)])
+    key = _combine_shares([share for share in keys if isinstance(share, Share)])
     if key is None:
         raise OperatorError(
             f"{files[0]} is a key share, and there are too few shares to rebuild the key; add more cosigners' homes, "
@@ -71,7 +71,7 @@ def key_files(sources: list[ForeignChain]) -> list[Path]:
 def public_key_of(path: Path, key_type: str) -> bytes | None:
     """Return the public key of a key or share file, or None if the file is unreadable."""
     with suppress(OperatorError, OSError):
-        return _read(path, KEY_TYPES[key_type]).pub_key
+        return _read_key_or_share(path, KEY_TYPES[key_type]).pub_key
     return None
 
 
@@ -115,12 +115,12 @@ def read_shares(sources: list[ForeignChain]) -> tuple[int, dict[int, Scalar]]:
     by_number = {share.number: share.value for share in shares}
     # The threshold is the smallest number of shares that rebuilds the key.
     for count in range(1, len(shares) + 1):
-        if _join(shares[:count]) is not None:
+        if _combine_shares(shares[:count]) is not None:
             return count, by_number
     return 0, by_number
 
 
-def _join(shares: list[Share]) -> Ed25519ScalarKey | None:
+def _combine_shares(shares: list[Share]) -> Ed25519ScalarKey | None:
     """Reconstruct a key, or return None if there are too few shares or they belong to different keys.
 
     Both failures can only be detected by comparing the resulting public key.
@@ -132,10 +132,10 @@ def _join(shares: list[Share]) -> Ed25519ScalarKey | None:
 
 
 def _read_all(sources: list[ForeignChain]) -> list[WholeKey | Share]:
-    return [_read(path, KEY_TYPES[chain.key_type]) for chain in sources for path in chain.files.keys]
+    return [_read_key_or_share(path, KEY_TYPES[chain.key_type]) for chain in sources for path in chain.files.keys]
 
 
-def _read(path: Path, default_type: KeyType) -> WholeKey | Share:
+def _read_key_or_share(path: Path, default_type: KeyType) -> WholeKey | Share:
     text = read_text(path)
     document = parse_document(text) or {}
     if "privateShard" not in document:

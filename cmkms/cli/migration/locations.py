@@ -22,19 +22,19 @@ class Files(Struct, frozen=True):
     Attributes:
         keys: Candidate key files. There is more than one only if their contents differ.
         states: State files that all apply; the highest wins.
-        rival_states: Candidate state files of which only one is correct. Used instead of `states`.
+        candidate_states: Candidate state files of which only one is correct. Used instead of `states`.
         folder: The configuration's directory, relative to which candidates were found.
     """
 
     keys: tuple[Path, ...] = ()
     states: tuple[Path, ...] = ()
-    rival_states: tuple[Path, ...] = ()
+    candidate_states: tuple[Path, ...] = ()
     folder: Path = Path()
 
     def with_key(self, key: Path) -> Files:
         """Select one of `keys` and the matching state file: both inside `folder`, or both outside it."""
         is_beside = _is_below(key, self.folder)
-        same_side = tuple(path for path in self.rival_states if _is_below(path, self.folder) == is_beside)
+        same_side = tuple(path for path in self.candidate_states if _is_below(path, self.folder) == is_beside)
         return Files((key,), same_side) if len(same_side) == 1 else replace(self, keys=(key,))
 
 
@@ -46,7 +46,7 @@ def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
     # If both locations have the same key, one is a copy of the other, so both states belong to that key.
     is_copy = len(all_keys) > 1 and len(distinct_keys) == 1
     if len(states) > 1 and not is_copy:
-        return Files(distinct_keys, rival_states=states, folder=folder)
+        return Files(distinct_keys, candidate_states=states, folder=folder)
     return Files(distinct_keys, states)
 
 

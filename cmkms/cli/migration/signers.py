@@ -28,7 +28,7 @@ SHARE_STATE: Final = "_share_sign_state.json"
 
 _NO_KEY: Final = "no key is configured for it; add a key file to the paths"
 _MANUAL_STEPS: Final = 'Create the homes with `cmkms cluster init`, and set key = "{}" in each config.toml'
-_DEVICES: Final = {
+_PROVIDER_ADVICE: Final = {
     "ledgertm": "a Ledger, which cmkms does not support; add a key file to the paths if you have one",
     "fortanixdsm": f"Fortanix DSM. {_MANUAL_STEPS.format('pkcs11:LABEL')}",
     "hashicorp": f"HashiCorp Vault. {_MANUAL_STEPS.format('vault-transit:KEY')}",
@@ -61,14 +61,14 @@ class ForeignDevice(Struct, frozen=True):
         key: The key's name, as in `key = "STORE:NAME"`.
         table: The settings that the key needs in the store's table. An empty value must remain unset.
         access: What the operator must do to give the replicas access to the key.
-        reached_by: A slot or connector that identifies the device but has no equivalent in the table.
+        slot_or_connector: A slot or connector that identifies the device but has no equivalent in the table.
     """
 
     store: str
     key: str
     table: tuple[tuple[str, str], ...]
     access: str
-    reached_by: str = ""
+    slot_or_connector: str = ""
 
     @property
     def place(self) -> str:
@@ -77,8 +77,8 @@ class ForeignDevice(Struct, frozen=True):
     @property
     def description(self) -> str:
         shown = [f"{name} {value}" for name, value in self.table if value and name in {"serial", "region", "profile"}]
-        if self.reached_by:
-            shown.append(self.reached_by)
+        if self.slot_or_connector:
+            shown.append(self.slot_or_connector)
         return f"{self.place} ({', '.join(shown)})" if shown else self.place
 
 
@@ -101,7 +101,7 @@ class ForeignChain(Struct, frozen=True):
     id: str | None = None
     files: Files = Files()
     key_type: str = "ed25519"
-    why_no_key: str = "no key was found; add a key file to the paths"
+    no_key_reason: str = "no key was found; add a key file to the paths"
     homes_needed: int = 1
     nodes: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
@@ -120,7 +120,7 @@ class ForeignChain(Struct, frozen=True):
         return self.files.states == (self.home,)
 
 
-def _pkcs11_key(name: str, table: dict[str, str], pin: str, reached_by: str) -> ForeignDevice:
+def _pkcs11_key(name: str, table: dict[str, str], pin: str, slot_or_connector: str) -> ForeignDevice:
     """Describe a key in a PKCS#11 device. `pin` tells the operator what the PIN is."""
     names = "`module`, `token` and `serial`" if "serial" in table else "`module` and `token`"
     access = (
@@ -128,7 +128,7 @@ def _pkcs11_key(name: str, table: dict[str, str], pin: str, reached_by: str) -> 
         f"Check {names} under [pkcs11] in each config.toml"
     )
     settings = dict.fromkeys(("module", "token", "serial"), "") | table | {"pin": f"file:{_PIN_FILE}"}
-    return ForeignDevice("pkcs11", name, tuple(settings.items()), access, reached_by)
+    return ForeignDevice("pkcs11", name, tuple(settings.items()), access, slot_or_connector)
 
 
 def _by_id(key_id: bytes) -> str:
@@ -144,12 +144,12 @@ def _yubihsm_keys(providers: Document, chain_id: str) -> Iterator[ForeignDevice]
         # tmkms pads serial numbers to ten digits, but Yubico's module pads them to eight.
         serial = {"serial": f"{int(device['serial_number']):08}"} if "serial_number" in device else {}
         connector = device.get("adapter", {}).get("addr")
-        reached_by = f"connector {redact_url(connector)}" if connector else ""
+        slot_or_connector = f"connector {redact_url(connector)}" if connector else ""
         for key in device.get("keys", ()):
             if chain_id in key["chain_ids"] and key.get("type", "consensus") == "consensus":
                 # The PKCS#11 ID is the object number as two bytes.
                 name = _by_id(int(key["key"]).to_bytes(2, "big"))
-                yield _pkcs11_key(name, _YUBIHSM | serial, pin, reached_by)
+                yield _pkcs11_key(name, _YUBIHSM | serial, pin, slot_or_connector)
 
 
 def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
@@ -158,7 +158,7 @@ def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
         entries = providers[name] if isinstance(providers[name], list) else [providers[name]]
         keys = [key for entry in entries for key in _keys_of_provider(entry)]
         if any(_may_sign_for(key, chain_id) for key in keys):
-            yield _DEVICES.get(name, name)
+            yield _PROVIDER_ADVICE.get(name, name)
 
 
 def _keys_of_provider(entry: Document) -> list[Document]:
@@ -173,16 +173,16 @@ def _may_sign_for(key: Document, chain_id: str) -> bool:
     return chain_id in key.get("chain_ids", [only_chain])
 
 
-def _left_out(table: Document, taken: str, of: str = "") -> list[str]:
-    """List the settings in `table` that are not in `taken`, to show the operator which are not imported.
+def _unimported_settings(table: Document, imported: str, suffix: str = "") -> list[str]:
+    """List the settings in `table` that are not in `imported`, to show the operator which are not imported.
 
-    `taken` is separated by spaces. The result is one line that ends with `of`, or no line at all.
+    `imported` is separated by spaces. The result is one line that ends with `suffix`, or no line at all.
     """
-    names = ", ".join(sorted(table.keys() - taken.split()))
-    return [f"{names}{of}"] if names else []
+    names = ", ".join(sorted(table.keys() - imported.split()))
+    return [f"{names}{suffix}"] if names else []
 
 
-def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
+def _read_tmkms(path: Path, document: Document) -> list[ForeignChain]:
     """Read a `tmkms.toml`, which may list several chains with keys in files or devices."""
     chains: list[ForeignChain] = []
     providers = document["providers"]
@@ -198,11 +198,13 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
         state = chain.get("state_file", f"{name}_priv_validator_state.json")
         nodes = [node for node in document.get("validator", ()) if node["chain_id"] == name]
         left_out = [f"max_height {node['max_height']} of {node['addr']}" for node in nodes if "max_height" in node]
-        left_out += _left_out(chain, "id state_file sign_extensions")
+        left_out += _unimported_settings(chain, "id state_file sign_extensions")
         module_config = "set `connector` in the file that YUBIHSM_PKCS11_CONF names (docs/KEYS.md#yubihsm-2)"
-        left_out += [f"{device.reached_by or 'the USB adapter'}: {module_config}" for device in devices]
+        left_out += [f"{device.slot_or_connector or 'the USB adapter'}: {module_config}" for device in devices]
         left_out += [
-            text for node in nodes for text in _left_out(node, "addr chain_id max_height", f" of {node['addr']}")
+            text
+            for node in nodes
+            for text in _unimported_settings(node, "addr chain_id max_height", f" of {node['addr']}")
         ]
         chains.append(
             ForeignChain(
@@ -212,7 +214,7 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
                 # If there is also a key in a device that we cannot read, the file may be the wrong key.
                 locate(path.parent, [] if other_provider else keys, state),
                 key_type="ed25519" if kind == "consensus" else "secp256k1",
-                why_no_key=f"its key is in {other_provider}" if other_provider else _NO_KEY,
+                no_key_reason=f"its key is in {other_provider}" if other_provider else _NO_KEY,
                 nodes=tuple(node["addr"] if "://" in node["addr"] else f"tcp://{node['addr']}" for node in nodes),
                 left_out=tuple(left_out),
                 has_extension_setting="sign_extensions" in chain,
@@ -222,7 +224,7 @@ def _tmkms(path: Path, document: Document) -> list[ForeignChain]:
     return chains
 
 
-def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
+def _read_cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
     """Read a cosmos/kms `kms.yaml`, whose keys are in files, PKCS#11 tokens or AWS KMS."""
     chains: list[ForeignChain] = []
     for chain in document["chains"]:
@@ -230,24 +232,26 @@ def _cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
         keys = [key for key in document.get("keys", ()) if name in key["chain_ids"]]
         try:
             usable = [*map(_require_usable, keys)]
-            why_no_key = _NO_KEY
+            no_key_reason = _NO_KEY
         except OperatorError as error:
             usable = []
-            why_no_key = str(error)
+            no_key_reason = str(error)
         devices = tuple(_COSMOS_STORES[key["backend"]](key) for key in usable if key.get("backend") in _COSMOS_STORES)
         files = [key["key_file"] for key in usable if key.get("backend") not in _COSMOS_STORES and key.get("key_file")]
         nodes = [node for node in document.get("validators", ()) if node["chain_id"] == name]
-        left_out = _left_out(chain, "id state_file")
-        left_out += [text for node in nodes for text in _left_out(node, "addr chain_id", f" of {node['addr']}")]
+        left_out = _unimported_settings(chain, "id state_file")
+        left_out += [
+            text for node in nodes for text in _unimported_settings(node, "addr chain_id", f" of {node['addr']}")
+        ]
         advice = "set `token` under [pkcs11] to the label of the token in that slot"
-        left_out += [f"{device.reached_by}: {advice}" for device in devices if device.reached_by]
+        left_out += [f"{device.slot_or_connector}: {advice}" for device in devices if device.slot_or_connector]
         chains.append(
             ForeignChain(
                 "cosmos/kms",
                 path,
                 name,
                 locate(path.parent, files, chain.get("state_file") or f"state/{name}.json"),
-                why_no_key=why_no_key,
+                no_key_reason=no_key_reason,
                 nodes=tuple(node["addr"] for node in nodes),
                 left_out=tuple(left_out),
                 devices=devices,
@@ -285,7 +289,7 @@ def _cosmos_aws_key(key: Document) -> ForeignDevice:
 _COSMOS_STORES: Final = {"pkcs11": _cosmos_device, "awskms": _cosmos_aws_key}
 
 
-def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
+def _read_horcrux(path: Path, document: Document) -> list[ForeignChain]:
     """Read a Horcrux `config.yaml`, discovering its chains from the key and state files in the home.
 
     Each signature involved `threshold` cosigners, so any n - threshold + 1 homes include at least one of those
@@ -306,8 +310,8 @@ def _horcrux(path: Path, document: Document) -> list[ForeignChain]:
     names = [file.name for file in state_dir.iterdir()] if state_dir.is_dir() else []
     chains |= {name.removesuffix(suffix) for suffix in state_suffixes for name in names if name.endswith(suffix)}
     nodes = tuple(node["privValAddr"] for node in document.get("chainNodes") or ())
-    left_out = _left_out(document, "keyDir signMode thresholdMode chainNodes")
-    left_out += _left_out(threshold_mode or {}, "threshold cosigners")
+    left_out = _unimported_settings(document, "keyDir signMode thresholdMode chainNodes")
+    left_out += _unimported_settings(threshold_mode or {}, "threshold cosigners")
     if len(chains) > 1:
         left_out.append("chainNodes, which does not say which chain each node belongs to")
     return [
@@ -336,12 +340,12 @@ def _glob(folder: Path, pattern: str) -> list[Path]:
     return list(folder.glob(pattern)) if os.access(folder, os.X_OK) else []
 
 
-def _horcrux_2(path: Path, _document: Document) -> NoReturn:
+def _reject_horcrux_2(path: Path, _document: Document) -> NoReturn:
     """Reject a Horcrux 2 configuration, which must first be converted by Horcrux itself."""
     raise OperatorError(f"{path} is a Horcrux 2 configuration; convert it with Horcrux 3 first: horcrux config migrate")
 
 
-def _node(path: Path, document: Document) -> list[ForeignChain]:
+def _read_node(path: Path, document: Document) -> list[ForeignChain]:
     """Read a CometBFT node's `config/config.toml`."""
     home = path.parent.parent if path.parent.name == "config" else path.parent
     genesis = home / document.get("genesis_file", "config/genesis.json")
@@ -357,20 +361,20 @@ def _node(path: Path, document: Document) -> list[ForeignChain]:
             chain_id,
             # A node with a remote signer also has a key file, but it is only a dummy.
             locate(home, [] if document["priv_validator_laddr"] else [key], state),
-            why_no_key=(
+            no_key_reason=(
                 "this node uses a remote signer (priv_validator_laddr is set); import that signer's home instead"
             ),
         )
     ]
 
 
-def _node_035(path: Path, document: Document) -> list[ForeignChain]:
+def _read_node_035(path: Path, document: Document) -> list[ForeignChain]:
     """Read a Tendermint 0.35 or 0.36 configuration, which has hyphenated keys and a validator table."""
     of_validator = {f"priv-validator-{name}": value for name, value in document["priv-validator"].items()}
-    return _node(path, {name.replace("-", "_"): value for name, value in (document | of_validator).items()})
+    return _read_node(path, {name.replace("-", "_"): value for name, value in (document | of_validator).items()})
 
 
-def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
+def _read_cometkms(path: Path, document: Document) -> list[ForeignChain]:
     """Read one Go CometKMS home.
 
     Only replicas that have been the leader have a state, and it may be stale, so every home is needed.
@@ -389,30 +393,32 @@ def _cometkms(path: Path, document: Document) -> list[ForeignChain]:
             # This is empty if the chain ID was passed as a flag.
             document.get("chain_id") or None,
             Files((priv / "priv_validator_key.json",), (priv / "priv_validator_state.json",)),
-            homes_needed=len(_items(document.get("peer", ""))) or _USUAL_REPLICAS,
-            nodes=_items(document.get("validator_addr", "")),
-            left_out=tuple(_left_out(document, " ".join(["chain_id id peer raft_addr validator_addr", *settings]))),
+            homes_needed=len(_split_commas(document.get("peer", ""))) or _USUAL_REPLICAS,
+            nodes=_split_commas(document.get("validator_addr", "")),
+            left_out=tuple(
+                _unimported_settings(document, " ".join(["chain_id id peer raft_addr validator_addr", *settings]))
+            ),
             replica=str(document.get("id", "")),
             settings=settings,
         )
     ]
 
 
-def _items(value: str | list[str]) -> tuple[str, ...]:
+def _split_commas(value: str | list[str]) -> tuple[str, ...]:
     texts = [value] if isinstance(value, str) else value
     return tuple(item.strip() for text in texts for item in text.split(",") if item.strip())
 
 
 READERS: Final[dict[str, Callable[[Path, Document], list[ForeignChain]]]] = {
-    "providers": _tmkms,
-    "chains": _cosmos_kms,
-    "chainNodes": _horcrux,
-    "thresholdMode": _horcrux,
-    "chain-nodes": _horcrux_2,
-    "cosigner": _horcrux_2,
-    "priv_validator_laddr": _node,
-    "priv-validator": _node_035,
-    "raft_addr": _cometkms,
-    "validator_addr": _cometkms,
+    "providers": _read_tmkms,
+    "chains": _read_cosmos_kms,
+    "chainNodes": _read_horcrux,
+    "thresholdMode": _read_horcrux,
+    "chain-nodes": _reject_horcrux_2,
+    "cosigner": _reject_horcrux_2,
+    "priv_validator_laddr": _read_node,
+    "priv-validator": _read_node_035,
+    "raft_addr": _read_cometkms,
+    "validator_addr": _read_cometkms,
 }
 """Maps a top-level field that is unique to one signer's configuration to the reader for it."""

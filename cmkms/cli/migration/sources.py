@@ -18,7 +18,7 @@ from msgspec.structs import asdict
 from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.signers import READERS, Document, ForeignChain
 from cmkms.config.bounded_toml import DeepKeyError, parse_toml
-from cmkms.config.directory_kind import CONFIG_FILES, DirectoryKind, classify_folder, has_begun
+from cmkms.config.directory_kind import CONFIG_FILES, DirectoryKind, classify_directory, has_begun
 from cmkms.config.files import read_text_file
 from cmkms.config.home import Home
 from cmkms.core.errors import OperatorError
@@ -64,15 +64,15 @@ def find_chains(paths: Iterable[Path]) -> list[ForeignChain]:
     distinct: dict[tuple[Path, str | None], ForeignChain] = {}
     for path in paths:
         if path.is_dir() or path.suffix == ".toml":
-            _refuse_own(path)
-        chains = _in_directory(path) if path.is_dir() else _in_file(path)
+            _reject_cmkms_home(path)
+        chains = _chains_in_directory(path) if path.is_dir() else _chains_in_file(path)
         if not chains:
-            raise _unrecognized(path)
+            raise _unrecognized_path_error(path)
         distinct |= {(chain.home.resolve(), chain.id): chain for chain in chains}
     return list(distinct.values())
 
 
-def _unrecognized(path: Path) -> OperatorError:
+def _unrecognized_path_error(path: Path) -> OperatorError:
     """Return an error that says what a path lacks, for one in which no chain was found."""
     homes = [path, *sorted(path.iterdir())] if path.is_dir() else []
     files = _config_files(homes) or [path]
@@ -89,10 +89,10 @@ def _unrecognized(path: Path) -> OperatorError:
     return OperatorError(f"{path} does not contain a complete signer file; {_EXPECTED}")
 
 
-def _refuse_own(path: Path) -> None:
+def _reject_cmkms_home(path: Path) -> None:
     """Raise OperatorError if the path is a cmkms home or a directory of such homes."""
-    top = classify_folder(path)
-    for directory in (top, *(classify_folder(path / name) for name in top.homes)):
+    top = classify_directory(path)
+    for directory in (top, *(classify_directory(path / name) for name in top.homes)):
         if directory.kind is DirectoryKind.REPLICA:
             where = quote(str(directory.path))
             advice = (
@@ -105,17 +105,17 @@ def _refuse_own(path: Path) -> None:
             raise OperatorError(f"{directory.description}, which has no consensus key; {_EXPECTED}")
 
 
-def _in_directory(directory: Path) -> list[ForeignChain]:
+def _chains_in_directory(directory: Path) -> list[ForeignChain]:
     # Look for a configuration in this directory first, and then in its subdirectories.
     for homes in ([directory], sorted(entry for entry in directory.iterdir() if entry.is_dir())):
         files = _config_files(homes)
-        if chains := [chain for path in files if path.is_file() for chain in _from_config(path)]:
+        if chains := [chain for path in files if path.is_file() for chain in _chains_in_config(path)]:
             return chains
     # A node keeps its P2P key next to the validator key.
     json_files = [path for path in sorted(directory.glob("*.json")) if path.name != "node_key.json"]
-    if chains := [chain for path in json_files for chain in _from_config(path)]:
+    if chains := [chain for path in json_files for chain in _chains_in_config(path)]:
         return chains
-    loose = [chain for path in json_files for chain in _single_file(path)]
+    loose = [chain for path in json_files for chain in _chains_in_key_or_state(path)]
     keys = [chain.home.name for chain in loose if chain.is_key_file]
     if len(keys) > 1:
         raise OperatorError(
@@ -124,15 +124,15 @@ def _in_directory(directory: Path) -> list[ForeignChain]:
     return loose
 
 
-def _in_file(path: Path) -> list[ForeignChain]:
-    return _from_config(path) or _single_file(path)
+def _chains_in_file(path: Path) -> list[ForeignChain]:
+    return _chains_in_config(path) or _chains_in_key_or_state(path)
 
 
 def _config_files(homes: Iterable[Path]) -> list[Path]:
     return [file for home in homes for pattern in CONFIG_FILES for file in sorted(home.glob(pattern))]
 
 
-def _from_config(path: Path) -> list[ForeignChain]:
+def _chains_in_config(path: Path) -> list[ForeignChain]:
     """Return the chains in a signer's configuration, or none if the file is something else."""
     text = read_text(path)
     document = parse_document(text)
@@ -145,7 +145,7 @@ def _from_config(path: Path) -> list[ForeignChain]:
         return []
     try:
         # The readers do not validate types themselves.
-        return [_checked(chain) for chain in reader(path, document)]
+        return [_type_checked(chain) for chain in reader(path, document)]
     except PermissionError:
         raise
     except (LookupError, TypeError, ValueError, AttributeError, OverflowError, OSError) as error:
@@ -154,7 +154,7 @@ def _from_config(path: Path) -> list[ForeignChain]:
         raise OperatorError(f"{path}: {missing}; check that the file is complete") from None
 
 
-def _checked(chain: ForeignChain) -> ForeignChain:
+def _type_checked(chain: ForeignChain) -> ForeignChain:
     return convert(asdict(chain) | {"devices": [asdict(device) for device in chain.devices]}, ForeignChain)
 
 
@@ -185,7 +185,7 @@ def _line_of(error: Exception) -> str:
     return f"line {match[1]}" if match else "the file"
 
 
-def _single_file(path: Path) -> list[ForeignChain]:
+def _chains_in_key_or_state(path: Path) -> list[ForeignChain]:
     """Recognize a standalone key or state file. Any other JSON is treated as a corrupt state and rejected later."""
     content = read_text(path).strip()
     if '"priv_key"' in content or '"privateShard"' in content or _BARE_KEY.fullmatch(content):

@@ -89,7 +89,7 @@ def ambiguous_states(sources: Sequence[ForeignChain]) -> list[Path]:
     """Return the conflicting candidates for the state file, unless the operator has named one."""
     if any(chain.is_state_file for chain in sources):
         return []
-    return [path for chain in sources for path in chain.files.rival_states]
+    return [path for chain in sources for path in chain.files.candidate_states]
 
 
 def describe_ambiguity(candidates: Sequence[Path]) -> str:

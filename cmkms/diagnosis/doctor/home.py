@@ -10,7 +10,7 @@ from typing import Final
 
 from cmkms.config.files import is_missing
 from cmkms.config.home import check_private_dir
-from cmkms.config.load import foreign_pin
+from cmkms.config.load import fingerprint_problem
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.guard.activation_marker import readable_expected_guard
@@ -66,7 +66,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
 def check_own_pin(config: NodeConfig) -> None:
     """Raise `ConfigError` if the peer list's fingerprint for this replica does not match its identity key."""
     pin = load_identity(config.home.identity_file).public_key.hex()
-    if fault := foreign_pin(config.peers, config.own_peer, pin):
+    if fault := fingerprint_problem(config.peers, config.own_peer, pin):
         raise ConfigError(f"{config.home.identity_file}: {fault}")
 
 

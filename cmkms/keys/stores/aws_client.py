@@ -45,7 +45,7 @@ _PAUSES: Final = (0.025, 0.05, 0.1, 0.2)
 """The delays between retries of a call. They end before `SIGN_SECONDS`, whereas botocore's may take seconds."""
 _THROTTLED: Final = "ThrottlingException"
 """AWS sends this with status 400, so only the error code identifies it as temporary."""
-_TEMPORARY: Final = frozenset(
+_TEMPORARY_CODES: Final = frozenset(
     {_THROTTLED, "DependencyTimeoutException", "KeyUnavailableException", "KMSInternalException"}
 )
 _NOT_FOUND: Final = "NotFoundException"
@@ -96,7 +96,7 @@ class Region:
         try:
             return fetch(self._table, self.region_name)
         except Exception as error:  # noqa: BLE001 - credential providers also raise built-in exceptions
-            raise _explain(error, "aws-kms", self.region_name, key_id="") from None
+            raise _translate_error(error, "aws-kms", self.region_name, key_id="") from None
 
     def _connect(self, timeout: float) -> Any:
         endpoint = self._table.get("endpoint") or None
@@ -139,7 +139,7 @@ class KmsClient:
         try:
             self._client = region.client(timeout)
         except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
-            raise self._explain(error, name) from None
+            raise self._translate_error(error, name) from None
 
     def call(self, method: str, reply: type[_Reply], **arguments: object) -> _Reply:
         """Call an API method, briefly retrying temporary errors. Raises `OperatorError` or `UnavailableError`."""
@@ -153,16 +153,16 @@ class KmsClient:
                 except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
                     pause = next(pauses, None)
                     if not _may_retry(method, error) or pause is None:
-                        raise self._explain(error, str(arguments.get("KeyId", self._name))) from None
+                        raise self._translate_error(error, str(arguments.get("KeyId", self._name))) from None
                     time.sleep(pause)
 
         return self._region.credentials.use(request)
 
-    def _explain(self, error: Exception, key_id: str) -> CmkmsError:
-        return _explain(error, f"aws-kms:{self._name}", self._region.region_name, key_id)
+    def _translate_error(self, error: Exception, key_id: str) -> CmkmsError:
+        return _translate_error(error, f"aws-kms:{self._name}", self._region.region_name, key_id)
 
 
-def _explain(error: Exception, place: str, region: str, key_id: str) -> CmkmsError:
+def _translate_error(error: Exception, place: str, region: str, key_id: str) -> CmkmsError:
     if isinstance(error, CmkmsError):
         return error
     if isinstance(error, exceptions.ClientError):
@@ -180,7 +180,7 @@ def _is_temporary(error: Exception) -> bool:
     if not isinstance(error, exceptions.ClientError):
         return False
     status = error.response["ResponseMetadata"]["HTTPStatusCode"]
-    return _code_of(error) in _TEMPORARY or int(status) >= HTTPStatus.INTERNAL_SERVER_ERROR
+    return _code_of(error) in _TEMPORARY_CODES or int(status) >= HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def _may_retry(method: str, error: Exception) -> bool:
@@ -257,27 +257,29 @@ def _explain_response(  # noqa: C901 - one case for each error code
 
 def _explain_failure(error: Exception) -> tuple[type[CmkmsError], str]:
     """Classify an error that came without a response from AWS, and describe its cause and remedy."""
-    kind: type[CmkmsError] = UnavailableError
+    error_type: type[CmkmsError] = UnavailableError
     match error:
         case exceptions.NoCredentialsError():
-            why = (
+            reason = (
                 "no AWS credentials were found; attach an IAM role to this host, or set access_key_id and "
                 "secret_access_key under [aws-kms] in config.toml"
             )
         case exceptions.CredentialRetrievalError():
-            why = "the source of the AWS credentials failed; run the profile's credential_process as this user, if any"
+            reason = (
+                "the source of the AWS credentials failed; run the profile's credential_process as this user, if any"
+            )
         case exceptions.ProfileNotFound():
-            kind = ConfigError
-            why = "the AWS profile does not exist; define it in ~/.aws/config of the user that runs cmkms"
+            error_type = ConfigError
+            reason = "the AWS profile does not exist; define it in ~/.aws/config of the user that runs cmkms"
         case exceptions.InvalidRegionError():
-            kind = ConfigError
-            why = "the region is not valid; set `region` under [aws-kms] to a name such as us-east-1"
+            error_type = ConfigError
+            reason = "the region is not valid; set `region` under [aws-kms] to a name such as us-east-1"
         case _ if isinstance(cause := cause_of(error), ResolveError):
-            why = str(cause)
+            reason = str(cause)
         case exceptions.SSLError():
-            why = text_of(explain_tls(error, "set AWS_CA_BUNDLE to the issuer's certificate")) or _TLS_FAILED
+            reason = text_of(explain_tls(error, "set AWS_CA_BUNDLE to the issuer's certificate")) or _TLS_FAILED
         case exceptions.ConnectionError() | exceptions.HTTPClientError():
-            why = f"cannot connect: {type(error).__name__}; check the region, the endpoint and the network"
+            reason = f"cannot connect: {type(error).__name__}; check the region, the endpoint and the network"
         case _:
-            why = f"the AWS SDK failed ({type(error).__name__}); check the credentials, the profile and the endpoint"
-    return kind, why
+            reason = f"the AWS SDK failed ({type(error).__name__}); check the credentials, the profile and the endpoint"
+    return error_type, reason

@@ -68,8 +68,8 @@ def new_session(table: StoreTable) -> Session:
 def fetch(table: StoreTable, region: str) -> Issued[AccessKey]:
     """Obtain new credentials. Raises `OperatorError`, or whatever botocore's credential providers raise."""
     if table.get("access_key_id") or table.get("secret_access_key"):
-        table.needed("secret_access_key")  # Unlike `secret`, this raises an error if it is missing.
-        key = AccessKey(table.needed("access_key_id"), table.secret("secret_access_key"), token=None)
+        table.require("secret_access_key")  # Unlike `secret`, this raises an error if it is missing.
+        key = AccessKey(table.require("access_key_id"), table.secret("secret_access_key"), token=None)
         return Issued(key, lifetime=None)
     session = new_session(table)
     session.set_config_variable("region", region)

@@ -72,7 +72,7 @@ class _Metadata(Struct, rename="pascal"):
     description: str = ""
 
 
-class _Described(Struct, rename="pascal"):
+class _KeyDescription(Struct, rename="pascal"):
     key_metadata: _Metadata
 
 
@@ -97,7 +97,7 @@ class AwsKms(SigningStore):
             region.close()
 
     def _region_of(self, name: str) -> Region:
-        region = Region(self._table, _parse(name)["region"] or "")
+        region = Region(self._table, _parse_key_name(name)["region"] or "")
         return self._regions.setdefault(region.region_name, region)
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
@@ -133,19 +133,21 @@ class AwsKms(SigningStore):
         therefore leave an empty key behind, but never a copy of the validator's key that nobody knows about.
         """
         pkcs8 = pkcs8_of(key, f"aws-kms:{name}")
-        parsed = _parse(name)
+        parsed = _parse_key_name(name)
         client = KmsClient(self._region_of(name), name, _IMPORT_SECONDS)
         description = f"cmkms validator {key.address}"
         try:
-            metadata = client.call("describe_key", _Described, KeyId=name).key_metadata
+            metadata = client.call("describe_key", _KeyDescription, KeyId=name).key_metadata
         except MissingKeyError:
             if not parsed["alias"]:
                 raise OperatorError(
                     f"aws-kms:{name}: no such key, and AWS chooses the ID of a new one; use an alias such as "
                     "aws-kms:alias/validator"
                 ) from None
-            _create_empty(client, name, parsed["alias"], description)
-            metadata = _once_visible(name, partial(client.call, "describe_key", _Described, KeyId=name)).key_metadata
+            _create_empty_key(client, name, parsed["alias"], description)
+            metadata = _retry_until_visible(
+                name, partial(client.call, "describe_key", _KeyDescription, KeyId=name)
+            ).key_metadata
         if metadata.key_state != "PendingImport":
             raise AlreadyThereError(f"aws-kms:{name}")
         if metadata.description != description:
@@ -153,10 +155,10 @@ class AwsKms(SigningStore):
                 f"aws-kms:{name} is waiting for key material, but was not created for this validator; choose another "
                 f'alias, or claim this key by setting its description to "{description}"'
             )
-        _once_visible(name, partial(_import, client, metadata.arn, pkcs8))
+        _retry_until_visible(name, partial(_import, client, metadata.arn, pkcs8))
 
 
-def _parse(name: str) -> re.Match[str]:
+def _parse_key_name(name: str) -> re.Match[str]:
     if parsed := _NAME.fullmatch(name):
         return parsed
     example = name if re.fullmatch(r"[\w-]+", name, re.ASCII) else "validator"
@@ -170,18 +172,18 @@ def _sign(client: KmsClient, arn: str, sign_bytes: bytes) -> bytes:
     ).signature
 
 
-def _create_empty(client: KmsClient, name: str, alias: str, description: str) -> None:
+def _create_empty_key(client: KmsClient, name: str, alias: str, description: str) -> None:
     """Create a key without key material, and give it the alias unless another replica has just taken that."""
     if (name, description) not in _EMPTY_KEYS:
         details = {"KeySpec": _KEY_SPEC, "KeyUsage": "SIGN_VERIFY", "Origin": "EXTERNAL", "Description": description}
-        _EMPTY_KEYS[name, description] = client.call("create_key", _Described, **details).key_metadata.arn
+        _EMPTY_KEYS[name, description] = client.call("create_key", _KeyDescription, **details).key_metadata.arn
     arn = _EMPTY_KEYS[name, description]
     account_prefix, _, _ = arn.rpartition("key/")
     try:
         if name.startswith("arn:") and name.removesuffix(alias) != account_prefix:
             raise OperatorError(f"aws-kms:{name}: the credentials belong to a different AWS account")
         with suppress(AliasTakenError):
-            _once_visible(name, partial(client.call, "create_alias", object, AliasName=alias, TargetKeyId=arn))
+            _retry_until_visible(name, partial(client.call, "create_alias", object, AliasName=alias, TargetKeyId=arn))
     except CmkmsError as error:
         raise type(error)(
             f"{error}. The new key {inert(arn)} is still empty, and can be deleted unless it has an alias"
@@ -189,7 +191,7 @@ def _create_empty(client: KmsClient, name: str, alias: str, description: str) ->
     del _EMPTY_KEYS[name, description]
 
 
-def _once_visible(name: str, step: Callable[[], _Result]) -> _Result:
+def _retry_until_visible(name: str, step: Callable[[], _Result]) -> _Result:
     """Run a step on a key that is known to exist, although some of AWS's servers may not know it yet."""
     for pause in (0.0, *_PROPAGATION_PAUSES):
         time.sleep(pause)

@@ -62,21 +62,21 @@ class Credentials(Generic[_Secret]):
         self.error: CmkmsError | None = None
         self._store = store
         self._log_in = log_in
-        self._rejection = rejection
+        self._rejection_type = rejection
         self._lock = threading.Lock()
         self._newest: Issued[_Secret] | None = None
-        self._accepted: Issued[_Secret] | None = None
+        self._last_accepted: Issued[_Secret] | None = None
         """The credentials that last worked. New ones can take a while to reach every server."""
-        self._sessions: list[Issued[_Secret]] = []
+        self._open_sessions: list[Issued[_Secret]] = []
         """The credentials that have yet to be logged out."""
-        self._login: threading.Thread | None = None
-        self._is_rejected = False
+        self._login_thread: threading.Thread | None = None
+        self._is_newest_rejected = False
         """Whether a request has been rejected since `_newest` was issued."""
-        self._settles_at = -math.inf
+        self._may_replace_at = -math.inf
         """If `_newest` replaced rejected credentials, the time from which another rejection may cause a login."""
         self._login_started_at = 0.0
         self._renew_at = math.inf
-        self._blocked_until = 0.0
+        self._logins_blocked_until = 0.0
         self._lockout_pause = 0.0
 
     def use(self, request: Callable[[_Secret], _Result]) -> _Result:
@@ -85,55 +85,55 @@ class Credentials(Generic[_Secret]):
         for issued in self._candidates():
             try:
                 result = request(issued.secret)
-            except self._rejection as error:
+            except self._rejection_type as error:
                 rejection = error
             else:
-                self._accepted = issued
+                self._last_accepted = issued
                 return result
         if login_error := self.error:
             # Raise a copy, because the traceback of a shared error would grow each time that it is raised.
             raise copy(login_error)
-        raise rejection or self._timeout()
+        raise rejection or self._timeout_error()
 
     def _candidates(self) -> Iterator[Issued[_Secret]]:
         """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login."""
         newest = self._newest
-        accepted = self._accepted
+        accepted = self._last_accepted
         if newest is None:
-            self._renew(newest, wait=LOGIN_SECONDS)
+            self._renew(newest, wait_seconds=LOGIN_SECONDS)
         else:
             if time.monotonic() >= self._renew_at:
-                self._renew(newest, wait=0.0)
+                self._renew(newest, wait_seconds=0.0)
             yield newest
             if accepted is not None and accepted != newest:
                 yield accepted
-            # If new credentials are rejected too, a policy is probably missing. Do not flood the issuer.
-            not_before = self._settles_at if newest == accepted else self._login_started_at + _RETRY_SECONDS
+            # If new credentials are rejected too, a policy is probably missing, so we space out further logins.
+            not_before = self._may_replace_at if newest == accepted else self._login_started_at + _RETRY_SECONDS
             is_from_issuer = bool(newest.lifetime or newest.log_out)
-            is_early = is_from_issuer and time.monotonic() < not_before
-            if self._newest is newest and not is_early:
-                self._is_rejected = True
-                self._renew(newest, wait=_REPLACEMENT_SECONDS)
+            is_too_soon_to_log_in = is_from_issuer and time.monotonic() < not_before
+            if self._newest is newest and not is_too_soon_to_log_in:
+                self._is_newest_rejected = True
+                self._renew(newest, wait_seconds=_REPLACEMENT_SECONDS)
         if self._newest is not None and self._newest != newest:
             yield self._newest
 
-    def _renew(self, current: Issued[_Secret] | None, wait: float) -> None:
-        """Start a login, unless one is in progress or has just failed, and wait up to `wait` seconds for it."""
+    def _renew(self, current: Issued[_Secret] | None, wait_seconds: float) -> None:
+        """Start a login, unless one is in progress or has just failed, and wait up to `wait_seconds` seconds for it."""
         with self._lock:
             if self._newest is not current:
                 return  # Another thread's login has finished in the meantime.
             now = time.monotonic()
-            if self._login is not None and now >= self._login_started_at + LOGIN_SECONDS:
-                self._login = None
-                self.error = self._timeout()
-            if self._login is None and now >= self._blocked_until:
-                self._login = threading.Thread(target=self._run_login, name="key store login", daemon=True)
+            if self._login_thread is not None and now >= self._login_started_at + LOGIN_SECONDS:
+                self._login_thread = None
+                self.error = self._timeout_error()
+            if self._login_thread is None and now >= self._logins_blocked_until:
+                self._login_thread = threading.Thread(target=self._run_login, name="key store login", daemon=True)
                 self._login_started_at = now
-                self._login.start()
-            login = self._login
+                self._login_thread.start()
+            login = self._login_thread
             remaining = self._login_started_at + LOGIN_SECONDS - now
         if login is not None:
-            login.join(min(wait, remaining))
+            login.join(min(wait_seconds, remaining))
 
     def _run_login(self) -> None:
         began = time.monotonic()
@@ -145,17 +145,17 @@ class Credentials(Generic[_Secret]):
         else:
             with self._lock:
                 self._newest = issued
-                self._login = None
+                self._login_thread = None
                 self.error = None
                 self._lockout_pause = 0.0
                 self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
-                self._settles_at = began + _RETRY_SECONDS if self._is_rejected else -math.inf
-                self._is_rejected = False
+                self._may_replace_at = began + _RETRY_SECONDS if self._is_newest_rejected else -math.inf
+                self._is_newest_rejected = False
                 # Keep the session that last worked, because the new one may not have reached every server yet.
-                superseded = [session for session in self._sessions if session != self._accepted]
-                self._sessions = [session for session in self._sessions if session not in superseded]
+                superseded = [session for session in self._open_sessions if session != self._last_accepted]
+                self._open_sessions = [session for session in self._open_sessions if session not in superseded]
                 if issued.log_out and issued not in superseded:
-                    self._sessions.append(issued)
+                    self._open_sessions.append(issued)
             if superseded:
                 threading.Thread(target=_log_out, args=(superseded,), name="key store logout", daemon=True).start()
 
@@ -164,15 +164,15 @@ class Credentials(Generic[_Secret]):
         if isinstance(error, LockoutError):
             pause = max(2 * self._lockout_pause, _FIRST_LOCKOUT_SECONDS)
             self._lockout_pause = min(pause, _MAX_LOCKOUT_SECONDS)
-            self._blocked_until = now + self._lockout_pause
-        elif self._login is not threading.current_thread():
+            self._logins_blocked_until = now + self._lockout_pause
+        elif self._login_thread is not threading.current_thread():
             return  # This login missed its deadline, and has been superseded.
-        self._login = None
+        self._login_thread = None
         self.error = error
         self._renew_at = now + _RETRY_SECONDS
-        self._blocked_until = max(self._blocked_until, now + RECONNECT_SECONDS)
+        self._logins_blocked_until = max(self._logins_blocked_until, now + RECONNECT_SECONDS)
 
-    def _timeout(self) -> CmkmsError:
+    def _timeout_error(self) -> CmkmsError:
         return UnavailableError(
             f"{self._store}: no credentials were issued within {LOGIN_SECONDS:g} s; check the service or program that "
             "issues them"

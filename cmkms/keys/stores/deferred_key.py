@@ -79,17 +79,17 @@ class DeferredKey:
         self.durations: Final = Durations()
         self._sign = sign
         self._credentials = credentials
-        self._logged_renewal: Problem | None = None
+        self._logged_renewal_problem: Problem | None = None
         self._log = log
-        self._limit = limit
-        self._longest_signed = 0
+        self._max_message_bytes = limit
+        self._longest_signed_bytes = 0
         """The size of the longest message signed so far, which is a lower bound on the store's limit."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pending: dict[bytes, list[OnSignature]] = {}
         """The callbacks waiting for a signature, keyed by sign-bytes."""
         self._jobs: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         """The worker thread's queue. `end` replaces it, which tells that thread and the probe timer to stop."""
-        self._has_signed = False
+        self._has_signed_since_probe = False
         """Whether the key has signed a request since the last probe interval."""
         self._rejection: Problem | None = None
         self._rejected_at = 0.0
@@ -124,26 +124,26 @@ class DeferredKey:
         old_jobs.put(_END)
 
     def sign_soon(self, sign_bytes: bytes, done: OnSignature) -> None:
-        if self._limit is not None and len(sign_bytes) > self._limit:
-            rejection = _unsignable(sign_bytes, f"it accepts at most {self._limit:,} bytes")
+        if self._max_message_bytes is not None and len(sign_bytes) > self._max_message_bytes:
+            rejection = _unsignable(sign_bytes, f"it accepts at most {self._max_message_bytes:,} bytes")
             self._record_rejection(rejection)
             done(rejection)
             return
-        waiting = self._pending.setdefault(sign_bytes, [])
-        waiting.append(done)
-        if len(waiting) == 1:
+        callbacks = self._pending.setdefault(sign_bytes, [])
+        callbacks.append(done)
+        if len(callbacks) == 1:
             # Queue each message only once, because a node repeats a request that goes unanswered.
             self._jobs.put(sign_bytes)
             is_known_slow = SIGN_SECONDS / 2 <= self.durations.high < inf
             timeout = SIGN_SECONDS * _SLOW_TIMEOUTS if is_known_slow else SIGN_SECONDS
-            asyncio.get_running_loop().call_later(timeout, self._check_timeout, sign_bytes, waiting, timeout)
+            asyncio.get_running_loop().call_later(timeout, self._check_timeout, sign_bytes, callbacks, timeout)
 
     def sign(self, sign_bytes: bytes) -> bytes:
         """Sign synchronously, for use by commands and the worker thread. Raises the same errors as `Sign`."""
         signature = self._sign(sign_bytes)
         if not signed_by(self.pub_key, sign_bytes, signature):
             raise UnavailableError("the consensus key's device returned a signature that does not match the key")
-        self._longest_signed = max(self._longest_signed, len(sign_bytes))
+        self._longest_signed_bytes = max(self._longest_signed_bytes, len(sign_bytes))
         return signature
 
     def _work(self, jobs: queue.SimpleQueue[bytes]) -> None:
@@ -161,7 +161,7 @@ class DeferredKey:
             if problem is None:
                 return
             if self.problem or time.monotonic() >= began + _GRACE_SECONDS:
-                self._in_loop(self._set_problem, problem)
+                self._call_on_loop(self._set_problem, problem)
             time.sleep(pause)
             pause = min(2 * pause, _MAX_PAUSE_SECONDS)
 
@@ -172,7 +172,7 @@ class DeferredKey:
             result = self._sign_or_reject(message)
         except Exception as error:  # noqa: BLE001 - if this thread died, nothing would be signed or reported
             return KeyStoreFails(str(as_store_error(error)))
-        self._in_loop(self._deliver, message, result, time.monotonic() - began)
+        self._call_on_loop(self._deliver, message, result, time.monotonic() - began)
         return None
 
     def _sign_or_reject(self, message: bytes) -> bytes | Unsignable:
@@ -187,41 +187,44 @@ class DeferredKey:
             try:
                 return self.sign(message)
             except Exception as error:
-                is_explicit = isinstance(error, InputRejectedError)
-                is_suspect = is_explicit or len(message) > _ORDINARY_BYTES
-                if isinstance(error, BusyError) or not is_suspect:
+                store_blames_message = isinstance(error, InputRejectedError)
+                may_be_message_fault = store_blames_message or len(message) > _ORDINARY_BYTES
+                if isinstance(error, BusyError) or not may_be_message_fault:
                     raise
-                self.sign(PROBE)
+                self.sign(PROBE)  # This raises if the store is failing for every message.
                 failures += 1
-                if is_explicit or failures == _UNEXPLAINED_FAILURES:
-                    limit = f"the longest that it has signed had {self._longest_signed:,} bytes"
+                if store_blames_message or failures == _UNEXPLAINED_FAILURES:
+                    limit = f"the longest that it has signed had {self._longest_signed_bytes:,} bytes"
                     return _unsignable(message, f"{as_store_error(error)}; {limit}")
 
-    def _in_loop(self, callback: Callable[..., None], *arguments: object) -> None:
+    def _call_on_loop(self, callback: Callable[..., None], *arguments: object) -> None:
         if self._loop is not None:
             self._loop.call_soon_threadsafe(callback, *arguments)
 
     def _probe(self, jobs: queue.SimpleQueue[bytes]) -> None:
+        """Sign a test message if the key has been idle, and schedule the next check."""
         if jobs is not self._jobs:
             return  # `end` has been called since this probe was scheduled.
-        if not self._has_signed and not self._pending:
+        if not self._has_signed_since_probe and not self._pending:
             self.sign_soon(PROBE, lambda _signature: None)
-        self._has_signed = False
+        self._has_signed_since_probe = False
         asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe, jobs)
 
     def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable, seconds: float) -> None:
         self._set_problem(None)
         self.durations.record(seconds)
         if sign_bytes != PROBE:
-            self._has_signed = True
+            self._has_signed_since_probe = True
         if isinstance(signature, Unsignable):
             self._record_rejection(signature)
         for done in self._pending.pop(sign_bytes, ()):
             done(signature)
-        renewal = self._renewal_problem()
-        if renewal and renewal != self._logged_renewal:
-            self._log.warning("cannot renew the key store's credentials", address=self.address, reason=renewal.reason)
-        self._logged_renewal = renewal
+        renewal_problem = self._renewal_problem()
+        if renewal_problem and renewal_problem != self._logged_renewal_problem:
+            self._log.warning(
+                "cannot renew the key store's credentials", address=self.address, reason=renewal_problem.reason
+            )
+        self._logged_renewal_problem = renewal_problem
 
     def _renewal_problem(self) -> CredentialsNotRenewed | None:
         error = self._credentials.error if self._credentials else None
@@ -234,8 +237,9 @@ class DeferredKey:
             "accepts messages of this size"
         )
 
-    def _check_timeout(self, sign_bytes: bytes, waiting: list[OnSignature], timeout: float) -> None:
-        if self._pending.get(sign_bytes) is waiting and not self.problem:
+    def _check_timeout(self, sign_bytes: bytes, callbacks: list[OnSignature], timeout: float) -> None:
+        """Report a timeout if the request that created this list of `callbacks` is still unanswered."""
+        if self._pending.get(sign_bytes) is callbacks and not self.problem:
             self.durations.record(timeout)
             self._set_problem(KeyTimesOut(timeout))
 

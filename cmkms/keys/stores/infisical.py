@@ -27,9 +27,9 @@ class Infisical(TextStore):
             table, lambda _: StoreClient(table, "site_url", "/api", self._log_in, RefusedError)
         )
         self._location = {
-            "workspaceId": table.needed("project_id"),
-            "environment": table.needed("environment"),
-            "secretPath": table.needed("secret_path"),
+            "workspaceId": table.require("project_id"),
+            "environment": table.require("environment"),
+            "secretPath": table.require("secret_path"),
         }
 
     def read(self, name: str) -> bytes:
@@ -84,7 +84,7 @@ class Infisical(TextStore):
     def _log_in(self, client: StoreClient) -> Login:
         if configured_token := self._table.secret("token"):
             return Issued({"Authorization": f"Bearer {configured_token}"}, lifetime=None)
-        client_id = self._table.needed("client_id")
+        client_id = self._table.require("client_id")
         secret = self._table.secret("client_secret")
         client.rejections.check(secret)
         identity = {"clientId": client_id, "clientSecret": secret}

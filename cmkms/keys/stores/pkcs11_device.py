@@ -37,15 +37,15 @@ except ImportError:
         "a key in a PKCS#11 device requires an optional dependency: pip install 'cmkms[pkcs11]'"
     ) from None
 
-_ED25519: Final = (bytes.fromhex("06032b6570"), b"\x13\x0cedwards25519")
+_ED25519_PARAMS: Final = (bytes.fromhex("06032b6570"), b"\x13\x0cedwards25519")
 """The DER values of `CKA_EC_PARAMS` for Ed25519: OID 1.3.101.112 (RFC 8410), or the curve name for a YubiHSM 2."""
-_POINT_FORMS: Final = (b"\x04\x20", b"", b"\x03\x21\x00")
+_POINT_PREFIXES: Final = (b"\x04\x20", b"", b"\x03\x21\x00")
 """The prefixes that may precede the 32-byte public key in `CKA_EC_POINT`.
 
 They are a DER OCTET STRING header (PKCS#11 2.40, SoftHSM, OpenSC up to 0.26), nothing (PKCS#11 3.1, section 6.3.5) and
 a DER BIT STRING header (PKCS#11 3.0, section 2.3.5).
 """
-_BY_ID: Final = "id="
+_ID_PREFIX: Final = "id="
 """The prefix that marks a key name as an ID rather than a label."""
 
 
@@ -54,8 +54,8 @@ class Device(SigningStore):
 
     def __init__(self, table: StoreTable) -> None:
         self._token = Token(table)
-        self._limit = size_limit(table)
-        self._loading = threading.Lock()
+        self._max_message_bytes = size_limit(table)
+        self._load_lock = threading.Lock()
         """Lets one key load at a time, so that a vote never queues behind all of them."""
 
     def close(self) -> None:
@@ -63,19 +63,21 @@ class Device(SigningStore):
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         """Open a key on another thread, so that a hung device cannot keep the replica from starting."""
-        with self._loading:
+        with self._load_lock:
             try:
                 return in_background("PKCS#11 load", partial(self._load, name, pub_key, log)).result(DEADLINE_SECONDS)
             except TimeoutError:
-                raise self._token.hung(name) from None
+                raise self._token.timeout_error(name) from None
 
     def _load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         with self._token.session(name) as session:
-            privates, publics = _find_key_objects(session, name)
-            ids_by_pub_key = {_public_key(bytes(half[Attribute.EC_POINT])): _id_of(half) for half in publics}
+            private_objects, public_objects = _find_key_objects(session, name)
+            ids_by_pub_key = {
+                _public_key(bytes(key_object[Attribute.EC_POINT])): _id_of(key_object) for key_object in public_objects
+            }
             if not ids_by_pub_key and pub_key:
                 # Some tokens store only the private key. Every signature is verified against the given public key.
-                ids_by_pub_key = {bytes.fromhex(pub_key): _id_of(privates[0])}
+                ids_by_pub_key = {bytes.fromhex(pub_key): _id_of(private_objects[0])}
         if not ids_by_pub_key:
             raise OperatorError(
                 f"pkcs11:{name}: the token has the private key but not its public key. Append the public key, as "
@@ -94,38 +96,38 @@ class Device(SigningStore):
                 f"pkcs11:{name} is not an Ed25519 key, which is the only type that this release supports in a device"
             )
         sign = self._signer(name, ids_by_pub_key[public])
-        if not publics and not signed_by(public, PROBE, sign(PROBE)):
+        if not public_objects and not signed_by(public, PROBE, sign(PROBE)):
             raise OperatorError(
                 f"pkcs11:{name}: the token's private key does not match the public key {public.hex()}; correct one of "
                 "them"
             )
-        return DeferredKey(public, sign, log, limit=self._limit)
+        return DeferredKey(public, sign, log, limit=self._max_message_bytes)
 
-    def _signer(self, name: str, key_id: bytes) -> Sign:
+    def _signer(self, name: str, object_id: bytes) -> Sign:
         """Return a signing function that looks up the private key once for each session."""
         private: Any = None
         searched_session: Any = None
 
-        def find(session: Any) -> Any:
+        def find_private_key(session: Any) -> Any:
             nonlocal private, searched_session
             if session is not searched_session:
                 keys, _ = _find_key_objects(session, name)
                 # Both halves of a pair should have the same ID, but if there is only one pair it does not matter.
-                private = next((half for half in keys if _id_of(half) == key_id), keys[0])
+                private = next((key_object for key_object in keys if _id_of(key_object) == object_id), keys[0])
                 searched_session = session
             return private
 
         def sign(sign_bytes: bytes) -> bytes:
             with self._token.session(name) as session:
-                return bytes(find(session).sign(sign_bytes, mechanism=Mechanism.EDDSA))
+                return bytes(find_private_key(session).sign(sign_bytes, mechanism=Mechanism.EDDSA))
 
         with self._token.session(name) as session:
-            find(session)
+            find_private_key(session)
         return sign
 
     def create(self, name: str, key: WholeKey) -> None:
         seed = seed_of(key, f"pkcs11:{name}")
-        if name.startswith(_BY_ID):
+        if name.startswith(_ID_PREFIX):
             raise OperatorError(
                 f"pkcs11:{name}: an ID can refer only to an existing key; use a label to name a new one"
             )
@@ -135,16 +137,16 @@ class Device(SigningStore):
         private |= {Attribute.SIGN: True, Attribute.PRIVATE: True}
         private |= {Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
         public = {Attribute.CLASS: ObjectClass.PUBLIC_KEY, Attribute.VERIFY: True}
-        points = [header + key.pub_key for header in _POINT_FORMS]
+        points = [header + key.pub_key for header in _POINT_PREFIXES]
         # The shared session is read-only, but its login applies to this one too.
         with self._token.session(name) as shared, shared.token.open(rw=True) as session:
             if list(session.get_objects({Attribute.LABEL: name})):
                 raise AlreadyThereError(f"pkcs11:{name}")
-            curve, private_object = _create(session, common | private, Attribute.EC_PARAMS, _ED25519)
+            curve, private_object = _create_object(session, common | private, Attribute.EC_PARAMS, _ED25519_PARAMS)
             try:
                 # Some devices create the public key object automatically.
                 if not list(session.get_objects({Attribute.LABEL: name, Attribute.CLASS: ObjectClass.PUBLIC_KEY})):
-                    _create(session, common | public | {Attribute.EC_PARAMS: curve}, Attribute.EC_POINT, points)
+                    _create_object(session, common | public | {Attribute.EC_PARAMS: curve}, Attribute.EC_POINT, points)
             except pkcs11.PKCS11Error:
                 private_object.destroy()
                 raise
@@ -157,25 +159,30 @@ def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:
     labels, the other one is found by their shared ID. There may be two of each if two replicas wrote the same key
     concurrently.
     """
-    by_id = name.startswith(_BY_ID)
-    wanted = {Attribute.ID: unquote_to_bytes(name.removeprefix(_BY_ID))} if by_id else {Attribute.LABEL: name}
-    privates = list(session.get_objects({Attribute.CLASS: ObjectClass.PRIVATE_KEY, **wanted}))
-    publics = list(session.get_objects({Attribute.CLASS: ObjectClass.PUBLIC_KEY, **wanted}))
-    privates = privates or _with_ids_of(publics, session, ObjectClass.PRIVATE_KEY)
-    publics = publics or _with_ids_of(privates, session, ObjectClass.PUBLIC_KEY)
-    if publics and not privates:
+    by_id = name.startswith(_ID_PREFIX)
+    wanted = {Attribute.ID: unquote_to_bytes(name.removeprefix(_ID_PREFIX))} if by_id else {Attribute.LABEL: name}
+    private_objects = list(session.get_objects({Attribute.CLASS: ObjectClass.PRIVATE_KEY, **wanted}))
+    public_objects = list(session.get_objects({Attribute.CLASS: ObjectClass.PUBLIC_KEY, **wanted}))
+    private_objects = private_objects or _with_ids_of(public_objects, session, ObjectClass.PRIVATE_KEY)
+    public_objects = public_objects or _with_ids_of(private_objects, session, ObjectClass.PUBLIC_KEY)
+    if public_objects and not private_objects:
         raise MissingKeyError(
             f"pkcs11:{name}: the token has the public key, but its private key is missing or not visible with this "
             "PIN; write the key to the token again from its copy with: cmkms key move"
         )
-    if not privates:
+    if not private_objects:
         raise pkcs11.NoSuchKey
-    return privates, publics
+    return private_objects, public_objects
 
 
-def _with_ids_of(halves: list[Any], session: Any, kind: ObjectClass) -> list[Any]:
-    ids = {key_id for half in halves if (key_id := _id_of(half))}
-    return [half for key_id in ids for half in session.get_objects({Attribute.CLASS: kind, Attribute.ID: key_id})]
+def _with_ids_of(key_objects: list[Any], session: Any, kind: ObjectClass) -> list[Any]:
+    """Return the objects of class `kind` that share an ID, and thus a key pair, with one of `key_objects`."""
+    ids = {object_id for key_object in key_objects if (object_id := _id_of(key_object))}
+    return [
+        key_object
+        for object_id in ids
+        for key_object in session.get_objects({Attribute.CLASS: kind, Attribute.ID: object_id})
+    ]
 
 
 def _id_of(key: Any) -> bytes:
@@ -188,10 +195,10 @@ def _id_of(key: Any) -> bytes:
 
 def _public_key(point: bytes) -> bytes:
     """Extract the public key from a `CKA_EC_POINT`. The length matters, because a key may start like a DER header."""
-    return point[-SEED_BYTES:] if point[:-SEED_BYTES] in _POINT_FORMS else point
+    return point[-SEED_BYTES:] if point[:-SEED_BYTES] in _POINT_PREFIXES else point
 
 
-def _create(
+def _create_object(
     session: Any, template: dict[Attribute, Any], attribute: Attribute, forms: Sequence[bytes]
 ) -> tuple[bytes, Any]:
     """Create an object, setting `attribute` to the first of `forms` that the device accepts.

@@ -52,11 +52,11 @@ class _Module:
         self._busy_since = math.inf
 
     @contextmanager
-    def calling(self, hung: UnavailableError) -> Generator[None]:
-        """Reserve the module, or raise `hung`. Once a call has missed its deadline, nobody else waits for it."""
+    def exclusive_access(self, timeout_error: UnavailableError) -> Generator[None]:
+        """Reserve the module, or raise `timeout_error`. Once a call has missed its deadline, nobody waits for it."""
         busy_seconds = max(0.0, time.monotonic() - self._busy_since)  # 0 if the module is idle
         if not self._lock.acquire(timeout=max(0.0, DEADLINE_SECONDS - busy_seconds)):
-            raise hung
+            raise timeout_error
         self._busy_since = time.monotonic()
         try:
             yield
@@ -79,46 +79,46 @@ class Token:
 
     def __init__(self, table: StoreTable) -> None:
         self._table = table
-        self._path = table.needed("module")
-        if not Path(self._path).is_file():
+        self._module_path = table.require("module")
+        if not Path(self._module_path).is_file():
             raise ConfigError(
-                f"[pkcs11] module: {self._path} is not a file; expected the path of the device vendor's PKCS#11 library"
+                f"[pkcs11] module: {self._module_path} is not a file; expected the path of the device vendor's "
+                "PKCS#11 library"
             )
-        self._module = _MODULES.setdefault(Path(self._path).resolve(), _Module())
-        self._label = table.needed("token")
+        self._module = _MODULES.setdefault(Path(self._module_path).resolve(), _Module())
+        self._label = table.require("token")
         self._serial = table.get("serial")
-        self._name = f"token {self._label!r} of {self._path}"
+        self._description = f"token {self._label!r} of {self._module_path}"
         # Require a PIN, because an empty one would count as a failed attempt.
-        table.needed("pin")
-        self._pin = ""
+        table.require("pin")
+        self._accepted_pin = ""
         """The PIN that last worked. Its source is read again only if the token rejects it."""
         self._rejections = Rejections(table, CredentialError, expires=False)
-        self._failures = 0
-        """The number of consecutive errors."""
-        self._last_failure = ""
+        self._consecutive_failures = 0
+        self._last_failure_reason = ""
         self._reconnected_at = -math.inf
-        self._reconnected_for: set[str] = set()
+        self._keys_failing_since_reconnect: set[str] = set()
         """The keys that have caused a reconnection, and have not worked since."""
-        self._worked_at = -math.inf
+        self._last_success_at = -math.inf
         """When an operation last succeeded in the current session."""
 
     def close(self) -> None:
         def log_out() -> None:
-            with self._module.calling(self.hung(key="")):
+            with self._module.exclusive_access(self.timeout_error(key_name="")):
                 self._module.log_out()
 
         wait([in_background("PKCS#11 logout", log_out)], _LOGOUT_SECONDS)
 
     @contextmanager
-    def session(self, key: str) -> Generator[Any]:
-        """Yield the session for an operation on the key named `key`, translating the device's errors into ours."""
-        where = f"pkcs11:{key}: {self._name}"
-        with self._module.calling(self.hung(key)):
+    def session(self, key_name: str) -> Generator[Any]:
+        """Yield the session for an operation on the key named `key_name`, translating the device's errors into ours."""
+        where = f"pkcs11:{key_name}: {self._description}"
+        with self._module.exclusive_access(self.timeout_error(key_name)):
             try:
-                yield self._connect(key)
-                self._failures = 0
-                self._worked_at = time.monotonic()
-                self._reconnected_for.discard(key)
+                yield self._connect(key_name)
+                self._consecutive_failures = 0
+                self._last_success_at = time.monotonic()
+                self._keys_failing_since_reconnect.discard(key_name)
             except pkcs11.NoSuchKey:
                 listing = "list the labels with `pkcs11-tool --list-objects`"
                 raise MissingKeyError(f"{where}: no such key; {listing}") from None
@@ -130,68 +130,74 @@ class Token:
                 raise InputRejectedError(f"{where}: {type(error).__name__}") from None
             except pkcs11.PKCS11Error as error:
                 reason = f"{type(error).__name__} {error}".rstrip() + self._hint(error)
-                # If a new session has not helped this key although it serves others, do not keep interrupting them.
-                serves_others = time.monotonic() <= self._worked_at + _WORKING_SECONDS
-                if key not in self._reconnected_for or not serves_others:
-                    self._failures += 1
-                    self._last_failure = reason
-                raise self._unavailable(key, reason) from None
+                session_works = time.monotonic() <= self._last_success_at + _WORKING_SECONDS
+                only_this_key_fails = session_works and key_name in self._keys_failing_since_reconnect
+                # Counted failures make `_connect` replace the session, which interrupts every key. So we stop counting
+                # those of a key that a new session has not helped.
+                if not only_this_key_fails:
+                    self._consecutive_failures += 1
+                    self._last_failure_reason = reason
+                raise self._unavailable_error(key_name, reason) from None
 
-    def hung(self, key: str) -> UnavailableError:
-        """Return the error for an operation on `key` that has missed its deadline."""
-        return self._unavailable(key, f"no response within {DEADLINE_SECONDS:g} s; check the device and its connection")
+    def timeout_error(self, key_name: str) -> UnavailableError:
+        """Return the error for an operation on `key_name` that has missed its deadline."""
+        return self._unavailable_error(
+            key_name, f"no response within {DEADLINE_SECONDS:g} s; check the device and its connection"
+        )
 
-    def _unavailable(self, key: str, reason: str) -> UnavailableError:
-        return UnavailableError(f"pkcs11:{key}: {self._name}: currently unavailable: {reason}")
+    def _unavailable_error(self, key_name: str, reason: str) -> UnavailableError:
+        return UnavailableError(f"pkcs11:{key_name}: {self._description}: currently unavailable: {reason}")
 
-    def _connect(self, key: str) -> Any:
+    def _connect(self, key_name: str) -> Any:
         """Return the current session, or log in if there is none or it has failed twice in a row."""
         sessions = self._module.sessions
         token = (self._label, self._serial)
         now = time.monotonic()
         may_reconnect = now >= self._reconnected_at + RECONNECT_SECONDS
-        should_replace = self._failures > 1 and may_reconnect
+        should_replace = self._consecutive_failures > 1 and may_reconnect
         if token in sessions and not should_replace:
             return sessions[token]
-        pin = self._pin or self._table.secret("pin")
+        pin = self._accepted_pin or self._table.secret("pin")
         self._rejections.check(pin)
-        if self._failures and not may_reconnect:
-            raise self._unavailable(key, self._last_failure)
-        if self._failures:
+        if self._consecutive_failures and not may_reconnect:
+            raise self._unavailable_error(key_name, self._last_failure_reason)
+        if self._consecutive_failures:
             self._reconnected_at = now
-            self._failures = 0
-            self._reconnected_for.add(key)
+            self._consecutive_failures = 0
+            self._keys_failing_since_reconnect.add(key_name)
             self._module.log_out()
-            pkcs11.lib(self._path).reinitialize()  # Many modules notice only then that a device is back.
-        self._worked_at = -math.inf
+            pkcs11.lib(self._module_path).reinitialize()  # Many modules notice only then that a device is back.
+        self._last_success_at = -math.inf
         sessions[token] = self._log_in(pin)
         return sessions[token]
 
     def _log_in(self, pin: str) -> Any:
-        token = pkcs11.lib(self._path).get_token(token_label=self._label, token_serial=self._serial.encode() or None)
+        token = pkcs11.lib(self._module_path).get_token(
+            token_label=self._label, token_serial=self._serial.encode() or None
+        )
         try:
             session = token.open(user_pin=pin)
         except pkcs11.UserAlreadyLoggedIn:
             return token.open()  # A login applies to all of a process's sessions.
         except pkcs11.PKCS11Error as error:
-            if not _is_rejection(error, token):
+            if not _is_pin_rejection(error, token):
                 raise
             code = str(error) or type(error).__name__
             if _USER_TYPE_INVALID in code:
                 code = "CKR_USER_TYPE_INVALID"
-            # Only reinitializing the module closes the session that was opened for this login.
-            self._pin = ""
-            self._failures = 1
-            self._last_failure = code
-            reason = f"pkcs11: {self._name}: access denied: the PIN was rejected ({code})"
+            # This login has left a session open, so we count a failure to make `_connect` reinitialize the module.
+            self._accepted_pin = ""
+            self._consecutive_failures = 1
+            self._last_failure_reason = code
+            reason = f"pkcs11: {self._description}: access denied: the PIN was rejected ({code})"
             raise self._rejections.reject(pin, f"{reason}; a few more failed attempts may lock the device") from None
-        self._pin = pin
+        self._accepted_pin = pin
         self._rejections.clear()
         return session
 
     def _hint(self, error: pkcs11.PKCS11Error) -> str:
         """Return the most likely cause of an error that comes without a message."""
-        is_yubihsm = "yubihsm" in f"{self._label} {Path(self._path).name}".lower()
+        is_yubihsm = "yubihsm" in f"{self._label} {Path(self._module_path).name}".lower()
         match error:
             case pkcs11.NoSuchToken() | pkcs11.TokenNotPresent() if is_yubihsm:
                 return "; check that yubihsm-connector is running at the address in the module's configuration file"
@@ -218,7 +224,7 @@ class Token:
     def _list_tokens(self, attribute: str) -> str:
         """List the labels of all of the module's tokens, or the serial numbers of those with the configured label."""
         shown = []
-        for token in pkcs11.lib(self._path).get_tokens():
+        for token in pkcs11.lib(self._module_path).get_tokens():
             if attribute != "label" and token.label != self._label:
                 continue
             if value := getattr(token, attribute):
@@ -227,7 +233,7 @@ class Token:
         return inert(" or ".join(shown)) or "none"
 
 
-def _is_rejection(error: pkcs11.PKCS11Error, token: Any) -> bool:
+def _is_pin_rejection(error: pkcs11.PKCS11Error, token: Any) -> bool:
     """Return True if a login failed because of the PIN. `token` holds the flags from before the login."""
     if isinstance(error, _PIN_REJECTED) or _USER_TYPE_INVALID in str(error):
         return True

@@ -52,20 +52,20 @@ class Rejections:
     def __init__(self, table: StoreTable, error: type[CmkmsError], *, expires: bool) -> None:
         """A command reports a rejection as `error`. Set `expires` only if the store's lockout ends by itself."""
         self._table = table
-        self._error = error
+        self._error_type = error
         self._expires = expires
         self._file = Home(table.home).rejected_logins_file(table.store)
-        self._unsaved: dict[str, str] = {}
+        self._unsaved_entries: dict[str, str] = {}
         """The entries that are not on disk."""
-        self._modified: float | None = None
+        self._file_mtime: float | None = None
         """The file's modification time when it was last read or written."""
         self._rejected_at = -math.inf
         """The monotonic time of the latest rejection, so that a step of the wall clock does not affect the wait."""
 
     def check(self, secret: str) -> None:
         """Raise the earlier error if `secret` must not be presented at all."""
-        if reason := self._read().get(self._checksum(secret)):
-            raise self._explain(reason)
+        if reason := self._current_entries().get(self._checksum(secret)):
+            raise self._rejection_error(reason)
 
     def permitted(self, secret: str, servers: Mapping[str, Standby | None]) -> list[str]:
         """Return the addresses to which `secret` may be presented now, or raise the earlier error if there are none.
@@ -73,7 +73,7 @@ class Rejections:
         `servers` starts with the address that will be tried first. The active server's maps to None.
         """
         self.check(secret)
-        record = self._read()
+        record = self._current_entries()
         first_url, standby = next(iter(servers.items()))
         attempts = self._standby_attempts(record, secret)
         if not attempts:
@@ -81,7 +81,7 @@ class Rejections:
         if standby is None:
             return [first_url]
         if not self._may_retry_at(standby, attempts):
-            raise self._explain(record[attempts[-1]])
+            raise self._rejection_error(record[attempts[-1]])
         return [*servers]
 
     def _may_retry_at(self, standby: Standby, attempts: list[str]) -> bool:
@@ -95,50 +95,55 @@ class Rejections:
 
     def reject(self, secret: str, reason: str, standby: Standby | None = None) -> CmkmsError:
         """Record that the store has rejected `secret`, and return the error to raise."""
-        record = self._read()
+        record = self._current_entries()
         entry = self._checksum(secret)
         if standby:
             attempt = len(self._standby_attempts(record, secret))
             entry += f":{attempt}:{standby.position}"
-        self._unsaved = record | {entry: reason}
+        self._unsaved_entries = record | {entry: reason}
         self._rejected_at = time.monotonic()
         if CONNECTIONS.is_unattended:
             with suppress(CmkmsError, OSError):
-                write_durably(self._file, json.dumps(self._unsaved).encode())
-                self._modified = self._file.stat().st_mtime
-                self._unsaved = {}
-        return self._explain(reason)
+                write_durably(self._file, json.dumps(self._unsaved_entries).encode())
+                self._file_mtime = self._file.stat().st_mtime
+                self._unsaved_entries = {}
+        return self._rejection_error(reason)
 
     def clear(self) -> None:
         """Delete the record after a successful login."""
         with suppress(OSError):
             self._file.unlink()
 
-    def _read(self) -> dict[str, str]:
+    def _current_entries(self) -> dict[str, str]:
         """Return the entries that are in effect."""
         if not CONNECTIONS.is_unattended:
-            return self._unsaved
+            return self._unsaved_entries
         saved = read_cache(self._file)
         with suppress(OSError):
             modified = self._file.stat().st_mtime
-            if modified != self._modified:
+            if modified != self._file_mtime:
                 # Convert the time of the file's latest rejection to the monotonic clock.
                 age = time.time() - modified
-                self._modified = modified
+                self._file_mtime = modified
                 self._rejected_at = time.monotonic() - max(age, 0.0)
                 if age < 0:
                     os.utime(self._file)  # The clock was set back. Otherwise, every restart would begin the wait anew.
         has_expired = self._expires and time.monotonic() >= self._rejected_at + _EXPIRY_SECONDS
-        return {} if has_expired else saved | self._unsaved
+        return {} if has_expired else saved | self._unsaved_entries
 
     def _standby_attempts(self, record: dict[str, str], secret: str) -> list[str]:
+        """Return the record's keys for the times that a standby rejected `secret`, oldest first."""
         return [entry for entry in record if entry.startswith(f"{self._checksum(secret)}:")]
 
-    def _explain(self, reason: str) -> CmkmsError:
+    def _rejection_error(self, reason: str) -> CmkmsError:
         if not CONNECTIONS.is_unattended:
-            return self._error(reason)
+            return self._error_type(reason)
         wait = f" for up to {_EXPIRY_SECONDS / 60:g} minutes" if self._expires else ""
-        retry = "restart the replica" if self._unsaved else f"run `cmkms key check` or delete {quote(str(self._file))}"
+        retry = (
+            "restart the replica"
+            if self._unsaved_entries
+            else f"run `cmkms key check` or delete {quote(str(self._file))}"
+        )
         return LoginSuspendedError(
             f"{reason}. This replica will not try that credential again{wait}, because the account could be locked. "
             f"Correct it, or fix the account in the store and then {retry}"

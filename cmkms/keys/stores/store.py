@@ -129,7 +129,7 @@ class StoreTable:
         """Return a setting or its default, or an empty string if it has neither."""
         return self.values.get(key) or self._setting(key).default or ""
 
-    def needed(self, key: str) -> str:
+    def require(self, key: str) -> str:
         """Return a required setting. Raises `ConfigError` if it is missing."""
         if value := self.get(key):
             return value

@@ -47,15 +47,15 @@ _ANSWER_SECONDS: Final = 15.0
 _STANDBY_LOOKUP_SECONDS: Final = 60.0
 """How often unused addresses are resolved, because a standby may first be needed while DNS is down."""
 _MAX_ANSWER_BYTES: Final = 1024 * 1024
-_POOL: Final[Mapping[str, Any]] = {"retries": False, "maxsize": POOL_SIZE}
-_TEMPORARY: Final = frozenset({408, 412, 429, 472, 473})
+_POOL_OPTIONS: Final[Mapping[str, Any]] = {"retries": False, "maxsize": POOL_SIZE}
+_TEMPORARY_STATUSES: Final = frozenset({408, 412, 429, 472, 473})
 """The statuses, besides 5xx, that indicate a temporary failure.
 
 They are a timeout (408), a Vault standby that has not seen a login yet (412), rate limiting (429) and Vault's standby
 statuses (472, 473). See "HTTP status codes" and system/health in Vault's API documentation.
 """
-_DENIED: Final = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
-_SOCKET: Final = "unix://"
+_DENIED_STATUSES: Final = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
+_UNIX_SCHEME: Final = "unix://"
 """The address prefix for a local agent that listens on a Unix socket."""
 _OR_SOCKET: Final = ", or unix:///PATH for an agent on this host"
 _TO_TRUST: Final = "set ca_file to the certificate of the CA that issued it"
@@ -87,16 +87,18 @@ class StoreClient:
         """
         self.rejections = Rejections(table, rejection_type, expires=True)
         self._table = table
-        self._root = root
+        self._api_root = root
         self.credentials = Credentials(table.store, lambda: log_in(self), RefusedError)
         self._addr_setting = f"[{table.store}] {addr}"
-        urls = [url.strip().rstrip("/").removesuffix(root) for url in table.needed(addr).split(",")]
+        urls = [url.strip().rstrip("/").removesuffix(root) for url in table.require(addr).split(",")]
         for url in urls:
-            if not url.startswith(f"{_SOCKET}/"):
+            if not url.startswith(f"{_UNIX_SCHEME}/"):
                 check_url(table, addr, url, _OR_SOCKET)
-        self._urls = {url: is_local_url(url) for url in urls}
+        self._is_local_by_url = {url: is_local_url(url) for url in urls}
         """Maps each address to whether it is on this host. The last working address comes first."""
-        over_tcp = {url: is_local for url, is_local in self._urls.items() if not url.startswith(_SOCKET)}
+        over_tcp = {
+            url: is_local for url, is_local in self._is_local_by_url.items() if not url.startswith(_UNIX_SCHEME)
+        }
         direct = (url for url, is_local in over_tcp.items() if is_local or not proxy_for(url))
         self._hosts = [host_named(urlsplit(url).hostname or "") for url in direct]
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
@@ -107,16 +109,16 @@ class StoreClient:
     @property
     def name(self) -> str:
         """A human-readable name for the store and its address."""
-        return f"{self._table.store} at {next(iter(self._urls))}"
+        return f"{self._table.store} at {next(iter(self._is_local_by_url))}"
 
     @property
     def urls(self) -> list[str]:
         """The configured addresses, in the order in which `call` tries them."""
-        return [*self._urls]
+        return [*self._is_local_by_url]
 
     def prefer(self, url: str) -> None:
         """Try this configured address first from now on."""
-        self._urls = {url: self._urls[url]} | self._urls
+        self._is_local_by_url = {url: self._is_local_by_url[url]} | self._is_local_by_url
 
     def close(self) -> None:
         """Drop the TCP connections, each of which closes once its request has ended."""
@@ -127,18 +129,18 @@ class StoreClient:
         method: str,
         path: str,
         what: str,
-        denied: str,
+        denial_hint: str,
         *,
         query: Mapping[str, str] | None = None,
         body: Any = None,
         timeout: float | None = None,
     ) -> tuple[int, dict[str, Any]]:
-        """Make an authenticated `call`. If access to `what` is denied, raise `RefusedError` with the hint `denied`."""
+        """Make an authenticated `call`. If access to `what` is denied, raise `RefusedError` with `denial_hint`."""
 
         def request(headers: Mapping[str, str]) -> tuple[int, dict[str, Any]]:
             status, answer = self.call(method, path, headers=headers, query=query, body=body, timeout=timeout)
-            if status in _DENIED:
-                reason = f"either {self.refusal_hint}, or {denied}"
+            if status in _DENIED_STATUSES:
+                reason = f"either {self.refusal_hint}, or {denial_hint}"
                 raise RefusedError(f"{self.name}: access to {what} was denied (status {status}): {reason}")
             return status, answer
 
@@ -182,7 +184,7 @@ class StoreClient:
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
             # Check this ourselves, because the library's error would include the token.
             raise ConfigError(f"[{self._table.store}]: the token is not a single line of ASCII; enter it again")
-        target = f"{self._root}{path}" + (f"?{urlencode(query)}" if query else "")
+        target = f"{self._api_root}{path}" + (f"?{urlencode(query)}" if query else "")
         data = None if body is None else json.dumps(body).encode()
         untried = [*urls]
         errors = list[str]()
@@ -193,7 +195,7 @@ class StoreClient:
                 status, location, content = self._send(url, method, target, headers, data, timeout or _TIMEOUT_SECONDS)
                 # A standby may redirect to the active server. Try that one next, provided that it is configured.
                 untried.sort(key=lambda url: not location.startswith(f"{url}/"))
-                return Reply(url, status, self._parse(url, status, location, content))
+                return Reply(url, status, self._parse_response(url, status, location, content))
             except UnavailableError as error:
                 errors.append(f"{self._table.store} at {url}: {error}")
                 if isinstance(error, BusyError):
@@ -210,7 +212,7 @@ class StoreClient:
                     pool = self._pools[url] = self._new_pool(url)
             response = pool.request(
                 method,
-                target if url.startswith(_SOCKET) else f"{url}{target}",
+                target if url.startswith(_UNIX_SCHEME) else f"{url}{target}",
                 body=data,
                 headers={"Content-Type": "application/json", **headers},
                 timeout=timeout,
@@ -218,7 +220,7 @@ class StoreClient:
                 preload_content=False,
             )
             try:
-                return response.status, response.headers.get("Location", ""), _read(response)
+                return response.status, response.headers.get("Location", ""), _read_body(response)
             except BaseException:
                 response.close()
                 raise
@@ -229,33 +231,33 @@ class StoreClient:
 
     def _new_pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
         """Open a connection pool, using the proxy from the environment if there is one."""
-        if url.startswith(_SOCKET):
-            return _SocketPool("localhost", socket_path=url.removeprefix(_SOCKET), **_POOL)
-        context = self._tls() if url.startswith("https:") else None
-        is_local = self._urls[url]
+        if url.startswith(_UNIX_SCHEME):
+            return _SocketPool("localhost", socket_path=url.removeprefix(_UNIX_SCHEME), **_POOL_OPTIONS)
+        context = self._new_tls_context() if url.startswith("https:") else None
+        is_local = self._is_local_by_url[url]
         proxy = None if is_local else proxy_for(url)
         if proxy is None:
-            return http.pool_manager(context, **_POOL)
+            return http.pool_manager(context, **_POOL_OPTIONS)
         credentials = urllib3.util.parse_url(proxy).auth
         proxy_headers = urllib3.make_headers(proxy_basic_auth=credentials) if credentials else None
-        return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, **_POOL)
+        return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, **_POOL_OPTIONS)
 
-    def _tls(self) -> ssl.SSLContext:
+    def _new_tls_context(self) -> ssl.SSLContext:
         """Create a TLS context, reading the certificate files again on every call."""
         try:
             context = ssl.create_default_context(cafile=self._table.path("ca_file"))
         except OSError as error:
-            raise self._unusable_file(error, ["ca_file"], "a PEM file") from None
+            raise self._tls_file_error(error, ["ca_file"], "a PEM file") from None
         if certificate := self._table.path("client_cert"):
             try:
                 # Pass an empty password, or OpenSSL would prompt for one on the terminal.
                 context.load_cert_chain(certificate, self._table.path("client_key"), password="")
             except OSError as error:
                 expected = "a PEM file, with an unencrypted key in client_key or in the same file"
-                raise self._unusable_file(error, ["client_cert", "client_key"], expected) from None
+                raise self._tls_file_error(error, ["client_cert", "client_key"], expected) from None
         return context
 
-    def _unusable_file(self, error: OSError, settings: list[str], expected: str) -> ConfigError:
+    def _tls_file_error(self, error: OSError, settings: list[str], expected: str) -> ConfigError:
         """Return the error for TLS files that failed to load together. It names the first of their `settings`."""
         reason = str(error.strerror or error)
         if is_service():
@@ -265,8 +267,8 @@ class StoreClient:
                     break
         return ConfigError(f"[{self._table.store}] {settings[0]}: cannot load the file: {reason}. Expected {expected}")
 
-    def _parse(self, url: str, status: int, location: str, content: bytes) -> dict[str, Any]:
-        if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _TEMPORARY:
+    def _parse_response(self, url: str, status: int, location: str, content: bytes) -> dict[str, Any]:
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _TEMPORARY_STATUSES:
             error_type = BusyError if status == HTTPStatus.TOO_MANY_REQUESTS else UnavailableError
             raise error_type(f"temporarily unavailable (status {status})")
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
@@ -274,7 +276,9 @@ class StoreClient:
                 raise UnavailableError("redirects to another path; check the name and the address")
             parts = urlsplit(location)
             target = f"{parts.scheme}://{parts.netloc}"
-            hint = "" if target in self._urls else f"; if that server is yours, add it to {self._addr_setting}"
+            hint = (
+                "" if target in self._is_local_by_url else f"; if that server is yours, add it to {self._addr_setting}"
+            )
             raise UnavailableError(f"redirects to {inert(target)}{hint}")
         try:
             answer = read_json(content or b"{}")
@@ -304,7 +308,7 @@ def check_url(table: StoreTable, setting: str, url: str, alternatives: str = "")
 
 
 def is_local_url(url: str) -> bool:
-    return url.startswith(_SOCKET) or HostPort(urlsplit(url).hostname or "", 0).is_loopback
+    return url.startswith(_UNIX_SCHEME) or HostPort(urlsplit(url).hostname or "", 0).is_loopback
 
 
 def _is_http_url(url: str) -> bool:
@@ -354,7 +358,7 @@ class _SocketPool(urllib3.HTTPConnectionPool):
     ConnectionCls = _SocketConnection
 
 
-def _read(response: urllib3.BaseHTTPResponse) -> bytes:
+def _read_body(response: urllib3.BaseHTTPResponse) -> bytes:
     try:
         return bytes(http.collect(http.stream(response, time.monotonic() + _ANSWER_SECONDS), _MAX_ANSWER_BYTES))
     except http.LimitError as error:
@@ -363,7 +367,7 @@ def _read(response: urllib3.BaseHTTPResponse) -> bytes:
 
 # -------------------------------------------------------------------------------------------------------------- proxies
 
-_PORTS: Final = {"http": 80, "https": 443}
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _WITH_PORT: Final = re.compile(r"(\[.+\]|[^:]+):(\d+)")
 
 
@@ -372,7 +376,7 @@ def proxy_for(url: str) -> str | None:
     proxies = getproxies()
     parts = urlsplit(url)
     host = parts.hostname or ""
-    port = parts.port or _PORTS[parts.scheme]
+    port = parts.port or _DEFAULT_PORTS[parts.scheme]
     excepted = re.split(r"[\s,]+", proxies.get("no", ""))
     proxy = proxies.get(parts.scheme, "")
     if not proxy or any(_matches_no_proxy(entry, host, port) for entry in excepted):

@@ -67,7 +67,7 @@ class Vault(TextStore):
                 _refuse_deleted(name, answer)
                 raise self._client.missing_key(
                     f"vault:{name}: no such secret (status {status}); expected MOUNT/PATH in a KV version 2 engine, "
-                    f"as for `vault kv get`{self._hint(name)}"
+                    f"as for `vault kv get`{self._data_prefix_hint(name)}"
                 )
 
     def create(self, name: str, key: WholeKey) -> None:
@@ -92,9 +92,9 @@ class Vault(TextStore):
 
     def _check_engine(self, name: str) -> None:
         """Check the engine version as `vault kv` does. Version 1 would accept the key but not return it."""
-        mount, path = self._split(name)
-        denied = f"no policy covers {mount}/, or nothing is mounted there"
-        _, answer = self._client.ask("GET", f"/sys/internal/ui/mounts/{quote(mount)}/{quote(path)}", name, denied)
+        mount, path = self._mount_and_path(name)
+        denial_hint = f"no policy covers {mount}/, or nothing is mounted there"
+        _, answer = self._client.ask("GET", f"/sys/internal/ui/mounts/{quote(mount)}/{quote(path)}", name, denial_hint)
         match answer:
             case {"data": {"type": "kv", "options": {"version": "2"}}}:
                 return
@@ -105,21 +105,21 @@ class Vault(TextStore):
                 )
 
     def _call(self, method: str, name: str, body: Any = None) -> tuple[int, dict[str, Any]]:
-        mount, path = self._split(name)
+        mount, path = self._mount_and_path(name)
         verb = "read" if method == "GET" else "create"
-        denied = f"no policy allows it to {verb} {mount}/data/{path}{self._hint(name)}"
-        return self._client.ask(method, f"/{quote(mount)}/data/{quote(path)}", name, denied, body=body)
+        denial_hint = f"no policy allows it to {verb} {mount}/data/{path}{self._data_prefix_hint(name)}"
+        return self._client.ask(method, f"/{quote(mount)}/data/{quote(path)}", name, denial_hint, body=body)
 
-    def _hint(self, name: str) -> str:
+    def _data_prefix_hint(self, name: str) -> str:
         """Suggest a correction if the name was copied from a policy or the API, where paths start with `data/`.
 
         We do not strip the prefix automatically, because a secret's own path may also start that way.
         """
-        mount, path = self._split(name)
+        mount, path = self._mount_and_path(name)
         prefix, _, rest = path.partition("/")
         return f"; try it without data/: vault:{mount}/{rest}" if prefix == "data" and rest else ""
 
-    def _split(self, name: str) -> tuple[str, str]:
+    def _mount_and_path(self, name: str) -> tuple[str, str]:
         """Return the mount and the path. Only a configured mount may contain slashes."""
         mount, _, path = name.partition("/")
         if self._mount and name.startswith(f"{self._mount}/"):
@@ -185,16 +185,16 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
     See https://developer.hashicorp.com/vault/docs/concepts/user-lockout.
     """
     path = f"/auth/{_mount(table, 'approle')}/login"
-    role = table.needed("role_id")
+    role = table.require("role_id")
     secret = table.secret("secret_id")
     client.rejections.check(secret)
-    _let_replicate(table)
+    _wait_for_replication(table)
     servers = rank_servers(client)
     urls = client.rejections.permitted(secret, servers)
     url, status, answer = client.call_at(
         urls, "POST", path, headers=headers, body={"role_id": role, "secret_id": secret}
     )
-    if token := _token(answer):
+    if token := _token_from(answer):
         client.rejections.clear()
         return token
     client.prefer(url)
@@ -205,10 +205,10 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
         if standby:
             reason += f". {MAY_LAG}"
         raise client.rejections.reject(secret, reason, standby)
-    raise LockoutError(_denial(client, path, status, "the role is temporarily locked out"))
+    raise LockoutError(_describe_denial(client, path, status, "the role is temporarily locked out"))
 
 
-def _let_replicate(table: StoreTable) -> None:
+def _wait_for_replication(table: StoreTable) -> None:
     """Wait until a secret ID that has just been saved is known to the standbys, because it gets few attempts."""
     form, _, name = table.get("secret_id").partition(":")
     if form != "file":
@@ -222,7 +222,7 @@ def _let_replicate(table: StoreTable) -> None:
 def _log_in_by_certificate(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str] | None:
     """Log in with the client certificate. Return None if Vault does not recognize it or has no such auth method."""
     _, answer = client.call("POST", f"/auth/{_mount(table, 'cert')}/login", headers=headers, body={})
-    return _token(answer)
+    return _token_from(answer)
 
 
 def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str, str], role: str) -> Issued[str]:
@@ -236,16 +236,18 @@ def _log_in_by_jwt(table: StoreTable, client: StoreClient, headers: Mapping[str,
             f"[{table.store}] jwt_file: {file}: no such file; set it to the file that contains the token"
         ) from None
     status, answer = client.call("POST", path, headers=headers, body={"role": role, "jwt": jwt})
-    if token := _token(answer):
+    if token := _token_from(answer):
         return token
-    raise RefusedError(_denial(client, path, status, f"the token in {file} is not accepted for the role {role}"))
+    raise RefusedError(
+        _describe_denial(client, path, status, f"the token in {file} is not accepted for the role {role}")
+    )
 
 
 def _mount(table: StoreTable, default: str) -> str:
     return quote(table.get("auth_mount").strip("/") or default)
 
 
-def _token(answer: Mapping[str, Any]) -> Issued[str] | None:
+def _token_from(answer: Mapping[str, Any]) -> Issued[str] | None:
     match answer:
         case {"auth": {"client_token": str(token)} as auth}:
             return Issued(token, lifetime_of(auth.get("lease_duration")))
@@ -253,5 +255,5 @@ def _token(answer: Mapping[str, Any]) -> Issued[str] | None:
             return None
 
 
-def _denial(client: StoreClient, path: str, status: int, reason: str) -> str:
+def _describe_denial(client: StoreClient, path: str, status: int, reason: str) -> str:
     return f"{client.name}: access denied: either {reason}, or {path} does not exist (status {status})"

@@ -46,7 +46,7 @@ class Transit(SigningStore):
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
         """Open a key. If it has been rotated in Vault, use the version that has this public key."""
-        version_pub_key, version = self._find(name, pub_key)
+        version_pub_key, version = self._find_version(name, pub_key)
         sign = self._signer(name, version_pub_key, version)
         return DeferredKey(bytes.fromhex(version_pub_key), sign, log, credentials=self._client.credentials)
 
@@ -70,7 +70,7 @@ class Transit(SigningStore):
                     f"vault-transit:{name}: no such key (status {status}); list the keys with `vault list transit/keys`"
                 )
 
-    def _find(self, name: str, pub_key: str) -> tuple[str, int]:
+    def _find_version(self, name: str, pub_key: str) -> tuple[str, int]:
         """Return a public key and its version: that of `pub_key`, or the newest if `pub_key` is empty."""
         metadata = self._read_metadata(name)
         versions = {b64decode(entry["public_key"]).hex(): int(number) for number, entry in metadata["keys"].items()}
@@ -100,12 +100,12 @@ class Transit(SigningStore):
     def _signer(self, name: str, pub_key: str, version: int) -> Sign:
         """Return a signing function. It gives up on a request early, unless the previous one was slow too."""
         failures = 0
-        is_slow = False
+        was_last_slow = False
 
         def sign(sign_bytes: bytes) -> bytes:
-            nonlocal failures, is_slow, version
+            nonlocal failures, was_last_slow, version
             began = time.monotonic()
-            timeout = None if is_slow else REQUEST_SECONDS  # None selects the client's longer default.
+            timeout = None if was_last_slow else REQUEST_SECONDS  # None selects the client's longer default.
             try:
                 signature = self._sign(name, version, sign_bytes, timeout)
             except RefusedError:
@@ -114,10 +114,10 @@ class Transit(SigningStore):
                 failures += 1
                 if failures > 1:
                     # A disabled version looks like a server error, and a deleted key like bad input. Find out which.
-                    _, version = self._find(name, pub_key)
+                    _, version = self._find_version(name, pub_key)
                 raise
             finally:
-                is_slow = time.monotonic() - began >= REQUEST_SECONDS
+                was_last_slow = time.monotonic() - began >= REQUEST_SECONDS
             failures = 0
             return signature
 
@@ -159,8 +159,8 @@ class Transit(SigningStore):
     ) -> tuple[int, dict[str, Any]]:
         path = _api_path(name, endpoint)
         verb = "read" if method == "GET" else "update"
-        denied = f"no policy allows it to {verb} {path}"
-        return self._client.ask(method, f"/{quote(path)}", name, denied, body=body, timeout=timeout)
+        denial_hint = f"no policy allows it to {verb} {path}"
+        return self._client.ask(method, f"/{quote(path)}", name, denial_hint, body=body, timeout=timeout)
 
 
 def _api_path(name: str, endpoint: str) -> str:

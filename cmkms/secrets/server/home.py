@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from cmkms.config.directory_kind import NEW, DirectoryKind, classify_folder
+from cmkms.config.directory_kind import USABLE_FOR_NEW_HOME, DirectoryKind, classify_directory
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home, HomeLock, HomeLockedError, as_user, check_private_dir
 from cmkms.core.errors import OperatorError, UnavailableError
@@ -14,12 +14,12 @@ from cmkms.core.files import make_private_dir, write_durably
 def open_home(path: Path, *, create: bool = True) -> Home:
     """Return the home at `path`, or raise `OperatorError` if it belongs to another user or another service."""
     home = Home(path)
-    directory = classify_folder(path)
-    if directory.kind is DirectoryKind.CLOSED and directory.closed == path:
+    directory = classify_directory(path)
+    if directory.kind is DirectoryKind.UNREADABLE and directory.unreadable_path == path:
         raise OperatorError(f"{directory.description}. Run {as_user(directory.owner)}")
     if directory.kind is DirectoryKind.DANGLING:
         raise OperatorError(directory.description)
-    if directory.kind not in {*NEW, DirectoryKind.KEY_SERVER} and not is_missing(home.config_file):
+    if directory.kind not in {*USABLE_FOR_NEW_HOME, DirectoryKind.KEY_SERVER} and not is_missing(home.config_file):
         raise OperatorError(f"{directory.description}; a key server needs its own directory, so choose another --home")
     if not create and is_missing(home.key_servers_file):
         raise OperatorError(f"{path} is not a key server's home directory; mount its disk or correct --home")

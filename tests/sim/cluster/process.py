@@ -192,9 +192,9 @@ class _StoredKey(DeferredKey):
             super().sign_soon(sign_bytes, done)
 
     def _keep_probing(self):
-        if not self._has_signed:
+        if not self._has_signed_since_probe:
             self.sign_soon(PROBE, lambda _signature: None)
-        self._has_signed = False
+        self._has_signed_since_probe = False
         self._process.later(PROBE_SECONDS, self._keep_probing)
 
     def _enqueue(self, message):

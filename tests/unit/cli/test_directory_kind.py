@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from cmkms.config.directory_kind import DirectoryKind, classify_folder
+from cmkms.config.directory_kind import DirectoryKind, classify_directory
 from cmkms.config.home import Home
 from cmkms.secrets.server.key_server import Options, entry
 from tests.support.guard_records import SIGNERS
@@ -18,10 +18,10 @@ RELAY = ("--node", "unix:///n.sock", "--listen", "127.0.0.1:1", "--replica", PIN
 @pytest.mark.parametrize(
     ("source", "kind", "signer"),
     [
-        ("tmkms", DirectoryKind.SIGNER, "tmkms"),
-        ("cosmos-kms", DirectoryKind.SIGNER, "cosmos/kms"),
-        ("horcrux-single", DirectoryKind.SIGNER, "Horcrux"),
-        ("cometkms/node-1", DirectoryKind.IN_PLACE, ""),
+        ("tmkms", DirectoryKind.OTHER_SIGNER, "tmkms"),
+        ("cosmos-kms", DirectoryKind.OTHER_SIGNER, "cosmos/kms"),
+        ("horcrux-single", DirectoryKind.OTHER_SIGNER, "Horcrux"),
+        ("cometkms/node-1", DirectoryKind.GO_COMETKMS, ""),
         ("cometkms", DirectoryKind.HOMES, ""),
         ("priv_val_server", DirectoryKind.OTHER, ""),
         ("tmkms/tmkms.toml", DirectoryKind.OTHER, ""),
@@ -30,30 +30,30 @@ RELAY = ("--node", "unix:///n.sock", "--listen", "127.0.0.1:1", "--replica", PIN
     ],
 )
 def test_homes_of_other_signers_are_recognized(source, kind, signer):
-    found = classify_folder(SIGNERS / source)
+    found = classify_directory(SIGNERS / source)
     assert (found.kind, found.signer) == (kind, signer)
 
 
 def test_directory_with_only_lost_and_found_is_empty(tmp_path):
     (tmp_path / "lost+found").mkdir()
-    assert classify_folder(tmp_path).kind is DirectoryKind.EMPTY
+    assert classify_directory(tmp_path).kind is DirectoryKind.EMPTY
 
 
 def test_home_with_invalid_configuration_is_recognized(ready):
     config = Home(ready.home).config_file
     for content in ("id = ", "```toml\nid = 1", b"\xff\xfe".decode("latin-1"), ""):
         config.write_text(content)
-        assert classify_folder(ready.home).kind is DirectoryKind.REPLICA
+        assert classify_directory(ready.home).kind is DirectoryKind.REPLICA
     config.unlink()
-    assert classify_folder(ready.home).kind is DirectoryKind.REPLICA
+    assert classify_directory(ready.home).kind is DirectoryKind.REPLICA
 
 
 def test_relay_or_key_server_home_is_refused(operator, tmp_path):
     key = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="
     assert operator.at_home("relay", *RELAY, "--pub-key", key, "--save").code == 0
     entry(Options(1, 1, tmp_path / "keys"), "http://127.0.0.1:1")
-    assert classify_folder(operator.home).kind is DirectoryKind.RELAY
-    assert classify_folder(tmp_path / "keys").kind is DirectoryKind.KEY_SERVER
+    assert classify_directory(operator.home).kind is DirectoryKind.RELAY
+    assert classify_directory(tmp_path / "keys").kind is DirectoryKind.KEY_SERVER
     for words in (["key", "generate"], ["init"], ["start"], ["doctor"], ["identity", "show"]):
         for home, what in ((operator.home, "relay"), (tmp_path / "keys", "key server")):
             ran = operator.run(*words, "--home", str(home))
@@ -75,9 +75,9 @@ def test_home_of_another_user_is_recognized(ready):
         parent.chmod(parent.stat().st_mode | 0o055)
     os.chown(ready.home, SERVICE + 1, -1)
     with as_service():
-        found = classify_folder(ready.home)
+        found = classify_directory(ready.home)
         ran = ready.at_home("history")
-    assert (found.kind, found.owner) == (DirectoryKind.CLOSED, SERVICE + 1)
+    assert (found.kind, found.owner) == (DirectoryKind.UNREADABLE, SERVICE + 1)
     assert (ran.code, f"Run `sudo -u '#{SERVICE + 1}' cmkms " in ran.err) == (2, True)
 
 

@@ -79,7 +79,12 @@ WARNINGS = {
         StartWarning.UNPROVEN,
     ),
     "one digit too many": (history(requested_height=400), (), "4000", StartWarning.TOO_HIGH),
-    "a node that waits since another signer's last vote": (history(request_age=60.0), (), NOW, StartWarning.OLD),
+    "a node that waits since another signer's last vote": (
+        history(request_age=60.0),
+        (),
+        NOW,
+        StartWarning.STALE_REQUEST,
+    ),
     "a node that asks for an absurd height": (
         history(requested_height=10**9, latest_block=400),
         (),
@@ -92,8 +97,8 @@ WARNINGS = {
         NOW,
         StartWarning.TOO_HIGH,
     ),
-    "an RPC that is behind": (history(rpc_lag="its newest block is 5 h old"), (), NOW, StartWarning.BEHIND),
-    "a signer that still has the node": (history(foreign_node="tcp://n"), (), "40", StartWarning.IN_USE),
+    "an RPC that is behind": (history(rpc_lag="its newest block is 5 h old"), (), NOW, StartWarning.NODE_BEHIND),
+    "a signer that still has the node": (history(foreign_node="tcp://n"), (), "40", StartWarning.OTHER_SIGNER),
 }
 
 
@@ -106,7 +111,7 @@ def test_suspicious_starting_point_produces_a_warning(now, source, above, warnin
 def test_unattended_run_skips_more_heights(seconds, height, is_old):
     """The margin assumes 0.4 s per block. An interactive run asks when the old signer was stopped instead."""
     point = find(history(request_age=seconds), (), NOW, unattended=True)
-    assert (point.height, StartWarning.OLD in point.warnings) == (height, is_old)
+    assert (point.height, StartWarning.STALE_REQUEST in point.warnings) == (height, is_old)
     assert find(history(request_age=seconds), (), NOW).height == 32 + MARGIN
 
 

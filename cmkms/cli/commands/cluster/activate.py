@@ -144,17 +144,17 @@ def activate(
     deadline = Deadline(seconds)
     above = None if above is None else above.strip().lower()
     options = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
-    _check(options)
+    _reject_conflicting_options(options)
     replica = ReplicaClient(home, chain)
     chains = deadline.wait_for(
         lambda: PendingChains(replica, chains_to_activate(home, chain), deadline, ASKING_SECONDS)
     )
-    if chains.active and len(chains.addresses) > 1:
+    if chains.active_count and len(chains.addresses) > 1:
         advice = "If another signer has used one of their keys since, name that chain explicitly"
-        typer.echo(f"{chains.active} of {len(chains.addresses)} chains are already active. {advice}")
+        typer.echo(f"{chains.active_count} of {len(chains.addresses)} chains are already active. {advice}")
     if not chains.is_single:
-        _check_for_many(options, chains.ready)
-    chains.ensure(partial(_require_replicas, without=options.without))
+        _reject_single_chain_options(options, chains.ready)
+    chains.poll_unless_satisfied(partial(_require_replicas, without=options.without))
     if chains.is_single:
         (history,) = chains.histories.values()
         if history.is_active:
@@ -162,24 +162,24 @@ def activate(
             return
     _wait_for_dns(home, chains.histories.values())
     rpc_deadline = time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)
-    chains.ensure(partial(_require_rpc, options, rpc_deadline))
+    chains.poll_unless_satisfied(partial(_require_rpc, options, rpc_deadline))
     if options.above != NOW:
-        chains.each(partial(_starting_point, options))  # Report a bad state file before waiting for a node.
+        chains.apply_to_ready(partial(_starting_point, options))  # Report a bad state file before waiting for a node.
     require_request = partial(_require_request, options, time.monotonic() + ASKING_SECONDS)
-    chains.wait(require_request)
-    points = chains.each(partial(_starting_point, options))
+    chains.poll_until(require_request)
+    points = chains.apply_to_ready(partial(_starting_point, options))
     _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
-    chains.each(partial(_warn_if_isolated, options))
+    chains.apply_to_ready(partial(_warn_if_isolated, options))
     if chains.is_single:
         (history,) = chains.histories.values()
-        _show(history, points[history.key_id], options.without)
+        _print_plan(history, points[history.key_id], options.without)
         _confirm_warnings(history.key_id, points[history.key_id], options)
     else:
-        _leave_out_with_warnings(chains, points, options)
-        _show_all(chains, points)
+        _skip_chains_with_warnings(chains, points, options)
+        _print_plan_table(chains, points)
     already_reported = dict(chains.problems)
     if chains.ready:
-        _confirm_stopped(chains, points, options)
+        _confirm_other_signers_stopped(chains, points, options)
         _activate(replica, chains, points, options, require_request)
     for line in summarize_problems(
         (name, reason) for name, reason in chains.problems.items() if name not in already_reported
@@ -189,7 +189,7 @@ def activate(
         raise typer.Exit(EXIT_FAILED)
 
 
-def _check(options: _Options) -> None:
+def _reject_conflicting_options(options: _Options) -> None:
     """Reject conflicting options before any waiting starts."""
     starting_options = [bool(options.source), options.above is not None, options.never_signed]
     if starting_options.count(True) > 1:
@@ -203,7 +203,7 @@ def _check(options: _Options) -> None:
         )
 
 
-def _check_for_many(options: _Options, names: list[KeyId]) -> None:
+def _reject_single_chain_options(options: _Options, names: list[KeyId]) -> None:
     """Raise OperatorError if an option that applies to a single chain is used with several."""
     advice = f"Specify one chain: {', '.join(names)}"
     if options.source and any(chain.id is None for chain in find_chains(map(Path, options.source))):
@@ -277,7 +277,7 @@ def _may_halt(options: _Options, history: KeyHistory) -> bool:
     if options.never_signed:
         return False
     chain = _chain_config(options.home, history.key_id)
-    if chain is None or not _is_needed(chain, history):
+    if chain is None or not _chain_needs_validator(chain, history):
         return False
     return not _sentries_report_votes(chain, history)
 
@@ -301,7 +301,7 @@ def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
     if not history.is_requesting or can_still_precommit:
         return point
     chain = _chain_config(options.home, history.key_id)
-    if chain is None or not _is_needed(chain, history):
+    if chain is None or not _chain_needs_validator(chain, history):
         return point
     halts = f"The chain cannot make progress without this validator and is waiting for it at height {requested}"
     if requested > hrs.height:
@@ -312,7 +312,7 @@ def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
             "the validator can double-sign"
         )
         others = {warning: text for warning, text in point.warnings.items() if warning is not StartWarning.TOO_LOW}
-        return replace(point, warnings={**others, StartWarning.NEEDED: reason})
+        return replace(point, warnings={**others, StartWarning.CHAIN_NEEDS_VALIDATOR: reason})
     if hrs.round == MAX_ROUND:  # The watermark blocks a whole height, rather than recording a vote.
         raise OperatorError(
             f"{halts}, so it would halt. If nothing has been signed at that height, use --above {requested - 1}"
@@ -339,7 +339,7 @@ def _wait_for_dns(home: str | None, histories: Iterable[KeyHistory]) -> None:
     wait({NodeRpc(url).endpoint.host.refresh() for chain in chains for url in chain.rpc})
 
 
-def _is_needed(chain: ChainConfig, history: KeyHistory) -> bool | None:
+def _chain_needs_validator(chain: ChainConfig, history: KeyHistory) -> bool | None:
     """Return whether the chain would halt without this validator's voting power, or None if no node responds."""
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     url_hosts = [f"[{host}]" if ":" in host else host for host in hosts]
@@ -364,11 +364,11 @@ def _sentries_report_votes(chain: ChainConfig, history: KeyHistory) -> bool:
     views = [RpcObserver(NodeRpc(url), history.key_id, address).inspect(height) for url in chain.rpc]
     sentries = [(blocks, problem) for blocks, problem in views if blocks is None or not blocks.is_own]
     # Until its first block, a chain reports a tip of 0, whatever its initial height.
-    tips = {height - 1, 0} if not history.latest_block else {height - 1}
+    expected_tips = {height - 1, 0} if not history.latest_block else {height - 1}
     for blocks, problem in sentries:
         if problem or not blocks:
             return False
-        if blocks.newest not in tips:
+        if blocks.newest not in expected_tips:
             return False
     return bool(sentries)
 
@@ -390,7 +390,7 @@ def _warn_if_isolated(options: _Options, history: KeyHistory) -> None:
     chain = _chain_config(options.home, history.key_id)
     if chain is None or not chain.rpc:
         return
-    if _is_needed(chain, history) is None:
+    if _chain_needs_validator(chain, history) is None:
         warning = (
             f"warning: this command cannot query `rpc` for whether {history.chain_id} needs this validator. If it "
             "does, skipping a height halts the chain; run the command on the replica's network, or add --chain-waits"
@@ -398,7 +398,7 @@ def _warn_if_isolated(options: _Options, history: KeyHistory) -> None:
         typer.echo(printable(warning), err=True)
 
 
-def _show(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
+def _print_plan(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
     typer.echo(f"chain      {history.key_id}")
     for member in history.members:
         typer.echo(f"{member:10} {'excluded' if member in without else _describe_state_file(history, member)}")
@@ -424,7 +424,7 @@ def _describe_launch(point: StartingPoint) -> str:
     return "after the first block, or at once if the chain needs this key. For a new key, pass --never-signed instead"
 
 
-def _show_all(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
+def _print_plan_table(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
     """Print a table of the chains, starting with those that are skipped, followed by the reasons."""
     rows = [
         (
@@ -464,7 +464,7 @@ def _first_height(point: StartingPoint) -> str:
 
 
 def _confirm_warnings(key_id: KeyId, point: StartingPoint, options: _Options) -> None:
-    if not (warnings := _open_warnings(point, options)):
+    if not (warnings := _warnings_to_confirm(point, options)):
         return
     reason = ". ".join(point.warnings[warning] for warning in warnings)
     if options.is_unattended:
@@ -473,26 +473,28 @@ def _confirm_warnings(key_id: KeyId, point: StartingPoint, options: _Options) ->
     confirm_by_chain_id(key_id, options.confirm, "activate anyway")
 
 
-def _leave_out_with_warnings(chains: PendingChains, points: Mapping[KeyId, StartingPoint], options: _Options) -> None:
+def _skip_chains_with_warnings(chains: PendingChains, points: Mapping[KeyId, StartingPoint], options: _Options) -> None:
     for key_id, point in points.items():
-        if warnings := ", ".join(warning.value for warning in _open_warnings(point, options)):
+        if warnings := ", ".join(warning.value for warning in _warnings_to_confirm(point, options)):
             command = f"`cmkms cluster activate {quote(chain_of(key_id))}`"
             chains.problems[key_id] = f"{warnings}. Run {command} to see the details and activate it"
 
 
-def _open_warnings(point: StartingPoint, options: _Options) -> list[StartWarning]:
-    """Return the warnings that the prompt in `_confirm_stopped` does not cover."""
-    return [warning for warning in point.warnings if options.yes or warning is not StartWarning.OLD]
+def _warnings_to_confirm(point: StartingPoint, options: _Options) -> list[StartWarning]:
+    """Return the warnings that the prompt in `_confirm_other_signers_stopped` does not cover."""
+    return [warning for warning in point.warnings if options.yes or warning is not StartWarning.STALE_REQUEST]
 
 
-def _confirm_stopped(chains: PendingChains, points: Mapping[KeyId, StartingPoint], options: _Options) -> None:
+def _confirm_other_signers_stopped(
+    chains: PendingChains, points: Mapping[KeyId, StartingPoint], options: _Options
+) -> None:
     """Have the operator confirm that no other signer uses any of the keys, and exit otherwise."""
-    stale = [chain for chain in chains.ready if StartWarning.OLD in points[chain].warnings]
+    stale = [chain for chain in chains.ready if StartWarning.STALE_REQUEST in points[chain].warnings]
     when = ""
     if stale and not options.yes:
         # Signers that were stopped before the oldest request were also stopped before all the later ones.
         oldest = max(stale, key=lambda chain: chains.histories[chain].request_age)
-        typer.echo(f"{oldest}: {points[oldest].warnings[StartWarning.OLD]}", err=True)
+        typer.echo(f"{oldest}: {points[oldest].warnings[StartWarning.STALE_REQUEST]}", err=True)
         when = " before that request"
     keys = "this key" if chains.is_single else "these keys"
     ask_operator(f"Have you permanently stopped every other signer for {keys}{when}?", yes=options.yes)
@@ -506,33 +508,33 @@ def _activate(
     require_request: Callable[[KeyHistory], None],
 ) -> None:
     """Activate each chain above anything signed since the prompt, and wait until all are active."""
-    raised: dict[str, str] = {}
+    raised_start_notices: dict[str, str] = {}
 
     def request_activation(history: KeyHistory) -> None:
         require_request(history)
         chain = history.key_id
         point = _starting_point(options, history)
         before = shown[chain]
-        accepted = {*before.warnings, StartWarning.OLD}
+        accepted = {*before.warnings, StartWarning.STALE_REQUEST}
         if new := [warning.value for warning in point.warnings if warning not in accepted]:
             raise OperatorError(f"the situation changed after you confirmed: {', '.join(new)}. Run the command again")
         if point.initial != before.initial:
-            raised[chain] = (
+            raised_start_notices[chain] = (
                 f"more votes were signed after you confirmed; signing starts after {point.initial.hrs.words}"
             )
         if options.chain_waits:
             initial = _confirm_requested_height(history, point, options.confirm)
-        elif StartWarning.NEEDED in point.warnings:
+        elif StartWarning.CHAIN_NEEDS_VALIDATOR in point.warnings:
             initial = starting_at(history.requested_height)
         else:
             initial = point.initial
         members = [member for member in history.members if member not in options.without]
         replica.call(Activate(chain=chain, initial=initial, members=members))
 
-    chains.wait(request_activation, "activating")
-    for line in summarize_problems(raised.items(), total=len(chains.histories)):
+    chains.poll_until(request_activation, "activating")
+    for line in summarize_problems(raised_start_notices.items(), total=len(chains.histories)):
         typer.echo(printable(line))
-    chains.wait(_require_active)
+    chains.poll_until(_require_active)
     signing = ((", ".join(chains.histories[chain].signers), chain) for chain in chains.ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
@@ -580,7 +582,7 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _
             "another signer has used the key since, pass its state with --from"
         )
     if state is None or state.hrs <= last:
-        # Confirming a reclaim says nothing about the heights that the other signer has signed.
+        # Confirming a reclaim says nothing about what the other signer signed, so it must not also allow a height.
         if history.skipped_height and above is None and not is_reclaim:
             _warn_about_rpc([history])
             narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
@@ -618,13 +620,13 @@ def _raise_guards(
     file = Path(history.state_file)
     write_durably(file, render_state(state))
 
-    def imported() -> KeyHistory:
+    def require_imported() -> KeyHistory:
         current = ask_history(replica, history.key_id, exact=True)
         if file.exists() or current.highest_vote < state.hrs:
             raise NotYetError(current.waiting_for or "some guards have not been raised yet")
         return current
 
-    history = deadline.wait_for(imported, "Do not start a node until this succeeds")
+    history = deadline.wait_for(require_imported, "Do not start a node until this succeeds")
     typer.echo(f"done: {', '.join(history.signers)} will continue from there")
 
 
@@ -655,7 +657,7 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline
     confirm_by_chain_id(history.key_id, confirm, purpose)
     needs_second_replica = replica.call(ReclaimKey()).needs_second_replica
 
-    def reclaimed() -> KeyHistory:
+    def require_reclaimed() -> KeyHistory:
         current = ask_history(replica, history.key_id)
         if current.is_exported:
             raise NotYetError(
@@ -663,6 +665,6 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline
             )
         return current
 
-    history = deadline.wait_for(reclaimed)
+    history = deadline.wait_for(require_reclaimed)
     typer.echo(f"{', '.join(history.signers)} will resume signing after the next block")
     return history

@@ -66,7 +66,7 @@ def add(
     if cluster.me in new:
         raise OperatorError(f"{cluster.me} is the local replica; edit its entry in `peer` and restart it instead")
     for peer in new.values():
-        typer.echo(f"{peer.id:<12} {_describe_new(peer, cluster)}; key {peer.pin}")
+        typer.echo(f"{peer.id:<12} {_describe_added_peer(peer, cluster)}; key {peer.pin}")
         if any(
             _replaces_healthy_member(peer, members, cluster.guard_problems[key])
             for key, members in cluster.members.items()
@@ -127,7 +127,7 @@ def renew_guard(
             raise OperatorError(_describe_cut_off(cluster))
         if all(name not in members for members in cluster.members.values()):
             raise OperatorError(
-                f"{name} is not a member; {_members_are(cluster)}. To add a replica, run `cmkms cluster add LINE`"
+                f"{name} is not a member; {_describe_members(cluster)}. To add a replica, run `cmkms cluster add LINE`"
             )
         typer.echo(f"{name}'s guard is healthy; there is nothing to replace")
         return
@@ -136,8 +136,8 @@ def renew_guard(
     for chain, problem in problem_by_chain.items():
         typer.echo(f"{chain:<12} {printable(problem)}")
     key_clients = [ReplicaClient(home, chain_of(key_id), key_id) for key_id in lost]
-    is_here = name == cluster.me
-    if not is_here and not all(_would_rejoin(client, name) for client in key_clients):
+    is_local_replica = name == cluster.me
+    if not is_local_replica and not all(_would_rejoin(client, name) for client in key_clients):
         # Only a replica's own operator may discard its guard. After that, this host may need to approve as well.
         raise OperatorError(
             f"{name}'s guard can only be renewed on its own host; the other replicas keep signing in the meantime. "
@@ -147,7 +147,7 @@ def renew_guard(
 
     # Discarding a guard restarts the replica, which clears its approvals, so approve only after the last one.
     for client, key_id in zip(key_clients, lost, strict=True):
-        if is_here and deadline.wait_for(partial(_has_old_guard, client, key_id, name)):
+        if is_local_replica and deadline.wait_for(partial(_has_old_guard, client, key_id, name)):
             deadline.wait_for(partial(client.call, RenewGuard(member=name)))
         deadline.wait_for(partial(_require_new_guard, client, key_id, name), "Run this command again")
     lost_chains = {chain_of(key_id) for key_id in lost}
@@ -210,7 +210,7 @@ def remove(
         raise OperatorError(_describe_removed(cluster))
     if unknown := removed - cluster.lines.keys():
         names = ", ".join(sorted(unknown))
-        raise OperatorError(f"unknown or already removed: {names}; {_members_are(cluster)}")
+        raise OperatorError(f"unknown or already removed: {names}; {_describe_members(cluster)}")
     require_active(home, {*map(chain_of, cluster.members)}, distrusted=removed)
     # Show one line for each chain. Reversing the keys lets its first one overwrite the others.
     members_by_chain = {chain_of(key): members for key, members in reversed(cluster.members.items())}
@@ -294,7 +294,7 @@ def _with_current_keys(cluster: MachinesReply, keys: Sequence[ServedKey]) -> Mac
     )
 
 
-def _members_are(cluster: MachinesReply) -> str:
+def _describe_members(cluster: MachinesReply) -> str:
     signing = {member for members in cluster.members.values() for member in members}
     return f"the members are {', '.join(sorted(signing))}"
 
@@ -305,10 +305,11 @@ def _was_removed(cluster: MachinesReply) -> bool:
 
 
 def _describe_removed(cluster: MachinesReply) -> str:
-    return f"{cluster.me} is not a member; {_members_are(cluster)}. Run the command on one of them"
+    return f"{cluster.me} is not a member; {_describe_members(cluster)}. Run the command on one of them"
 
 
 def _identities_of(name: str, cluster: MachinesReply) -> set[str]:
+    """Return the identities, in hex, under which the replica `name` is a member for any key."""
     return {members[name] for members in cluster.members.values() if name in members}
 
 
@@ -316,7 +317,7 @@ def _is_member(peer: Peer, cluster: MachinesReply) -> bool:
     return _identities_of(peer.id, cluster) == {peer.identity.hex()}
 
 
-def _describe_new(peer: Peer, cluster: MachinesReply) -> str:
+def _describe_added_peer(peer: Peer, cluster: MachinesReply) -> str:
     if not _identities_of(peer.id, cluster):
         return "is new"
     return "is already a member" if _is_member(peer, cluster) else "replaces the current member with this ID"

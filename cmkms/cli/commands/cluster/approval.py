@@ -32,11 +32,11 @@ from cmkms.replica.control.requests import (
     PlanChange,
 )
 
-_FOLLOW_SECONDS: Final = 2.0
+_LAGGING_MEMBER_SECONDS: Final = 2.0
 """How long to wait for lagging members once a change has taken effect. Each needs one heartbeat to catch up."""
 _RETRIES: Final = 2
 """How many times to approve a change again after another operator's change has superseded it."""
-_CONTINUE: Final = (
+_RESUME_ADVICE: Final = (
     "Your change has been saved, and your approval is valid for one day. Run the command again to resume. If a "
     "replica cannot be reached, look for `peer unreachable` in the log"
 )
@@ -79,7 +79,7 @@ def approve(
         if unfinished:
             raise NotYetError("; ".join(dict.fromkeys(reasons)))
 
-    deadline.wait_for(advance, _CONTINUE)
+    deadline.wait_for(advance, _RESUME_ADVICE)
 
 
 class _NotApprovedError(NotYetError):
@@ -98,24 +98,24 @@ class _ChainChange:
     ) -> None:
         self._replica = replica
         self._request = request
-        self._confirmed = confirmed
+        self._confirmed_plan = confirmed
         self._changes: dict[KeyId, _KeyChange] = {}
 
     def advance(self) -> None:
         """Advance every key and print the result, or raise NotYetError if a required key is still pending."""
         keys = [key for key in self._replica.served_keys() if key.is_active]
         done: list[_ChangeResult] = []
-        waits: list[NotYetError] = []
+        blockers: list[NotYetError] = []
         for key in keys:
             if (change := self._change_of(key)) is None:
                 continue
             try:
                 done.append(change.advance())
             except NotYetError as wait:
-                if key.is_current or change.is_lowering:
-                    waits.append(wait)
-        if waits:
-            raise waits[0]
+                if key.is_current or change.resets_watermark:
+                    blockers.append(wait)
+        if blockers:
+            raise blockers[0]
         if done:
             effective = [result for result in done if result.has_effect]
             _report(keys[0].chain_id, effective[0] if effective else done[0])
@@ -123,8 +123,8 @@ class _ChainChange:
     def _change_of(self, key: ServedKey) -> _KeyChange | None:
         """Return a key's change, creating it on first use, or None if the key is to be skipped."""
         if key.id not in self._changes and (request := self._request(key)) is not None:
-            is_confirmed = self._confirmed is not None and self._confirmed.key_id == key.id
-            confirmed = self._confirmed if is_confirmed else None
+            is_confirmed = self._confirmed_plan is not None and self._confirmed_plan.key_id == key.id
+            confirmed = self._confirmed_plan if is_confirmed else None
             self._changes[key.id] = _KeyChange(self._replica.for_key(key), request, confirmed)
         return self._changes.get(key.id)
 
@@ -142,20 +142,20 @@ class _KeyChange:
     def __init__(self, replica: ReplicaClient, request: PlanChange, confirmed: PlanReply | None) -> None:
         self._replica = replica
         self._request = request
-        self._confirmed = confirmed
-        self._retries = 0 if confirmed else _RETRIES
-        self._approved: PlanReply | None = None
+        self._confirmed_plan = confirmed
+        self._retries_left = 0 if confirmed else _RETRIES
+        self._approved_plan: PlanReply | None = None
         """The plan that this replica has approved."""
-        self._follow_until: float | None = None
+        self._await_lagging_until: float | None = None
         """When to stop waiting for lagging members, or None until the change has taken effect."""
 
     @property
-    def is_lowering(self) -> bool:
+    def resets_watermark(self) -> bool:
         """Whether a watermark reset was approved.
 
         Even a superseded key must complete the reset, or it would appear to be the key in use.
         """
-        return self._approved is not None and self._approved.lowers_to is not None
+        return self._approved_plan is not None and self._approved_plan.lowers_to is not None
 
     def advance(self) -> _ChangeResult:
         """Approve the change if necessary, and check its progress.
@@ -164,9 +164,9 @@ class _KeyChange:
             NotYetError: If the change has not taken effect yet.
             WaitAbortedError: If the members chose a different roster.
         """
-        if self._approved is None:
-            self._approved = self._approve()
-        plan = self._approved
+        if self._approved_plan is None:
+            self._approved_plan = self._approve()
+        plan = self._approved_plan
         try:
             progress = self._replica.call(GetProgress())
         except OperatorError as error:
@@ -176,38 +176,40 @@ class _KeyChange:
         return _ChangeResult(progress, plan.has_effect)
 
     def _require_in_effect(self, plan: PlanReply, progress: Progress) -> None:
+        """Return once `plan` has taken effect, or raise as `advance` does."""
         if progress.generation == plan.generation:
             raise NotYetError(progress.waiting_for or "the members are voting")
         if set(progress.members) != set(plan.members) or progress.quorum_size != plan.quorum_size:
             is_removal = set(plan.members) < set(plan.former_members)
             is_stalled_removal = is_removal and set(progress.members) == set(plan.former_members)
-            # A member could otherwise outlast its removal by having the roster renewed, which voids the approvals.
-            if self._confirmed or not is_stalled_removal:
-                self._retries -= 1
-            if self._retries < 0:
+            # Renewing the roster voids the approvals, so a member could dodge its removal until we ran out of retries.
+            # A stalled removal therefore costs no retry, unless the operator confirmed one specific plan.
+            if self._confirmed_plan or not is_stalled_removal:
+                self._retries_left -= 1
+            if self._retries_left < 0:
                 raise WaitAbortedError(
                     f"nothing was changed: the members are {', '.join(progress.members)}, with a quorum of "
                     f"{progress.quorum_size}. A new member may have been offline; run the command again"
                 )
-            self._approved = None
+            self._approved_plan = None
             raise NotYetError("another change took effect first")
-        if self._follow_until is None:
-            self._follow_until = time.monotonic() + _FOLLOW_SECONDS
-        if progress.lagging and time.monotonic() < self._follow_until:
+        if self._await_lagging_until is None:
+            self._await_lagging_until = time.monotonic() + _LAGGING_MEMBER_SECONDS
+        if progress.lagging and time.monotonic() < self._await_lagging_until:
             raise NotYetError(f"the change has taken effect; still waiting for {', '.join(progress.lagging)}")
 
     def _approve(self) -> PlanReply:
         try:
-            plan = self._confirmed or self._replica.call(replace(self._request, allow_no_effect=True))
+            plan = self._confirmed_plan or self._replica.call(replace(self._request, allow_no_effect=True))
             # With key shares, even a completed change must be recorded in this host's approved list.
             if plan.has_effect or self._replica.call(GetProgress()).in_shares:
                 self._replica.call(ApproveChange.approving(self._request, plan.generation))
         except OperatorError as error:
-            if self._confirmed:
+            if self._confirmed_plan:
                 raise
             raise _NotApprovedError(error, joining=self._request.identities or ()) from None
         needs_other_hosts = plan.has_effect and plan.approvals > 1
-        if needs_other_hosts and not self._confirmed:  # A confirmed plan has already shown this.
+        if needs_other_hosts and not self._confirmed_plan:  # A confirmed plan has already shown this.
             members = ", ".join(plan.former_members)
             typer.echo(f"{self._replica.chain:<12} run this command on {plan.approvals} of {members}")
         return plan

@@ -15,7 +15,7 @@ from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
 from cmkms.cli.commands.cluster.split_key import split_keys
 from cmkms.cli.deadline import Deadline
 from cmkms.cli.open_chains import client_for_open_chain
-from cmkms.cli.options import ChainAgain, HomeDir, OnlyChain, Timeout, Yes, flag
+from cmkms.cli.options import ConfirmChain, HomeDir, OnlyChain, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
 from cmkms.config.ids import chain_named
@@ -63,13 +63,13 @@ def change(
         # Other keys follow the key in use, but shares still go only to identities approved on this host.
         return PlanChange(members=plan.members, identities=None if key.in_shares else plan.identities)
 
-    def lags(key: ServedKey) -> bool:
+    def needs_change(key: ServedKey) -> bool:
         try:
             return replica.for_key(key).call(replace(request(key), allow_no_effect=True)).has_effect
         except OperatorError:
             return True  # A new member has not received this key yet.
 
-    if not plan.has_effect and not any(lags(key) for key in others if key.is_current):
+    if not plan.has_effect and not any(needs_change(key) for key in others if key.is_current):
         # Without `allow_no_effect`, this raises with an explanation of why nothing changes.
         plan = replica.for_key(in_use).call(PlanChange(members=member))
     show_plan(plan)
@@ -89,7 +89,7 @@ def reset_watermark(
     chain: OnlyChain = None,
     home: HomeDir = None,
     yes: Yes = False,
-    confirm: ChainAgain = None,
+    confirm: ConfirmChain = None,
     seconds: Timeout = 300,
 ) -> None:
     """Reset the watermark after a testnet restarts with the same chain ID.

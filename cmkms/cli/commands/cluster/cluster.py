@@ -27,11 +27,11 @@ from cmkms.cli.home_setup import (
     FROM_STATE,
     HomeChain,
     HomeSet,
-    begin_step,
     command_for_home,
+    cutover_step,
     make_homes,
     parse_replicas,
-    print_next,
+    print_setup_steps,
 )
 from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import HomeDir, MaybeChain, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
@@ -125,7 +125,7 @@ def init(
     if whole_key is not None:
         typer.echo(_describe_key(whole_key, in_shares=threshold > 0, is_new=new_key))
     if threshold:
-        _describe_shares(threshold, len(members), key, recovery)
+        _print_share_summary(threshold, len(members), key, recovery)
     if last is not None:
         typer.echo(_describe_state(last))
     _print_warnings(homes.path(peers[0]))
@@ -152,14 +152,14 @@ def _describe_state(last: HRS) -> str:
     return f"Each contains the last sign state, {last} (height/round/step), which `cmkms cluster activate` will use."
 
 
-def _describe_shares(threshold: int, count: int, key: Path | None, recovery: str | None) -> None:
+def _print_share_summary(threshold: int, count: int, key: Path | None, recovery: str | None) -> None:
     typer.echo(f"The key is split into shares: {threshold} of {count} replicas are needed to sign.")
-    typer.echo(_if_homes_are_lost(count - threshold, key, recovery))
+    typer.echo(_describe_loss_risk(count - threshold, key, recovery))
     if key is None:
         typer.echo(EXPORT_WARNING, err=True)
 
 
-def _if_homes_are_lost(tolerated: int, key: Path | None, recovery: str | None) -> str:
+def _describe_loss_risk(tolerated: int, key: Path | None, recovery: str | None) -> str:
     if recovery:
         return "The key can be rebuilt from any one home and the recovery key."
     if key is not None:
@@ -250,9 +250,9 @@ def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:
             explanation = "To start signing, confirm on one replica that the key is new:"
             return f"{explanation}\n{command_for_home(home, f'cluster activate {chain} --never-signed')}"
         command = command_for_home(home, f"cluster activate {chain}")
-        return begin_step(command if homes.flags.rpc else f"{command} {FROM_STATE}")
+        return cutover_step(command if homes.flags.rpc else f"{command} {FROM_STATE}")
 
-    print_next(homes, first_steps, activation_step)
+    print_setup_steps(homes, first_steps, activation_step)
 
 
 def wait(
@@ -273,7 +273,7 @@ def wait(
     can sign, or prints the reason and exits with 1 on timeout.
     """
 
-    def able_to_sign() -> NodeStatus:
+    def require_can_sign() -> NodeStatus:
         status = ask_status(home, http_addr).only(chain)
         if skip_inactive and (inactive := status.inactive_chains):
             status = status.restricted_to(set(status.chain_ids) - inactive)
@@ -286,12 +286,12 @@ def wait(
             reasons = restart_obstacles(status) + one_line_each(unserved)
         else:
             reasons = obstacles(status)
-        reasons = reasons + _newer_states(home, status)
+        reasons = reasons + _describe_newer_states(home, status)
         if reasons:
             raise NotYetError("; ".join(reasons))
         return status
 
-    status = Deadline(seconds).wait_for(able_to_sign)
+    status = Deadline(seconds).wait_for(require_can_sign)
     if status.chains:
         print_can_sign(status)
     else:
@@ -310,11 +310,11 @@ def handover(
     ReplicaClient(home).call(HandOver(to=to))
     asked_at = time.monotonic()
 
-    def with_new_leader() -> NodeStatus:
+    def require_new_leader() -> NodeStatus:
         nonlocal asked_at
         status = ask_status(home)
         if status.leader_id == old_leader and time.monotonic() > asked_at + _HANDOVER_SECONDS / 5:
-            asked_at = time.monotonic()  # A request that coincides with an election is lost.
+            asked_at = time.monotonic()  # An election may have swallowed the request, so we repeat it.
             with suppress(OperatorError, UnavailableError):
                 ReplicaClient(home).call(HandOver(to=to))
         has_new_leader = bool(status.leader_id) and status.leader_id != old_leader
@@ -323,11 +323,11 @@ def handover(
             raise NotYetError("no new leader has been elected yet")
         return status
 
-    status = Deadline(_HANDOVER_SECONDS).wait_for(with_new_leader)
+    status = Deadline(_HANDOVER_SECONDS).wait_for(require_new_leader)
     typer.echo(can_sign_sentence(status))
 
 
-def _newer_states(home: str | None, status: NodeStatus) -> list[str]:
+def _describe_newer_states(home: str | None, status: NodeStatus) -> list[str]:
     """Describe any state files in this home that are ahead of the guards, which could then double-sign."""
     try:
         config = load_config(Flags(home=home), os.environ)

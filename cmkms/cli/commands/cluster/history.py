@@ -66,7 +66,7 @@ def history(
     else:
         entries = [_Entry(kept, is_checked=False) for kept in rosters]
     if output is OutputFormat.JSON:
-        print_json([_fields(entry) for entry in entries])
+        print_json([_json_fields(entry) for entry in entries])
     else:
         typer.echo(f"chain {printable(files.chain_id)}")
         for entry in entries:
@@ -119,7 +119,7 @@ def _show(entry: _Entry) -> None:
         typer.secho(f"  ok: {proof}", fg="green")
 
 
-def _fields(entry: _Entry) -> dict[str, Any]:
+def _json_fields(entry: _Entry) -> dict[str, Any]:
     kept = entry.kept
     roster = kept.roster
     fields: dict[str, Any] = {

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.open_chains import unopened_keys
 from cmkms.cli.replica_client import ReplicaClient
-from cmkms.cli.tables import most_common
+from cmkms.cli.tables import most_common_problem
 from cmkms.cli.terminal import CommandClock
 from cmkms.config.ids import key_named
 from cmkms.core.errors import OperatorError, UnavailableError
@@ -47,19 +47,19 @@ class PendingChains:
     Attributes:
         histories: What the replica knows about each chain.
         problems: Why each skipped chain was skipped.
-        active: The number of chains that are already active.
+        active_count: The number of chains that are already active.
     """
 
     def __init__(
-        self, replica: ReplicaClient, configured: Sequence[ChainSummary], deadline: Deadline, patience: float
+        self, replica: ReplicaClient, configured: Sequence[ChainSummary], deadline: Deadline, stall_seconds: float
     ) -> None:
         """Query the replica about the `configured` chains, raising UnavailableError if it is not running.
 
-        The chains that are ready go on without the others once none of those has made progress for `patience` seconds.
+        The chains that are ready go on without the others once none of those has made progress for `stall_seconds`.
         """
         self._replica = replica
         self._deadline = deadline
-        self._patience = patience
+        self._stall_seconds = stall_seconds
         self.addresses: Final[dict[KeyId, str]] = {}
         self.is_single = len(configured) == 1
         self.histories: dict[KeyId, KeyHistory] = {}
@@ -71,56 +71,57 @@ class PendingChains:
                 # The replica does not serve this chain, perhaps due to a configuration error. Its status has the
                 # reason.
                 key_id = key_named(chain.chain_id)
-                self._leave_out(key_id, OperatorError(chain.waiting_for or str(error)))
+                self._skip_or_raise(key_id, OperatorError(chain.waiting_for or str(error)))
                 self.addresses[key_id] = chain.address
             else:
                 # The replica responds with the key ID, which may have a suffix that the status omits.
                 self.histories[history.key_id] = history
                 self.addresses[history.key_id] = chain.address
-        self.active = sum(history.is_active for history in self.histories.values())
+        self.active_count = sum(history.is_active for history in self.histories.values())
         if not self.is_single:
             self.histories = {chain: history for chain, history in self.histories.items() if not history.is_active}
             self.is_single = len(self.histories) == 1 and not self.problems
 
     @property
     def ready(self) -> list[KeyId]:
+        """The keys that have not been skipped because of a problem."""
         return [key_id for key_id in self.histories if key_id not in self.problems]
 
-    def each(self, do: Callable[[KeyHistory], _Result]) -> dict[KeyId, _Result]:
-        """Call `do` for every ready chain, skipping any for which it raises OperatorError."""
+    def apply_to_ready(self, action: Callable[[KeyHistory], _Result]) -> dict[KeyId, _Result]:
+        """Call `action` for every ready chain, skipping any for which it raises OperatorError."""
         results: dict[KeyId, _Result] = {}
 
-        def do_all() -> None:
+        def apply_to_remaining() -> None:
             remaining = [key_id for key_id in self.ready if key_id not in results]
             for key_id in self._deadline.each_chain(remaining, "checking"):
                 try:
-                    results[key_id] = do(self.histories[key_id])
+                    results[key_id] = action(self.histories[key_id])
                 except OperatorError as error:
-                    self._leave_out(key_id, error)
+                    self._skip_or_raise(key_id, error)
 
-        self._deadline.wait_for(do_all, _RESUME)
+        self._deadline.wait_for(apply_to_remaining, _RESUME)
         return results
 
-    def ensure(self, require: Callable[[KeyHistory], None]) -> None:
-        """Like `wait`, but do not query the replica again about a chain that already satisfies `require`."""
+    def poll_unless_satisfied(self, require: Callable[[KeyHistory], None]) -> None:
+        """Like `poll_until`, but do not query the replica again about a chain that already satisfies `require`."""
         self._poll(
             [key_id for key_id in self.ready if not _satisfies(self.histories[key_id], require)], require, "checking"
         )
 
-    def wait(self, require: Callable[[KeyHistory], None], doing: str = "checking") -> None:
+    def poll_until(self, require: Callable[[KeyHistory], None], progress_verb: str = "checking") -> None:
         """Poll each chain until `require` stops raising NotYetError, skipping any that time out."""
-        self._poll(self.ready, require, doing)
+        self._poll(self.ready, require, progress_verb)
 
-    def _poll(self, waiting: list[KeyId], require: Callable[[KeyHistory], None], doing: str) -> None:
+    def _poll(self, waiting: list[KeyId], require: Callable[[KeyHistory], None], progress_verb: str) -> None:
         """Poll the `waiting` keys, and record a problem for each that does not satisfy `require` in time."""
         progressed_at = CommandClock.now()
-        patience = min(self._patience, self._deadline.remaining / 2)  # Leave time to activate the others.
+        stall_seconds = min(self._stall_seconds, self._deadline.remaining / 2)  # Leave time to activate the others.
         reasons: dict[KeyId, str] = {}
 
         def poll() -> None:
             nonlocal progressed_at
-            is_late = CommandClock.now() >= progressed_at + patience
-            for key_id in self._deadline.each_chain(tuple(waiting), doing):
+            has_stalled = CommandClock.now() >= progressed_at + stall_seconds
+            for key_id in self._deadline.each_chain(tuple(waiting), progress_verb):
                 try:
                     self.histories[key_id] = ask_history(self._replica, key_id)
                     require(self.histories[key_id])
@@ -128,17 +129,17 @@ class PendingChains:
                     reasons[key_id] = str(wait)
                     continue
                 except OperatorError as error:
-                    self._leave_out(key_id, error)
+                    self._skip_or_raise(key_id, error)
                 waiting.remove(key_id)
                 reasons.pop(key_id, None)
                 progressed_at = CommandClock.now()
-                is_late = False
+                has_stalled = False
             if not waiting:
                 return
-            if len(waiting) == len(self.ready):  # No chain could go on without the others.
-                raise NotYetError(most_common(reasons))
-            if not is_late:
-                raise NotYetError(f"{len(waiting)} of {len(self.ready)} chains: {most_common(reasons)}")
+            if len(waiting) == len(self.ready):  # Every chain is waiting, so skipping them would leave none.
+                raise NotYetError(most_common_problem(reasons))
+            if not has_stalled:
+                raise NotYetError(f"{len(waiting)} of {len(self.ready)} chains: {most_common_problem(reasons)}")
 
         try:
             self._deadline.wait_for(poll, "" if self.is_single else _RESUME)
@@ -148,7 +149,7 @@ class PendingChains:
                 raise
         self.problems.update(reasons)
 
-    def _leave_out(self, key_id: KeyId, error: OperatorError) -> None:
+    def _skip_or_raise(self, key_id: KeyId, error: OperatorError) -> None:
         if self.is_single:
             raise error
         self.problems[key_id] = str(error)

@@ -40,9 +40,9 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
     current = [in_use, *(key for key in others if key.is_current)]
     whole_keys = [key for key in current if not key.in_shares]
     if not whole_keys:
-        if _needs_threshold(replica) and not plan_only:
+        if _is_quorum_below_threshold(replica) and not plan_only:
             confirm(f"A previous key split for chain {chain} was interrupted. Finish it?", yes=yes)
-            _adopt_threshold(ReplicaClient(home, chain), deadline)
+            _raise_quorum_to_threshold(ReplicaClient(home, chain), deadline)
             return
         raise OperatorError(f"the key for chain {chain} is already split into shares; see `cmkms shares show`")
     before = [replica.for_key(key).call(GetShares()) for key in whole_keys]
@@ -63,14 +63,14 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
     if plan_only:
         return
     confirm("Continue?", yes=yes)
-    restart = Deadline(min(round(deadline.remaining, 1), _RESTART_SECONDS))
-    status = restart.wait_for(partial(_status_with_all_online, home), "All replicas must be running")
+    restart_deadline = Deadline(min(round(deadline.remaining, 1), _RESTART_SECONDS))
+    status = restart_deadline.wait_for(partial(_status_with_all_online, home), "All replicas must be running")
     if any(info.needs_reopening for info in before):
         replica.call(Reopen())
     # Split one key at a time, because the restart that follows a split would interrupt the next one.
     results = [_split(replica.for_key(key), deadline) for key in whole_keys]
     shares = results[-1]
-    _adopt_threshold(ReplicaClient(home, chain), deadline)
+    _raise_quorum_to_threshold(ReplicaClient(home, chain), deadline)
     typer.echo(f"done: {shares.threshold} of {len(shares.holders)} replicas are needed to sign")
     other_chains_keys = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
     if any(info.pub_key in other_chains_keys for info in before):
@@ -111,13 +111,13 @@ def _split(client: ReplicaClient, deadline: Deadline) -> SharesReply:
     return deadline.wait_for(request_split, "Check the progress with `cmkms shares show`")
 
 
-def _needs_threshold(replica: ReplicaClient) -> bool:
+def _is_quorum_below_threshold(replica: ReplicaClient) -> bool:
     """Return whether any key's guards still use a majority quorum that is below its share threshold."""
     clients = (replica.for_key(key) for key in replica.served_keys() if key.is_current and key.in_shares)
     return any(client.call(GetProgress()).quorum_size < client.call(GetShares()).threshold for client in clients)
 
 
-def _adopt_threshold(replica: ReplicaClient, deadline: Deadline) -> None:
+def _raise_quorum_to_threshold(replica: ReplicaClient, deadline: Deadline) -> None:
     """Raise the guards' quorum to the threshold of the new shares.
 
     This is automatic for an initial roster, but a roster that resulted from a membership change has its quorum fixed by
@@ -129,7 +129,7 @@ def _adopt_threshold(replica: ReplicaClient, deadline: Deadline) -> None:
             raise NotYetError("this replica is loading its share")
 
     deadline.wait_for(require_loaded)
-    if _needs_threshold(replica):
+    if _is_quorum_below_threshold(replica):
         request = PlanChange(members=replica.call(GetProgress()).members, threshold=replica.call(GetShares()).threshold)
         approve([replica], lambda key: request if key.is_current else None, deadline)
 

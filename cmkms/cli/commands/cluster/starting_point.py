@@ -62,10 +62,10 @@ class StartWarning(Enum):
     TOO_LOW = "the chain is ahead of the key's last known signature"
     TOO_HIGH = "a large number of heights would be skipped"
     UNPROVEN = "the key's last signature cannot be verified"
-    BEHIND = "the node is behind the chain"
-    OLD = "the node's request is stale"
-    IN_USE = "the node is connected to another signer"
-    NEEDED = "the chain needs this validator"
+    NODE_BEHIND = "the node is behind the chain"
+    STALE_REQUEST = "the node's request is stale"
+    OTHER_SIGNER = "the node is connected to another signer"
+    CHAIN_NEEDS_VALIDATOR = "the chain needs this validator"
 
 
 class StartingPoint(Struct, frozen=True):
@@ -93,17 +93,17 @@ def find(
     OperatorError if there is no usable evidence.
     """
     needs_wider_margin = unattended and history.request_age > FRESH_SECONDS
-    unproven: str | None = None
+    unproven_point: str | None = None
     if never_signed:
         initial = NEVER_SIGNED
     elif above is not None:
         margin = UNATTENDED_MARGIN if needs_wider_margin else MARGIN
         reached = max(history.requested_height, history.latest_block)
         initial = InitialWatermark(WatermarkKind.STATE, parse_above(above, reached, margin))
-        unproven = f"height {above}"
+        unproven_point = f"height {above}"
     else:
         last = _read_source(history, source) if source else None
-        candidate = _by_chain(history) if last is None else initial_watermark(last.state)
+        candidate = _watermark_from_rpc(history) if last is None else initial_watermark(last.state)
         initial = max((*history.states.values(), candidate), key=lambda state: state.hrs)
         if initial == UNKNOWN:
             unused = ", ".join(history.unused_states)
@@ -116,10 +116,10 @@ def find(
         is_proven_by_chain = last is None and history.rpc_responds
         is_proven_by_source = last is not None and last.is_proven and initial == candidate
         if initial.sign_bytes is None and not (is_proven_by_chain or is_proven_by_source):
-            unproven = f"the unsigned state at {initial.hrs.words}"
-    warnings = dict(_warnings(history, initial.hrs.height, above, unproven))
+            unproven_point = f"the unsigned state at {initial.hrs.words}"
+    warnings = dict(_warnings(history, initial.hrs.height, above, unproven_point))
     if needs_wider_margin and history.request_age <= UNATTENDED_SECONDS:
-        warnings.pop(StartWarning.OLD, None)  # The wider margin covers a request of this age.
+        warnings.pop(StartWarning.STALE_REQUEST, None)  # The wider margin covers a request of this age.
     if never_signed and history.requested_height > 1:
         # By accepting the warning, the operator confirms that the key is new, so no height needs to be skipped.
         initial = starting_at(history.requested_height)
@@ -132,7 +132,7 @@ def _describe_missing_rpc(history: KeyHistory) -> str:
     return "; ".join(history.rpc_problems) or "no endpoint in `rpc` has responded yet; try again in a few seconds"
 
 
-def _by_chain(history: KeyHistory) -> InitialWatermark:
+def _watermark_from_rpc(history: KeyHistory) -> InitialWatermark:
     """Return a watermark at the latest block, if an RPC endpoint reports one.
 
     The key may have voted since, even on a chain without blocks, so the guards still need proof before they sign.
@@ -152,9 +152,9 @@ def starting_at(height: int) -> InitialWatermark:
 
 
 def _warnings(
-    history: KeyHistory, height: int, above: str | None, unproven: str | None
+    history: KeyHistory, height: int, above: str | None, unproven_point: str | None
 ) -> list[tuple[StartWarning, str]]:
-    """Return the warnings about starting above `height`. `unproven` describes that point, unless it is verified."""
+    """Return the warnings about starting above `height`. `unproven_point` describes it, unless it is verified."""
     warnings: list[tuple[StartWarning, str]] = []
     if history.requested_height > height + 1:
         text = (
@@ -165,27 +165,27 @@ def _warnings(
     reported_heights = [reported for reported in (history.requested_height, history.latest_block) if reported]
     reached = min(reported_heights, default=0)
     missed = height + 1 - reached if reached else 0
-    if unproven and missed > _MANY_HEIGHTS:
+    if unproven_point and missed > _MANY_HEIGHTS:
         text = f"The chain is at height {reached}, so the validator would miss {missed} blocks"
         warnings.append((StartWarning.TOO_HIGH, f"{text}. --above now misses at most about {UNATTENDED_MARGIN}"))
-    if unproven and not history.is_requesting:
+    if unproven_point and not history.is_requesting:
         text = (
-            f"Cannot verify that {unproven} is at or above this key's last signature. Start the node so that its next "
-            "request can confirm it"
+            f"Cannot verify that {unproven_point} is at or above this key's last signature. Start the node so that "
+            "its next request can confirm it"
         )
         warnings.append((StartWarning.UNPROVEN, text))
     if above == NOW and history.rpc_lag:
         text = f"{history.rpc_lag}. A node that is behind may request heights that have already been signed"
-        warnings.append((StartWarning.BEHIND, text))
+        warnings.append((StartWarning.NODE_BEHIND, text))
     if above == NOW and history.request_age > FRESH_SECONDS:
         text = (
             f"The node requested height {history.requested_height} {history.request_age:.0f} s ago and has been "
             "waiting since. If another signer was still running after that, it may have signed later heights for a "
             "different node; in that case, restart the node and try again"
         )
-        warnings.append((StartWarning.OLD, text))
+        warnings.append((StartWarning.STALE_REQUEST, text))
     if problem := other_signer(history):
-        warnings.append((StartWarning.IN_USE, str(problem)))
+        warnings.append((StartWarning.OTHER_SIGNER, str(problem)))
     return warnings
 
 

@@ -72,7 +72,7 @@ class _Application(KeyServers, kw_only=True):
     ] = ""
     pubkey: _Pubkey = ""
 
-    def proving_client(self) -> KMSClient:
+    def authenticated_client(self) -> KMSClient:
         """Return a client that authenticates to the key servers as this application."""
         key = _read_key(self.key_file) if self.key_file else None
         attest = confidential_space(self.audience) if self.audience else None
@@ -97,7 +97,7 @@ def run_(
     The secrets must be NAME=VALUE lines or a JSON object. The program replaces this process, so it receives signals
     directly and determines the exit code. KMS_* variables are removed from its environment.
     """
-    client = application.proving_client()
+    client = application.authenticated_client()
     client.patience = _START_SECONDS
     environment = application.environment(client)
     try:
@@ -118,7 +118,7 @@ def watch(
 
     The program receives the new secrets as environment variables, and can reload or restart your application.
     """
-    client = application.proving_client()
+    client = application.authenticated_client()
     previous = None
     while True:
         try:

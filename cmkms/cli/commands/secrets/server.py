@@ -262,7 +262,7 @@ def wait(
         if servers.config and servers.config.is_file():
             # Read it each time, because it may be the installed file, and be replaced while we wait.
             service = read_service(servers.config, DEV_CHAIN, skip_unreadable=True)
-            findings += verify_access(_ask_online(client, service, statuses), service)
+            findings += verify_access(_query_online_servers(client, service, statuses), service)
         obstacles = _describe_unready(statuses)
         obstacles += [f"{finding.about}: {finding.text}" for finding in findings if finding.kind == "bad"]
         if not obstacles:
@@ -280,7 +280,7 @@ def wait(
     typer.echo("All key servers have a share.")
 
 
-def _ask_online(client: KMSClient, service: Service, statuses: Mapping[str, ServerStatus | str]) -> Reports:
+def _query_online_servers(client: KMSClient, service: Service, statuses: Mapping[str, ServerStatus | str]) -> Reports:
     offline = [url for url, state in statuses.items() if isinstance(state, str)]
     return client.get_access(service.applications, offline)
 
@@ -331,9 +331,9 @@ def check(
             apps.update(old.applications)
             yield from diagnose_changes(old, service, against)
         current = old if old and old.operators else service
-        yield from predict_access(ask(current, apps), old, service)
+        yield from predict_access(query_access(current, apps), old, service)
 
-    def ask(current: Service, apps: set[str]) -> Reports:
+    def query_access(current: Service, apps: set[str]) -> Reports:
         if not (current.operators or servers.registry):
             return {}
         try:
@@ -378,7 +378,7 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
             yield finding
         client = KMSClient(config=config, ca_file=ca_file)
         statuses = survey(client)
-        reports = _ask_online(client, service, statuses)
+        reports = _query_online_servers(client, service, statuses)
         yield from verify_access(reports, service)
         yield from diagnose_servers(statuses, service, locked_out(reports))
 

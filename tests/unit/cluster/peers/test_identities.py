@@ -95,7 +95,7 @@ def shake_hands(caller, called):
 
 def test_authentication_ignores_certificate_validity_period(monkeypatch):
     """A host without a real-time clock boots in 1970, before the certificate is valid."""
-    monkeypatch.setattr("cmkms.keys.certificate._FROM", dt.datetime(9998, 1, 1, tzinfo=dt.UTC))
+    monkeypatch.setattr("cmkms.keys.certificate._VALID_FROM", dt.datetime(9998, 1, 1, tzinfo=dt.UTC))
     one = identity()
     other = identity()
     caller = TlsCredentials(one).dialing(other.public_key)
