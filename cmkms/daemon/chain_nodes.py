@@ -71,6 +71,7 @@ class _RequestRecorder:
             self._record(event)
 
     def _record_unless_copy(self, event: SignEvent) -> None:
+        """Record a refused request, unless it was only a relay's late copy of one that has been signed."""
         if not is_late_copy(event, self._recent.requests.of(event.chain_id), self._recent.clock()):
             self._record(event)
 
@@ -99,13 +100,13 @@ class ChainNodes:
         """The chain's keys, oldest first."""
         self._recorders: dict[OpenKey, _RequestRecorder] = {}
         self._job: asyncio.Task[None] | None = None
-        self._noise: Identity | None = None
+        self._noise_identity: Identity | None = None
         self._was_left_out = False
         self._requeued_for = NodeReplacement()
         """The last replacement for which we hung up on the old nodes. That is done only once for each."""
         self._served_links: list[NodeLink] = []
         self.links: tuple[NodeLink, ...] = ()
-        self.why_no_noise: Problem | None = None
+        self.noise_problem: Problem | None = None
         """The reason, if any, why the `noise://` nodes are not being dialed."""
         self.changed: Final = asyncio.Event()
         """Set when the keys, their settings, the membership or the Noise identity may have changed."""
@@ -148,14 +149,14 @@ class ChainNodes:
         """Leave all nodes, and return the jobs that the caller must pass to `end_jobs`."""
         job = self._job
         self._job = None
-        self.why_no_noise = None
+        self.noise_problem = None
         link_jobs = self._leave(self.links)
         return link_jobs if job is None else [*link_jobs, job]
 
     @property
     def _is_left_out(self) -> bool:
         """Whether the cluster signs without this replica, which may soon lose its peers and stall the nodes."""
-        return self._chain_id in self._rotation.ineligible or all(key.is_left_out for key in self.served)
+        return self._chain_id in self._rotation.ineligible_chains or all(key.is_left_out for key in self.served)
 
     async def _maintain_links(self) -> None:
         while True:
@@ -170,7 +171,7 @@ class ChainNodes:
         if is_left_out and not self._was_left_out:
             self._services.log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
         self._was_left_out = is_left_out
-        may_dial = not is_left_out and self._chain_id not in self._rotation.unconfirmed
+        may_dial = not is_left_out and self._chain_id not in self._rotation.unconfirmed_chains
         wanted = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
         noise = noise_identity(
             replace(oldest_key.config, validator_addrs=wanted), oldest_key.files.home, oldest_key.consensus_key
@@ -181,22 +182,22 @@ class ChainNodes:
 
         # A Noise link can stay open only if its identity is unchanged.
         plain = {address for address in wanted if address.scheme is not Scheme.NOISE}
-        kept = wanted if noise is not None and noise == self._noise else plain
+        kept = wanted if noise is not None and noise == self._noise_identity else plain
         for job in self._leave([link for link in self.links if link.address not in kept]):
             job.cancel()
-        self._noise = noise
+        self._noise_identity = noise
         user = LinkUser(self._chain_id, self._keys, self, noise)
         dialable = (address for address in dict.fromkeys(wanted) if noise is not None or address in plain)
         self.links = tuple(self._services.links.join(address, user) for address in dialable)
-        self._list_nodes()
+        self._publish_node_list()
         self._check_serving()
 
     def _update_noise_problem(self, key: OpenKey, *, is_missing: bool) -> None:
         if not is_missing:
-            self.why_no_noise = None
-        elif self.why_no_noise is None:
-            self.why_no_noise = NoiseIdentityMissing(self._chain_id, key.files.home.noise_key_file(key.key_id))
-            self._services.log.warning(str(self.why_no_noise))
+            self.noise_problem = None
+        elif self.noise_problem is None:
+            self.noise_problem = NoiseIdentityMissing(self._chain_id, key.files.home.noise_key_file(key.key_id))
+            self._services.log.warning(str(self.noise_problem))
 
     def _rename_links(self, wanted: Sequence[ValidatorAddress]) -> None:
         """Keep the links whose nodes are now listed under another address, so that they need not reconnect."""
@@ -213,10 +214,10 @@ class ChainNodes:
     def connection(self, event: ConnectionEvent) -> None:
         """Implement `ConnectionObserver.connection`."""
         self._services.request_log.connection(event)
-        self._list_nodes()
+        self._publish_node_list()
         self._check_serving()
 
-    def _list_nodes(self) -> None:
+    def _publish_node_list(self) -> None:
         if self.served:
             self.served[0].list_nodes([link.listed(self._chain_id) for link in self.links])
 
@@ -250,7 +251,7 @@ class ChainNodes:
     def _replacement(self) -> NodeReplacement:
         return self.served[0].loaded.replacement if self.served else NodeReplacement()
 
-    def _reached(self, addresses: Sequence[ValidatorAddress]) -> list[NodeLink]:
+    def _links_that_reached(self, addresses: Sequence[ValidatorAddress]) -> list[NodeLink]:
         """Return the links that have reached their node. Waiting counts, because a node serves one signer at a time."""
         reached: list[NodeLink] = []
         for link in self.links:
@@ -263,18 +264,18 @@ class ChainNodes:
         return reached
 
     @property
-    def why_former(self) -> Problem | None:
+    def replaced_nodes_warning(self) -> Problem | None:
         """The warning, if any, that we still serve nodes that were replaced in the configuration."""
         replacement = self._replacement
         if not replacement.old:
             return None
-        problem = NewNodeNotVoting if self._reached(replacement.new) else FormerNodesServed
+        problem = NewNodeNotVoting if self._links_that_reached(replacement.new) else FormerNodesServed
         return problem(self._chain_id, tuple(map(str, replacement.new)), tuple(map(str, replacement.old)))
 
     def leave_replaced_nodes(self) -> None:
         """Disconnect from the replaced nodes once a new one works."""
         replacement = self._replacement
-        new = self._reached(replacement.new)
+        new = self._links_that_reached(replacement.new)
         if not new:
             return
         old = [link for link in self.links if link.address in replacement.old]

@@ -49,7 +49,7 @@ class Commands:
     ) -> None:
         self.history = history
         self._replica, self.network = assembly
-        self._live = config
+        self._live_config = config
         self._log = ports.environment.log
         self._recent = ports.recent
         self._chains = chains
@@ -61,7 +61,7 @@ class Commands:
 
     @property
     def config(self) -> NodeConfig:
-        return self._live.started
+        return self._live_config.at_start
 
     def answer(self, request: AnyRequest) -> Struct:
         return dispatch(Context(self._replica, self), request)
@@ -75,33 +75,33 @@ class Commands:
         return {key.chain_id: key.key_id for key in self._chains.in_use}
 
     def load_errors(self) -> Mapping[KeyId, CmkmsError]:
-        return self._errors.refused
+        return self._errors.of_unserved_keys
 
     def node_problems(self, chain_id: ChainId) -> NodeProblems:
         if (nodes := self._nodes.get(chain_id)) is None:
             return NodeProblems()
         connections = tuple(map(str, nodes.problems))
         key = nodes.served[-1]
-        siblings = siblings_of(key, self._live.current, self._replica.key_rotation)
+        siblings = siblings_of(key, self._live_config.current, self._replica.key_rotation)
         if running := running_instead(key, siblings, self._recent.requests):  # The sentries are expected to run it too.
             return NodeProblems(connections, running_instead=running.chain_id)
         return NodeProblems(connections, tuple(map(str, nodes.rpc_problems)))
 
     def reload(self, removed: str | None) -> None:
         if removed is not None:
-            self._live.removed.add(removed)
-        self._live.reload_wanted.set()
+            self._live_config.removed_chains.add(removed)
+        self._live_config.reload_wanted.set()
 
     def restart_soon(self) -> None:
         self._lifecycle.restart_soon()
 
     def save_peers(self, lines: Sequence[str]) -> bool:
-        live = self._live
+        live = self._live_config
         if not live.save_peer_lines([*lines]):
             return False
         self._log.warning("this replica is loading the new peer list", peers=", ".join(lines))
         # A standalone replica opens its guards under different rules.
-        must_restart = len(live.started.peers) == 1 or len(live.current.peers) == 1
+        must_restart = len(live.at_start.peers) == 1 or len(live.current.peers) == 1
         if must_restart:
             self._lifecycle.restart_soon()
         else:

@@ -40,14 +40,14 @@ class Load(NamedTuple):
     Attributes:
         key: The key, or the reason why it could not be loaded.
         shares: Its newly opened share store, which exists even before the key has been generated.
-        lacks_shares: Whether it was the share store that failed to open.
+        share_store_failed: Whether it was the share store that failed to open.
         began_at_startup: Whether the replica would have waited for this load if it had had no other key.
         never_signed: Whether the operator started the replica with `--never-signed` for this load.
     """
 
     key: LoadedKey | CmkmsError
     shares: ShareStore | None
-    lacks_shares: bool
+    share_store_failed: bool
     began_at_startup: bool
     never_signed: bool
 
@@ -59,11 +59,15 @@ class Load(NamedTuple):
 
 class _Job(NamedTuple):
     config: NodeConfig
-    chain: ChainConfig
+    key_config: ChainConfig
     future: Future[Load]
 
-    def is_for(self, config: NodeConfig, chain: ChainConfig) -> bool:
-        return (self.chain, self.config.key_stores, self.config.peers) == (chain, config.key_stores, config.peers)
+    def is_for(self, config: NodeConfig, key_config: ChainConfig) -> bool:
+        return (self.key_config, self.config.key_stores, self.config.peers) == (
+            key_config,
+            config.key_stores,
+            config.peers,
+        )
 
 
 class KeyLoader:
@@ -74,7 +78,7 @@ class KeyLoader:
         self.never_signed: Final = never_signed
         self.log: Final = log
         self._jobs: Mapping[KeyId, _Job] = {}
-        self._suspended: dict[KeyId, KeyReference] = {}
+        self._delayed_by_login: dict[KeyId, KeyReference] = {}
         """The keys that a rejected credential has delayed since startup. Their retries continue the startup load."""
 
     @property
@@ -88,7 +92,7 @@ class KeyLoader:
 
     def load_at_startup(self, config: NodeConfig, former: Mapping[KeyId, LoadedKey]) -> dict[KeyId, Load]:
         """Load all keys, waiting for as long as there is none to serve. `former` is as for `load`."""
-        futures = self._begin(config, config.chains, former, open_already=(), at_startup=True)
+        futures = self._start_loads(config, config.chains, former, open_already=(), at_startup=True)
         finished, unfinished = wait(futures, timeout=0)
         while unfinished and not any(future.result().is_usable for future in finished):
             extend_startup()
@@ -98,7 +102,7 @@ class KeyLoader:
     def load(
         self,
         config: NodeConfig,
-        chains: Iterable[ChainConfig],
+        key_configs: Iterable[ChainConfig],
         former: Mapping[KeyId, LoadedKey],
         open_already: Container[KeyId],
     ) -> dict[KeyId, Load]:
@@ -106,12 +110,12 @@ class KeyLoader:
 
         `former` holds the keys that are being served, and `open_already` the keys whose shares must not be reopened.
         """
-        return self._collect(self._begin(config, chains, former, open_already, at_startup=False))
+        return self._collect(self._start_loads(config, key_configs, former, open_already, at_startup=False))
 
-    def _begin(
+    def _start_loads(
         self,
         config: NodeConfig,
-        chains: Iterable[ChainConfig],
+        key_configs: Iterable[ChainConfig],
         former: Mapping[KeyId, LoadedKey],
         open_already: Container[KeyId],
         *,
@@ -120,13 +124,15 @@ class KeyLoader:
         """Begin the loads that are not already pending, and return their futures."""
         jobs = dict[KeyId, _Job]()
         begun = list[Future[Load]]()
-        for chain in chains:
-            job = self._jobs.get(chain.id)
-            if job is None or not job.is_for(config, chain):
-                load = partial(self._load, config, chain, former.get(chain.id), open_already, at_startup=at_startup)
-                job = _Job(config, chain, begin_loading(config, chain, load))
+        for key_config in key_configs:
+            job = self._jobs.get(key_config.id)
+            if job is None or not job.is_for(config, key_config):
+                load = partial(
+                    self._load, config, key_config, former.get(key_config.id), open_already, at_startup=at_startup
+                )
+                job = _Job(config, key_config, begin_loading(config, key_config, load))
                 begun.append(job.future)
-            jobs[chain.id] = job
+            jobs[key_config.id] = job
         self._jobs = jobs
         return begun
 
@@ -138,13 +144,13 @@ class KeyLoader:
         loads = {key_id: future.result() for key_id, future in finished.items()}
         for key_id, load in loads.items():
             if load.is_usable:
-                self._suspended.pop(key_id, None)
+                self._delayed_by_login.pop(key_id, None)
         return loads
 
     def _load(
         self,
         config: NodeConfig,
-        chain: ChainConfig,
+        key_config: ChainConfig,
         former: LoadedKey | None,
         open_already: Container[KeyId],
         *,
@@ -155,17 +161,17 @@ class KeyLoader:
         lacks_shares = True
         if at_startup:
             extend_startup()
-        with errors.catching(chain.id):
-            shares = None if chain.id in open_already else open_shares(config, chain.id)
+        with errors.catching(key_config.id):
+            shares = None if key_config.id in open_already else open_shares(config, key_config.id)
             lacks_shares = False
-            key = load_key(config, chain, self.log, waits=at_startup, former=former)
-        if at_startup and isinstance(errors.get(chain.id), LoginSuspendedError):
-            self._suspended[chain.id] = chain.key
-        began_at_startup = at_startup or self._suspended.get(chain.id) == chain.key
+            key = load_key(config, key_config, self.log, waits=at_startup, former=former)
+        if at_startup and isinstance(errors.get(key_config.id), LoginSuspendedError):
+            self._delayed_by_login[key_config.id] = key_config.key
+        began_at_startup = at_startup or self._delayed_by_login.get(key_config.id) == key_config.key
         return Load(
-            key=errors.get(chain.id) or key,  # `key` is unbound after an error.
+            key=errors.get(key_config.id) or key,  # `key` is unbound after an error.
             shares=shares,
-            lacks_shares=lacks_shares,
+            share_store_failed=lacks_shares,
             began_at_startup=began_at_startup,
-            never_signed=began_at_startup and chain.id in self.never_signed,
+            never_signed=began_at_startup and key_config.id in self.never_signed,
         )

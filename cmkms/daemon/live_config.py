@@ -21,22 +21,22 @@ class LiveConfig:
     """The effective configuration and its reload hooks.
 
     Attributes:
-        started: The configuration at the start of this run, with the peer list that the replica is using.
-        current: `started`, updated with the chains being served and the last peer list that was saved.
+        at_start: The configuration at the start of this run, with the peer list that the replica is using.
+        current: `at_start`, updated with the chains being served and the last peer list that was saved.
         read: Reads the configuration from disk. It blocks and may raise `CmkmsError`.
         reload_wanted: Set to request an immediate reload.
-        removed: The chains that an operator has removed since the last reload.
-        generated: The keys that the cluster generated during this run, which have never signed.
+        removed_chains: The chains that an operator has removed since the last reload.
+        generated_keys: The keys that the cluster generated during this run, which have never signed.
         has_new_peers: Whether the next reload must switch to the peer list in `current`.
     """
 
     def __init__(self, config: NodeConfig, read: Callable[[], NodeConfig]) -> None:
-        self.started = config
+        self.at_start = config
         self.current = config
         self.read: Final = read
         self.reload_wanted: Final = asyncio.Event()
-        self.removed: Final[set[str]] = set()
-        self.generated: Final[set[KeyId]] = set()
+        self.removed_chains: Final[set[str]] = set()
+        self.generated_keys: Final[set[KeyId]] = set()
         self.has_new_peers = False
 
     def chains_at(self, address: ValidatorAddress) -> tuple[ChainId, ...]:
@@ -52,12 +52,12 @@ class LiveConfig:
     def save_peer_lines(self, lines: Sequence[str]) -> bool:
         """Save a peer list, and return True if it differs from the one in use. May raise `CmkmsError`."""
         self.current = save_peer_list(self.current, lines)
-        return self.current.peers != self.started.peers
+        return self.current.peers != self.at_start.peers
 
     def save_members(self, members: tuple[str, ...]) -> None:
         """Save `members` as the peer list, using the addresses entered on this host. May raise `CmkmsError`."""
         config = self.current
-        known_peers = (*config.peer_setting, *self.started.peers, *config.peers)
+        known_peers = (*config.peer_setting, *self.at_start.peers, *config.peers)
         lines = {peer.id: str(peer) for peer in known_peers}  # The latest address wins.
         wanted = [lines[member] for member in sorted({*members, config.id}) if member in lines]
         if wanted != [str(peer) for peer in config.peers]:

@@ -25,22 +25,22 @@ class LoadErrors:
     """The errors from the last startup or reload.
 
     Attributes:
-        refused: Errors for keys that are not being served.
-        outdated: Errors for keys that are still being served with their previous settings.
+        of_unserved_keys: Errors for keys that are not being served.
+        of_new_settings: Errors for keys that are still being served with their previous settings.
     """
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self.refused: Mapping[KeyId, CmkmsError] = {}
-        self.outdated: Mapping[KeyId, CmkmsError] = {}
+        self.of_unserved_keys: Mapping[KeyId, CmkmsError] = {}
+        self.of_new_settings: Mapping[KeyId, CmkmsError] = {}
         self._retry_at: dict[KeyId, float] = {}
 
     def update(self, errors: Mapping[KeyId, CmkmsError], served: Container[KeyId]) -> None:
         """Replace the recorded errors, and log any new ones."""
         now = time.monotonic()
-        before = {**self.refused, **self.outdated}
-        self.refused = {key_id: error for key_id, error in errors.items() if key_id not in served}
-        self.outdated = {key_id: error for key_id, error in errors.items() if key_id in served}
+        before = {**self.of_unserved_keys, **self.of_new_settings}
+        self.of_unserved_keys = {key_id: error for key_id, error in errors.items() if key_id not in served}
+        self.of_new_settings = {key_id: error for key_id, error in errors.items() if key_id in served}
         scheduled = {key_id: retry_at for key_id, retry_at in self._retry_at.items() if retry_at > now}
         self._retry_at = {key_id: scheduled.get(key_id, now + RETRY_SECONDS) for key_id in errors}
         for key_id, error in errors.items():
@@ -58,7 +58,7 @@ class LoadErrors:
         self._retry_at[key_id] = math.inf
 
     def of_key(self, key_id: KeyId) -> CmkmsError | None:
-        return self.refused.get(key_id) or self.outdated.get(key_id)
+        return self.of_unserved_keys.get(key_id) or self.of_new_settings.get(key_id)
 
     def is_backing_off(self, key_id: KeyId) -> bool:
         """Return True if a key has failed, and it is too early to retry."""
@@ -70,8 +70,8 @@ class LoadErrors:
 
     def of_chain(self, chain: ChainId) -> Problem | None:
         """Return the reason, if any, why one of a chain's keys cannot be loaded. Keys awaiting a DKG are ignored."""
-        for key_id in keys_of(chain, self.refused):
-            error = self.refused[key_id]
+        for key_id in keys_of(chain, self.of_unserved_keys):
+            error = self.of_unserved_keys[key_id]
             if not isinstance(error, KeyNotGeneratedError):
                 return problem_of(error)
         return None

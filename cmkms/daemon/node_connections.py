@@ -22,16 +22,16 @@ class NodeConnections:
         address = config.http_addr
         if address.is_every_interface:
             address = HostPort(config.own_peer.addr.host, address.port)
-        self._page = "" if address.is_loopback else str(address)
+        self._status_page_address = "" if address.is_loopback else str(address)
         """The address of the status page, or empty if other hosts cannot reach it."""
 
     def count_served(self) -> int:
-        return len(self._served())
+        return len(self._served_connections())
 
     def relay_round_trips(self) -> list[float]:
-        return [connection.kernel_round_trip for connection in self._served() if connection.relay]
+        return [connection.kernel_round_trip for connection in self._served_connections() if connection.relay]
 
-    def _served(self) -> set[NodeConnection]:
+    def _served_connections(self) -> set[NodeConnection]:
         links = (link for nodes in self.by_chain.values() for link in nodes.links)
         return {link.connection for link in links if link.connection and link.is_served}
 
@@ -41,7 +41,7 @@ class NodeConnections:
 
     def node_info(self) -> NodeInfo:
         nodes = tuple(node for chain_id in self.by_chain for node in self.seen(chain_id))
-        return NodeInfo(nodes=nodes[:MAX_NODES], page=self._page, maintenance=self._history.maintenance)
+        return NodeInfo(nodes=nodes[:MAX_NODES], page=self._status_page_address, maintenance=self._history.maintenance)
 
     def membership_changed(self) -> None:
         for nodes in self.by_chain.values():

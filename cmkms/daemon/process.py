@@ -129,7 +129,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
             if lifecycle.exit_code or not lifecycle.is_restarting:
                 return lifecycle.exit_code
             suspend_watchdog()  # Loading the keys may wait for a key store.
-            never_signed |= live.generated
+            never_signed |= live.generated_keys
             for key_id in lifecycle.lost_guards.keys() & served.keys():
                 _give_up_guard(served[key_id], lifecycle.lost_guards[key_id], log)
     except RefusedError:
@@ -157,8 +157,8 @@ class _Daemon:
 
     def __init__(self, live: LiveConfig, keys: Keys, errors: ChainErrors, loader: KeyLoader, log: Log) -> None:
         """Wire up the components. `errors` holds the keys that failed to load; those that fail to open are added."""
-        config = live.started
-        self._live = live
+        config = live.at_start
+        self._live_config = live
         self._errors = errors
         self._log = log
         self._lifecycle = lifecycle = Lifecycle(log)
@@ -167,7 +167,7 @@ class _Daemon:
         metrics = Metrics(config.chain_ids)
         load_errors = LoadErrors(log)
         recent = RecentActivity(config.id, config.chain_ids, history.request, boottime)
-        links = SharedLinks(live.started.id, keys.identity, faults, live.chains_at)
+        links = SharedLinks(live.at_start.id, keys.identity, faults, live.chains_at)
         services = NodeServices(keys.identity, RequestLog(Log(), metrics), recent, log, faults, links)
         nodes = NodeConnections(config, history)
         key_writer = RotatedKeyWriter(live, load_errors, log, history, faults)
@@ -187,7 +187,9 @@ class _Daemon:
         self._replica, self._network = assembly
         require_a_chain(assembly.replica.keys, errors)
 
-        self._chains = chains = ServedChains(live, assembly, ports, nodes, load_errors, services, self._missed)
+        self._chains = chains = ServedChains(
+            live, assembly, ports, nodes, load_errors, services, self._record_missed_block
+        )
         self._reloader = reloader = Reloader(live, assembly.replica, chains, loader, load_errors, log)
         self._servers = servers = Servers(config, lifecycle, log)
         self._lookups = lookups = FailedLookups(self._host_names)
@@ -254,7 +256,7 @@ class _Daemon:
         keys = self._replica.keys
         self._log.info(
             "cmkms is up",
-            id=self._live.started.id,
+            id=self._live_config.at_start.id,
             version=__version__,
             http=self._servers.http_state,
             chains=", ".join(keys),
@@ -265,7 +267,7 @@ class _Daemon:
         if lifecycle.exit_code or not lifecycle.is_restarting:  # systemd kills a process that lingers after this.
             notify("STOPPING=1")
         await self._shut_down(tasks)
-        return _FinishedRun(lifecycle, self._live.current, {key_id: key.loaded for key_id, key in keys.items()})
+        return _FinishedRun(lifecycle, self._live_config.current, {key_id: key.loaded for key_id, key in keys.items()})
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
         self._log.info("stopping")
@@ -286,10 +288,10 @@ class _Daemon:
         replica = self._replica
         until = partial(wait_until, interval=_POLL_SECONDS)
         replica.stop_accepting()
-        await until(lambda: not replica.busy, FINISH_SECONDS)
+        await until(lambda: not replica.has_pending_requests, FINISH_SECONDS)
         if replica.resign():
             await until(self._has_other_leader, HAND_OVER_SECONDS)
-        await until(lambda: not any(key.signer.waiting for key in replica.keys.values()), FINISH_SECONDS)
+        await until(lambda: not any(key.signer.node_request_count for key in replica.keys.values()), FINISH_SECONDS)
 
     def _has_other_leader(self) -> bool:
         leader, _ = self._replica.others.leader()
@@ -300,13 +302,13 @@ class _Daemon:
             await asyncio.sleep(REMINDER_SECONDS)
             self._reporter.log_reminders()
 
-    def _missed(self, chain_id: ChainId, miss: MissRun) -> None:
+    def _record_missed_block(self, chain_id: ChainId, miss: MissRun) -> None:
         self._ports.metrics.missed_block(chain_id, miss.cause)
         self._history.missed(chain_id, miss)
 
     def _host_names(self) -> set[str]:
-        started = self._live.started
-        current = self._live.current
+        started = self._live_config.at_start
+        current = self._live_config.current
         hosts = {started.raft_addr.host, started.http_addr.host}
         hosts.update(peer.addr.host for peer in current.peers)
         for settings in current.chains:
@@ -322,5 +324,5 @@ class _Daemon:
         from cmkms.monitoring.http.server import HttpServer  # noqa: PLC0415
 
         ports = self._ports
-        address = self._live.started.http_addr
+        address = self._live_config.at_start.http_addr
         return HttpServer(create_app(self._reporter.status, ports.metrics, ports.recent, self._history, address))

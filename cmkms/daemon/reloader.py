@@ -53,9 +53,9 @@ class Reloader:
         self._chains = chains
         self._errors = errors
         self._log = log
-        self._error: CmkmsError | None = None
+        self._read_error: CmkmsError | None = None
         self._needs_restart = False
-        self._stale: dict[KeyId, ConsensusKey] = {}
+        self._keys_with_old_stores: dict[KeyId, ConsensusKey] = {}
         """The keys that were loaded with earlier key store settings, and keep them for as long as they work."""
 
     @property
@@ -64,17 +64,18 @@ class Reloader:
         problems: list[Problem] = []
         if self._needs_restart:
             problems.append(RestartNeeded())
-        if self._error is not None:
-            problems.append(ConfigUnreadable(problem_of(self._error)))
+        if self._read_error is not None:
+            problems.append(ConfigUnreadable(problem_of(self._read_error)))
         return problems
 
     async def run(self) -> None:
-        file = self._config.started.home.config_file
+        """Watch `config.toml`, and reload it whenever that is needed, until canceled."""
+        file = self._config.at_start.home.config_file
         wanted = self._config.reload_wanted
         repeats = RepeatFilter()
         last_version: object = None
         while True:
-            is_loading = bool(self._loader.pending) and self._error is None
+            is_loading = bool(self._loader.pending) and self._read_error is None
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_LOADING_SECONDS if is_loading else CONFIG_SECONDS):
                     await wanted.wait()
@@ -91,18 +92,18 @@ class Reloader:
             try:
                 config = await asyncio.to_thread(self._config.read)
             except CmkmsError as error:
-                self._error = error
+                self._read_error = error
                 if repeats.should_log(str(error), time.monotonic()):
                     self._log.error("config.toml is invalid; the previous settings remain in effect", reason=str(error))
                 continue
-            self._error = None
+            self._read_error = None
             await self._reload(config, is_new=is_new)
 
     def _has_keys_to_open(self) -> bool:
         """Return True if a retry is due, a load has finished, or a key fails that has newer settings to try."""
         if self._errors.is_retry_due or self._loader.has_finished_loads:
             return True
-        for key_id, key in self._stale.items():
+        for key_id, key in self._keys_with_old_stores.items():
             was_tried = key_id in self._loader.pending or self._errors.of_key(key_id) is not None
             if not was_tried and key_problem(key):
                 return True
@@ -110,28 +111,28 @@ class Reloader:
 
     async def _reload(self, config: NodeConfig, *, is_new: bool) -> None:
         """Apply `config`. `is_new` is False if this only retries or collects keys, with the file unchanged."""
-        plan = plan_reload(self._chains.running(self._config.removed, self._stale), config)
-        before = self._in_use()
-        self._config.removed.clear()
+        plan = plan_reload(self._chains.running(self._config.removed_chains, self._keys_with_old_stores), config)
+        before = self._settings_and_keys()
+        self._config.removed_chains.clear()
         if not plan.needs_restart:
             self._needs_restart = False
         elif is_new:
             self._needs_restart = True
             self._log.warning("config.toml has changes that require a restart; restart one replica at a time")
         if config.key_stores != plan.old.config.key_stores:
-            self._stale = {key_id: key for key_id, (_, key) in before.items()}
+            self._keys_with_old_stores = {key_id: key for key_id, (_, key) in before.items()}
         loads = await self._load(plan, retry_all=is_new)
         await self._chains.apply(plan, loads)
         # A key that has been loaded again is no longer stale.
-        self._stale = {
+        self._keys_with_old_stores = {
             key_id: open_key.consensus_key
             for key_id, open_key in self._keys.items()
-            if open_key.consensus_key is self._stale.get(key_id)
+            if open_key.consensus_key is self._keys_with_old_stores.get(key_id)
         }
-        if before != self._in_use():
+        if before != self._settings_and_keys():
             self._log.info("config.toml has changed", chains=", ".join(self._keys))
 
-    def _in_use(self) -> dict[KeyId, tuple[ChainConfig, ConsensusKey]]:
+    def _settings_and_keys(self) -> dict[KeyId, tuple[ChainConfig, ConsensusKey]]:
         return {key_id: (key.config, key.consensus_key) for key_id, key in self._keys.items()}
 
     async def _load(self, plan: ReloadPlan, *, retry_all: bool) -> dict[KeyId, Load]:

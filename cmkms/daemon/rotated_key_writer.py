@@ -55,7 +55,7 @@ class RotatedKeyWriter:
 
     @property
     def stored(self) -> Mapping[KeyId, RotatedKey]:
-        home = self._config.started.home
+        home = self._config.at_start.home
         if (version := file_version(home.rotated_keys_file)) != self._file_version:
             with suppress(ConfigError):  # The config reload reports this error.
                 self._stored = read_rotated_keys(home)
@@ -92,7 +92,7 @@ class RotatedKeyWriter:
         changes = {"is_discarded": True}
         if is_foreign:  # Never clear an earlier finding.
             changes["is_foreign"] = True
-        write = partial(update_rotated_key, self._config.started.home, key_id, **changes)
+        write = partial(update_rotated_key, self._config.at_start.home, key_id, **changes)
         self._start_write(key_id, f"the pending key is discarded: {reason}", write)
 
     def retire(self, loaded: LoadedKey, last_height: int, successor: KeyId) -> None:

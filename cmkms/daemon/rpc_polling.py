@@ -180,18 +180,18 @@ class _PolledNode:
         self._clock = clock
         self.name: Final = name
         self._node = node = NodeRpc(url, 2 * MAX_PAUSE_SECONDS)
-        self._persistent = NodeRpc(url, 2 * MAX_PAUSE_SECONDS, keep_alive=True)
+        self._keep_alive_node = NodeRpc(url, 2 * MAX_PAUSE_SECONDS, keep_alive=True)
         self._url = url
         self._addresses = addresses
         self._listener = listener
-        self.reader: Final = ValidatorReader(self._persistent, key_id, address)
+        self.reader: Final = ValidatorReader(self._keep_alive_node, key_id, address)
         self._observer = RpcObserver(node, key_id, address, addresses)
         self._loop = asyncio.get_running_loop()
-        self._height = 0
+        self._queried_height = 0
         """The height whose votes are wanted, or 0 if only the tip is."""
-        self._voted = 0
+        self._last_vote_height = 0
         """The height of our last vote, or 0 if it is unknown."""
-        self._wanted_at = -math.inf
+        self._query_requested_at = -math.inf
         self._recent_heights = deque[int](maxlen=_PROMPT_QUERIES)
         self.report: OnChain | None = None
         self.blocks: Mapping[int, Block] = {}
@@ -200,11 +200,11 @@ class _PolledNode:
         self.is_own = False
         """Whether the endpoint was last seen to lead only to the validator's own node. This is only for monitoring."""
         self._classify_at = self._recheck_at = 0.0
-        self._polls: set[Poll] = set()
+        self._requested_polls: set[Poll] = set()
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
         self._is_surveyed = False
-        self._poll_worker = _Worker(self._poll, self._persistent)
+        self._poll_worker = _Worker(self._poll, self._keep_alive_node)
         self._vote_worker = _Worker(self._observe, node)
         self.power: PowerReport | None = None
         self._power_height = 0
@@ -236,23 +236,23 @@ class _PolledNode:
     def ask(self, height: int) -> None:
         """Query the endpoint for the votes at `height`, or for its latest blocks if `height` is 0."""
         if height:
-            self._height = height
-            self._wanted_at = self._clock()
+            self._queried_height = height
+            self._query_requested_at = self._clock()
             self._vote_worker.wake()
         else:
             self.poll(Poll.THOROUGH)
 
     def poll(self, poll: Poll, voted: int = 0) -> None:
-        self._voted = voted
-        self._polls.add(poll)
+        self._last_vote_height = voted
+        self._requested_polls.add(poll)
         self._poll_worker.wake()
 
     def watch(self) -> None:
         """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
         interval = _THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _WATCH_SECONDS
-        if (now := self._clock()) >= self._wanted_at + interval:
-            self._height = 0
-            self._wanted_at = now
+        if (now := self._clock()) >= self._query_requested_at + interval:
+            self._queried_height = 0
+            self._query_requested_at = now
             self._vote_worker.wake()
 
     def query_power(self, height: int) -> None:
@@ -273,14 +273,15 @@ class _PolledNode:
             time.sleep(_PAUSE_SECONDS)
 
     def _poll(self) -> None:
+        """Wait until a poll is requested, run it and deliver the results. This runs on the poll thread."""
         self._poll_worker.wanted.wait()
         self._poll_worker.wanted.clear()
         poll = Poll(0)  # Merge the flags of all polls that were requested in the meantime.
-        while self._polls:
-            poll |= self._polls.pop()
+        while self._requested_polls:
+            poll |= self._requested_polls.pop()
         if self._poll_worker.is_stopped or not poll:
             return
-        report, precommits = self.reader.read(poll, self._voted)
+        report, precommits = self.reader.read(poll, self._last_vote_height)
         self.blocks, included = self.reader.read_blocks(report)
         self.report = report
         is_responding = report.is_behind or not report.trouble
@@ -304,7 +305,7 @@ class _PolledNode:
             self._observer.check_format()
 
     def _classify(self) -> None:
-        """Update `is_own` after a poll. The observer remembers every former sentry, but a restored replica will not."""
+        """Update `is_own`, which tells whether the endpoint leads only to the validator's own node."""
         if self.reader.node_address not in self._addresses:
             self.is_own = False
             self._classify_at = 0.0
@@ -312,6 +313,7 @@ class _PolledNode:
             self.is_own = True
         elif (now := time.monotonic()) >= self._classify_at:
             self._classify_at = now + IDLE_SECONDS
+            # The observer remembers every former sentry, but a restored replica would not, so we classify from scratch.
             backends = Backends(NodeRpc(self._url, patience=0), self._addresses)
             with suppress(RpcError):
                 backends.classify()
@@ -327,7 +329,7 @@ class _PolledNode:
         if self._vote_worker.is_stopped:
             return
         self._vote_worker.wanted.clear()
-        height = self._height
+        height = self._queried_height
         self._query(height)
         if height:
             self._pause_after_query(height)
@@ -342,6 +344,7 @@ class _PolledNode:
         time.sleep(self._backoff)
 
     def _query(self, height: int) -> None:
+        """Query the votes at `height`, or only the tip if it is 0, and deliver each observation as it arrives."""
         began = resumed = self._clock()
         observations = self._observer.show(height) if height else self._observer.show_tip()
         for observation in observations:

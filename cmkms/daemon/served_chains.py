@@ -171,7 +171,7 @@ class ServedChains:
     async def apply_peer_list(self) -> None:
         """Switch to the saved peer list. An active guard follows its roster instead, so its key keeps signing."""
         config = self._config.current
-        errors = ChainErrors({**self._errors.refused, **self._errors.outdated})
+        errors = ChainErrors({**self._errors.of_unserved_keys, **self._errors.of_new_settings})
         self._replica.set_peer_list(peer_list(config))
         for key in tuple(self._replica.keys.values()):
             key.loaded = with_peer_list(key.loaded, config)
@@ -179,7 +179,7 @@ class ServedChains:
                 await self._replace(key.loaded, errors)
         self._errors.update(errors, self._replica.keys)
         await self._network.set_peers(config.peers, config.removed, authorities_of(config, self._replica))
-        self._config.started = with_chains(config, self._config.started)
+        self._config.at_start = with_chains(config, self._config.at_start)
 
     async def apply(self, plan: ReloadPlan, loads: Mapping[KeyId, Load]) -> None:
         """Apply a reload plan. A key that is not among the finished `loads` stays as it is."""
@@ -281,7 +281,7 @@ class ServedChains:
         else:
             self._ports.metrics.begin_at_zero(chain_id)
             self._ports.recent.add_chain(chain_id)
-            never_signed = is_unused or key_id in self._config.generated
+            never_signed = is_unused or key_id in self._config.generated_keys
             versions = [loaded]
         for version in versions:
             with errors.catching(key_id):

@@ -40,12 +40,12 @@ class Servers:
         self.http_state = ""
         """The address of the HTTP server, for the log."""
         self._http_problem: Problem | None = None
-        self._follower: NameFollower | None = None
+        self._dns_follower: NameFollower | None = None
         self._control_problem: Problem | None = None
 
     @property
     def problems(self) -> list[Problem]:
-        rebind_problem = self._follower.problem if self._follower else None
+        rebind_problem = self._dns_follower.problem if self._dns_follower else None
         http_problem = NoStatusPage(str(rebind_problem)) if rebind_problem else self._http_problem
         return [problem for problem in (http_problem, self._control_problem) if problem]
 
@@ -62,9 +62,9 @@ class Servers:
             await self._serve_on(http, sock)
         finally:
             self._lifecycle.started.set()
-        self._follower = NameFollower(self._config.http_addr, partial(self._serve_on, http))
+        self._dns_follower = NameFollower(self._config.http_addr, partial(self._serve_on, http))
         try:
-            await self._follower.run(sock)
+            await self._dns_follower.run(sock)
         finally:
             await http.stop()
 

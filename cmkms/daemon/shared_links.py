@@ -66,7 +66,7 @@ class SharedLinks:
         self._faults = faults
         self._chains_at = chains_at
         self._links: dict[NodeLink, _SharedLink] = {}
-        self._down: set[str] = set()
+        self._down_addresses: set[str] = set()
 
     def find(self, address: ValidatorAddress) -> NodeLink | None:
         """Return the link to an address, if there is one. Links are not indexed by address, which can change."""
@@ -80,7 +80,7 @@ class SharedLinks:
         users.keys[user.chain_id] = user.keys
         context = self._context(address, users)
         if link is None:
-            link = NodeLink(address, context, self._down)
+            link = NodeLink(address, context, self._down_addresses)
             self._links[link] = _SharedLink(users, self._faults.start(user.chain_id, link.run))
         link.caller = context
         return link

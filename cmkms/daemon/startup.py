@@ -76,7 +76,9 @@ def _load_despite_outage(config: NodeConfig, loader: KeyLoader, former: Mapping[
     """
     while True:
         loads = loader.load_at_startup(config, former)
-        offline = {key_id: load.key for key_id, load in loads.items() if load.lacks_shares and _is_outage(load.key)}
+        offline = {
+            key_id: load.key for key_id, load in loads.items() if load.share_store_failed and _is_outage(load.key)
+        }
         if not offline or any(load.is_usable for load in loads.values()):
             return loads
         for key_id, error in offline.items():

@@ -71,7 +71,7 @@ class StatusReporter:
         return self._steady_periods.observe(self._snapshot())
 
     def _snapshot(self) -> NodeStatus:
-        config = self._config.started
+        config = self._config.at_start
         replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)
         problems = [*filter(None, (stall, *self._local_problems()))]
@@ -110,7 +110,7 @@ class StatusReporter:
             term=replica.leadership.term,
             lease=lease,
             handover=replica.placement.handover,
-            peers=tuple(map(self._by_chain, peers)),
+            peers=tuple(map(self._with_guards_by_chain, peers)),
             advice="" if stall else text_of(replica.latency_problem),  # A stall inflates every round trip.
         )
 
@@ -123,19 +123,19 @@ class StatusReporter:
                 log.warning("still waiting", chain=key.chain_id, code=health.code, waiting_for=why)
         if why := text_of(self._network.trouble):
             log.warning("the other replicas cannot connect to this one", reason=why)
-        for key_id, error in self._errors.refused.items():
+        for key_id, error in self._errors.of_unserved_keys.items():
             log.warning("still waiting", chain=self._shown_name(key_id), waiting_for=str(error))
 
     def _local_problems(self) -> list[Problem]:
         """Return the problems on this host, which the peers cannot see."""
         listen_problem = self._network.trouble
         return [
-            *([Unreachable(self._config.started.id, listen_problem)] if listen_problem else []),
+            *([Unreachable(self._config.at_start.id, listen_problem)] if listen_problem else []),
             *self._machine_problems(),
-            *filter(None, (nodes.why_no_noise for nodes in self._nodes.values())),
-            *filter(None, (nodes.why_former for nodes in self._nodes.values())),
-            *(ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in self._errors.outdated),
-            *(SettingsNotApplied(key_id, problem_of(error)) for key_id, error in self._errors.outdated.items()),
+            *filter(None, (nodes.noise_problem for nodes in self._nodes.values())),
+            *filter(None, (nodes.replaced_nodes_warning for nodes in self._nodes.values())),
+            *(ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in self._errors.of_new_settings),
+            *(SettingsNotApplied(key_id, problem_of(error)) for key_id, error in self._errors.of_new_settings.items()),
             *self._faults.problems,
         ]
 
@@ -151,7 +151,9 @@ class StatusReporter:
     def _chain_statuses(self) -> tuple[ChainStatus, ...]:
         """Return the status of every chain in configuration order, followed by any misconfigured chains."""
         shown: dict[str, ChainStatus] = {key.chain_id: self._status_or_error(key) for key in self._chains.in_use}
-        refused = [(key_id, error) for key_id, error in self._errors.refused.items() if chain_of(key_id) not in shown]
+        refused = [
+            (key_id, error) for key_id, error in self._errors.of_unserved_keys.items() if chain_of(key_id) not in shown
+        ]
         shown |= {self._shown_name(key_id): self._error_status(key_id, error) for key_id, error in refused}
         order = dict.fromkeys([*self._config.current.chain_ids, *shown])
         return tuple(shown[name] for name in order if name in shown)
@@ -163,7 +165,7 @@ class StatusReporter:
             return self._error_status(key_id_of(key.chain_id, 1), self._faults.report(key.chain_id, error))
 
     def _error_status(self, key_id: KeyId, error: CmkmsError) -> ChainStatus:
-        guard = OwnGuardStatus("refused", str(self._config.started.home.guard_file(key_id)))
+        guard = OwnGuardStatus("refused", str(self._config.at_start.home.guard_file(key_id)))
         status = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard)
         problem = problem_of(error)
         return replace(status, waiting_for=str(error), diagnosis=problem.diagnosis, instruction=problem.instruction)
@@ -200,20 +202,20 @@ class StatusReporter:
     def _why_unloaded(self, in_use: OpenKey, keys: ValidatorKeys) -> Problem | None:
         """Return why the key with which the validator signs is not open on this replica, or None if it is."""
         rotation = self._replica.key_rotation
-        if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing(keys)):
+        if any(report.state is KeyState.SIGNING for report in rotation.exchange.missing_keys(keys)):
             return missing_key(rotation, keys) or Starting()
         if keys.states[in_use.key_id] is not KeyState.SIGNING:
             return self._errors.of_chain(in_use.chain_id) or Starting()
         return None
 
-    def _by_chain(self, peer: PeerStatus) -> PeerStatus:
+    def _with_guards_by_chain(self, peer: PeerStatus) -> PeerStatus:
         """Return a peer's status with only the current key's guard for each chain.
 
         The name of a chain that is not configured here is untrusted input from the peer, so it is quoted.
         """
         current = {key.key_id: key.chain_id for key in self._chains.in_use}
         served_chains = {*current.values()}
-        unopened = {key_id: self._shown_name(key_id) for key_id in self._errors.refused}
+        unopened = {key_id: self._shown_name(key_id) for key_id in self._errors.of_unserved_keys}
         guards = []
         for guard in peer.guards:
             key_id = KeyId(guard.chain_id)

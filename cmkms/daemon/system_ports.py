@@ -49,13 +49,13 @@ class Schedule:
 
     def start(self) -> None:
         for number in range(len(self._jobs)):
-            self._arm(number)
+            self._start_timer(number)
 
     def stop(self) -> None:
         for timer in self._timers.values():
             timer.cancel()
 
-    def _arm(self, number: int) -> None:
+    def _start_timer(self, number: int) -> None:
         seconds, _ = self._jobs[number]
         delay = until_next(seconds, self._loop.time())
         self._timers[number] = self._loop.call_later(delay, self._run, number)
@@ -63,7 +63,7 @@ class Schedule:
     def _run(self, number: int) -> None:
         _, job = self._jobs[number]
         job()
-        self._arm(number)
+        self._start_timer(number)
 
 
 class ProcessSupervisor:
@@ -77,7 +77,7 @@ class ProcessSupervisor:
 
     def key_generated(self, key_id: KeyId, *, is_new: bool) -> None:
         if is_new and number_of(key_id) == 1:  # A rotation activates its key only after asking the chain about it.
-            self._config.generated.add(key_id)
+            self._config.generated_keys.add(key_id)
         self._config.reload_wanted.set()
 
     def key_split(self) -> None:
@@ -104,7 +104,7 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
 ) -> Ports:
     """Return the ports for a replica that runs on the current event loop."""
     loop = asyncio.get_running_loop()
-    config = live.started
+    config = live.at_start
     log = services.log
     addresses: dict[ChainId, set[str]] = {}
 

@@ -83,7 +83,7 @@ class HistoryWriter:
             for blocks in self._recent.blocks.values():
                 blocks.note_maintenance()
         chains = [(key.on_chain.penalties, key.is_served) for key in replica.keys.values()]
-        changes = replica.changes, chains
+        changes = replica.change_count, chains
         if changes != self._recorded or not history.is_written or now >= self._steady_until:
             status = self._status()
             self._recorded = changes

@@ -21,7 +21,7 @@ def why_held(key: OpenKey, pending: PendingRequest, failed_disks: Container[str]
     """Return why a request is still pending. `failed_disks` names the replicas on which a guard's write has failed."""
     view = key.situation
     vote = pending.vote  # None unless this replica leads, and has asked the guards.
-    if stopped := key.custody.problem or key.rivals.why_stopped:
+    if stopped := key.custody.problem or key.conflicting_cluster.blocking_conflict:
         return Stall(Stage.CUSTODY, stopped.diagnosis)
     if key.on_chain.is_confirming:
         return Stall(Stage.CUSTODY, "another signer may be using this key")
@@ -67,7 +67,7 @@ def _held_by_guards(key: OpenKey) -> Stall | None:
     if quorum is None or not quorum.is_held:
         return None
     holding = quorum.not_ready
-    if (silent := key.skipped_heights.waiting) is not None:
+    if (silent := key.skipped_heights.silent_sentries_problem) is not None:
         return Stall(Stage.VERIFICATION, f"the guards were waiting for {', '.join(silent.nodes)}")
     first_reason = next(iter(holding.values()))
     guards = f"{', '.join(sorted(holding))} {first_reason}"

@@ -24,7 +24,7 @@ class PeriodicWork:
         self._ports = ports
         self._heartbeats = 0
         self._changes_at_placement = 0
-        """The value of `Replica.changes` when the leader's placement was last checked."""
+        """The value of `Replica.change_count` when the leader's placement was last checked."""
         self._unjoined: set[KeyId] = set()
         """The keys that are inactive here, and that the peers sign without this replica."""
 
@@ -71,15 +71,15 @@ class PeriodicWork:
             replica.broadcast.repeat_activations()  # A peer ignores them until it has opened the key.
         if self._is_turn():
             replica.key_rotation.run_periodic()
-        if self._is_turn(seconds=slowdown) or replica.key_rotation.unconfirmed:
+        if self._is_turn(seconds=slowdown) or replica.key_rotation.unconfirmed_chains:
             replica.key_rotation.confirm_keys()
         if self._is_turn() or have_nodes_changed:
             replica.broadcast.send_node_info()
         self._step_sharings()
         if stepped:
             replica.reevaluate(stepped)
-        if self._is_turn() or replica.changes != self._changes_at_placement:
-            self._changes_at_placement = replica.changes
+        if self._is_turn() or replica.change_count != self._changes_at_placement:
+            self._changes_at_placement = replica.change_count
             replica.placement.update_successor()
         leader, _ = replica.others.leader()
         self._ports.metrics.leader(leader)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec import Struct
 
@@ -35,6 +35,9 @@ from cmkms.replica.home.key_loading import LoadedKey
 
 if TYPE_CHECKING:
     from cmkms.monitoring.metrics import Metrics
+
+LATEST_BLOCKS: Final = 0
+"""The height that makes `RpcNodes.ask` query the latest blocks instead of the votes."""
 
 NewKeyMaterial = WholeKey | KeyInShares | KeyInStore | None
 """A whole key, the public key of one that exists as shares or in a signing store, or None if it still needs a DKG."""

@@ -68,7 +68,7 @@ class Forwarder:
         self._routing = routing
         self._signatures = signatures
         self._arbiter = arbiter
-        self._rpc = first_rpc
+        self._last_request_id = first_rpc
         self._sent: dict[int, tuple[PendingRequest, str]] = {}
         self._relayed: dict[int, _RelayedRequest] = {}
         self._on_result = on_result
@@ -77,15 +77,15 @@ class Forwarder:
 
     def send(self, pending: PendingRequest, route: ViaPeer) -> bool:
         """Send a request to the leader. Return False if the first hop is not connected."""
-        self._rpc += 1
+        self._last_request_id += 1
         hops = 1 if route.member == route.leader else MAX_HOPS
         request = encode_request(pending.request)
         budget_ms = round(SERVED_SECONDS * 1000)
-        forward = Forward(self._rpc, self._key_id, route.leader, hops, budget_ms, request)
+        forward = Forward(self._last_request_id, self._key_id, route.leader, hops, budget_ms, request)
         if not self._transmit(route.member, forward, pending.node_id):
             return False
-        pending.rpcs.append(self._rpc)
-        self._sent[self._rpc] = pending, route.member
+        pending.forward_ids.append(self._last_request_id)
+        self._sent[self._last_request_id] = pending, route.member
         return True
 
     def _transmit(self, member: str, forward: Forward, node_id: str | None) -> bool:
@@ -111,9 +111,9 @@ class Forwarder:
 
     def forget(self, pending: PendingRequest) -> None:
         """Stop waiting for responses to this request."""
-        for rpc in pending.rpcs:
+        for rpc in pending.forward_ids:
             self._sent.pop(rpc, None)
-        pending.rpcs.clear()
+        pending.forward_ids.clear()
         pending.route = None
 
     def mark_lost(self, pending: PendingRequest) -> None:
@@ -122,7 +122,7 @@ class Forwarder:
             self._on_result("lost")
             self.forget(pending)
 
-    def take(self, member: str, forwarded: Forwarded) -> tuple[PendingRequest, Answer] | None:
+    def handle_response(self, member: str, forwarded: Forwarded) -> tuple[PendingRequest, Answer] | None:
         """Handle a response. If it completes a local request, return that request and its answer."""
         relayed = self._relayed.get(forwarded.rpc)
         if relayed is not None and relayed.target == member:
@@ -132,19 +132,21 @@ class Forwarder:
         pending, sent_to = self._sent.get(forwarded.rpc, (None, ""))
         if pending is None or sent_to != member:
             return None
-        result, answer = self._read(pending, forwarded.answer)
+        result, answer = self._evaluate_response(pending, forwarded.answer)
         self._on_result(result)
         if answer is not None:
             return pending, answer
         if pending.route is not None and member != pending.route.member:
             # The detour failed, but the direct route may still work.
-            pending.rpcs.remove(forwarded.rpc)
+            pending.forward_ids.remove(forwarded.rpc)
             del self._sent[forwarded.rpc]
         else:
             self.forget(pending)
         return None
 
-    def _read(self, pending: PendingRequest, answer: Answer | NotLeader) -> tuple[ForwardResult, Answer | None]:
+    def _evaluate_response(
+        self, pending: PendingRequest, answer: Answer | NotLeader
+    ) -> tuple[ForwardResult, Answer | None]:
         """Return the result for metrics and the answer for the node, if any."""
         match answer:
             case NotLeader():
@@ -186,14 +188,16 @@ class Forwarder:
         """Relay a request to the leader for a replica that cannot reach it. Return False if that is not possible."""
         if forward.hops <= 1 or not self._routing.routes.reaches(forward.target):
             return False
-        self._rpc += 1
-        last_hop = Forward(self._rpc, forward.chain_id, forward.target, 1, forward.budget_ms, forward.request)
+        self._last_request_id += 1
+        last_hop = Forward(
+            self._last_request_id, forward.chain_id, forward.target, 1, forward.budget_ms, forward.request
+        )
         if not self._transmit(forward.target, last_hop, node_id_of(forward)):
             return False
         from_member = [rpc for rpc, relayed in self._relayed.items() if relayed.replica == member]
         if len(from_member) >= MAX_SERVED:
             del self._relayed[from_member[0]]  # the oldest
-        self._relayed[self._rpc] = _RelayedRequest(member, forward.rpc, forward.target)
+        self._relayed[self._last_request_id] = _RelayedRequest(member, forward.rpc, forward.target)
         return True
 
     def reply(self, member: str, rpc: int, answer: Answer | NotLeader) -> None:

@@ -55,7 +55,7 @@ class Signatures:
             return b""
         return last.signature or b""
 
-    def same_vote(self, hrs: HRS, sign_bytes: bytes) -> bytes:
+    def signed_variant(self, hrs: HRS, sign_bytes: bytes) -> bytes:
         """Return the sign-bytes of this vote if it was already signed with another timestamp, or empty bytes.
 
         A restarted node requests the vote again with a new timestamp, and a sole validator cannot proceed without it.
@@ -67,7 +67,7 @@ class Signatures:
             return b""
         return last.sign_bytes if differ_only_in_timestamp(last.sign_bytes, sign_bytes) else b""
 
-    def is_past(self, hrs: HRS) -> bool:
+    def has_signed_above(self, hrs: HRS) -> bool:
         """Return True if this key has signed above `hrs`, so that a majority of guards would refuse it."""
         last = self.last
         if last is None or last.signature is None:
@@ -75,7 +75,7 @@ class Signatures:
         # A signature under another roster proves nothing, because the watermark may have been reset since.
         return last.roster_number == self.roster_number and last.hrs > hrs
 
-    def against(self, hrs: HRS, sign_bytes: bytes) -> TimestampDiffers | Conflict | None:
+    def conflict_with(self, hrs: HRS, sign_bytes: bytes) -> TimestampDiffers | Conflict | None:
         """Return the bytes already signed at `hrs` if they differ from `sign_bytes`. This overrides any guard majority.
 
         Some guards may have a stale vote from before the key moved to another signer, while others are disconnected.

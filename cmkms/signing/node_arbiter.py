@@ -60,10 +60,10 @@ class VotingPower(Protocol):
     """Tells whether the key has a third of the voting power or more, so that refusing a vote would halt the chain."""
 
     @property
-    def is_needed(self) -> bool | None:
+    def chain_needs_key(self) -> bool | None:
         """The latest result, or None if the power is unknown."""
 
-    def request_need(self, height: int) -> Need:
+    def check_key_needed(self, height: int) -> Need:
         """Return what is known about this very height, and query the endpoints if that is `PENDING`."""
 
 
@@ -99,15 +99,16 @@ class NodeArbiter:
 
     def _start_term(self, term: int | None) -> None:
         self._term: int | None = term
-        self._last: _Issued | None = None
+        self._last_issued: _Issued | None = None
         self._lock: _Issued | None = None
         """The latest precommit for a block."""
-        self._early: frozenset[_NodeId] = frozenset()
+        self._early_nil_voters: frozenset[_NodeId] = frozenset()
         """The nodes whose next nil vote must wait."""
-        self._obtained: dict[_NodeId, HRS] = {}
+        self._last_hrs_by_node: dict[_NodeId, HRS] = {}
         """The HRS of each node's latest signature."""
 
     def is_one_of_several(self, node_id: str | None) -> bool:
+        """Return True if the validator has several nodes with known IDs, and this is one of them."""
         ids = {*self._node_ids()}
         return len(ids) > 1 and node_id in ids
 
@@ -117,14 +118,14 @@ class NodeArbiter:
         """Rule on a request for a new signature. `undecided` holds the votes that are already with the guards."""
         if not self.is_one_of_several(pending.node_id):
             return Ruling.PROCEED
-        if self._signatures.is_past(pending.hrs):
+        if self._signatures.has_signed_above(pending.hrs):
             return Ruling.PROCEED  # The guards will refuse it.
         may_wait = waited < WAIT_SECONDS
         if pending.block_id.is_nil:
-            return Ruling.WAIT if may_wait and pending.node_id in self._early else Ruling.PROCEED
-        if not any(self._breaks(lock, pending) for lock in self._locks(undecided)):
+            return Ruling.WAIT if may_wait and pending.node_id in self._early_nil_voters else Ruling.PROCEED
+        if not any(self._breaks_lock(lock, pending) for lock in self._locks(undecided)):
             return Ruling.PROCEED
-        need = self._power.request_need(pending.hrs.height)
+        need = self._power.check_key_needed(pending.hrs.height)
         if need is Need.RULED_OUT:
             return Ruling.REFUSE
         return Ruling.WAIT if may_wait and need is Need.PENDING else Ruling.PROCEED
@@ -134,7 +135,7 @@ class NodeArbiter:
         is_later_prevote = pending.hrs.step is Step.PREVOTE and pending.hrs.round > 0
         if not is_later_prevote or pending.block_id.is_nil:
             return False
-        return self.is_one_of_several(pending.node_id) and self._power.is_needed is False
+        return self.is_one_of_several(pending.node_id) and self._power.chain_needs_key is False
 
     def _locks(self, undecided: Iterable[PendingVote]) -> Iterator[_Issued]:
         """Yield the lock, and any precommit that is about to become one, as while a key store is signing it."""
@@ -145,7 +146,7 @@ class NodeArbiter:
             if upcoming.is_lock:
                 yield upcoming
 
-    def _breaks(self, lock: _Issued, pending: PendingRequest) -> bool:
+    def _breaks_lock(self, lock: _Issued, pending: PendingRequest) -> bool:
         """Return True if this is a later prevote for another block, from a node that is known not to hold `lock`."""
         hrs = pending.hrs
         is_later_prevote = hrs.step is Step.PREVOTE and hrs.height == lock.hrs.height and hrs.round > lock.hrs.round
@@ -167,15 +168,15 @@ class NodeArbiter:
             return
         issued = self._issued_to(requests)
         # Drop the nodes that are no longer listed, because a peer can keep listing new ones.
-        self._obtained = {node_id: hrs for node_id, hrs in self._obtained.items() if node_id in ids}
-        self._obtained |= dict.fromkeys(issued.nodes, issued.hrs)
+        self._last_hrs_by_node = {node_id: hrs for node_id, hrs in self._last_hrs_by_node.items() if node_id in ids}
+        self._last_hrs_by_node |= dict.fromkeys(issued.nodes, issued.hrs)
         if issued.block_id.is_nil:
-            self._early -= issued.nodes  # No node had a better vote.
-        if self._last is not None and self._last.hrs == issued.hrs:
-            issued = replace(issued, nodes=issued.nodes | self._last.nodes)
+            self._early_nil_voters -= issued.nodes  # No node had a better vote.
+        if self._last_issued is not None and self._last_issued.hrs == issued.hrs:
+            issued = replace(issued, nodes=issued.nodes | self._last_issued.nodes)
         elif not is_new:
             return  # An earlier leader issued it, to nodes that we do not know.
-        self._last = issued
+        self._last_issued = issued
         if issued.is_lock:
             self._lock = issued
 
@@ -183,20 +184,21 @@ class NodeArbiter:
         """Note whether an early nil vote caused a refusal. Return the refusal, relabeled if another node came first."""
         if rejected.because not in _LOST_RACE or not self._has_lost_race(pending):
             return rejected
-        if self._last is not None and self._last.is_nil_instead_of(pending):
-            self._early = self._last.nodes
+        if self._last_issued is not None and self._last_issued.is_nil_instead_of(pending):
+            self._early_nil_voters = self._last_issued.nodes
         reason = f"another of the validator's nodes came first ({rejected.description})"
         return Rejected(RejectedBecause.OTHER_NODE, reason)
 
     def _has_lost_race(self, pending: PendingRequest) -> bool:
-        """Return False if the node contradicts itself, or is far behind the key and no other node accounts for that."""
+        """Return True if a refusal is explained by another node having obtained this vote, or a later one, first."""
         hrs = pending.hrs
-        if not self.is_one_of_several(pending.node_id) or self._obtained.get(pending.node_id, NEVER) >= hrs:
+        if not self.is_one_of_several(pending.node_id) or self._last_hrs_by_node.get(pending.node_id, NEVER) >= hrs:
             return False
-        # The winner is unknown if an earlier leader served it, or if its vote is still being signed.
+        # We do not know the winner if an earlier leader served it or its vote is still being signed, so a request
+        # within one height of the last signature also counts.
         last = self._signatures.last
         is_current = last is not None and abs(last.hrs.height - hrs.height) <= 1
-        return is_current or max(self._obtained.values(), default=NEVER) >= hrs
+        return is_current or max(self._last_hrs_by_node.values(), default=NEVER) >= hrs
 
     def _issued_to(self, requests: Sequence[PendingRequest]) -> _Issued:
         ids = self._node_ids()

@@ -48,24 +48,24 @@ def _no_redirect() -> None:
 
 @dataclass(eq=False, slots=True)
 class PendingRequest:
-    """A sign request awaiting its answer, from either a local node or the peer named in `replica`.
+    """A sign request awaiting its answer, from either a local node or the peer named in `forwarded_by`.
 
     `answer` is called at most once. `redirect` tells the node or peer to try another replica. A request is waiting for
     one of four things: a `vote` that is decided locally, a response along a `route` to the leader (with the request
-    IDs in `rpcs`), a route to become available, or the arbiter's ruling. `ticks` counts how long it has waited.
+    IDs in `forward_ids`), a route to become available, or the arbiter's ruling. `ticks` counts how long it has waited.
     """
 
     request: SignRequest
     answer: Callable[[Answer], None]
     redirect: Callable[[], None] = _no_redirect
-    replica: str = ""
+    forwarded_by: str = ""
     node_id: str | None = None
     """The lasting ID of the node or its relay, or None if it has none."""
     hrs: HRS = field(init=False)
     sign_bytes: bytes = field(init=False)
     vote: PendingVote | None = None
     route: ViaPeer | None = None
-    rpcs: list[int] = field(default_factory=list)
+    forward_ids: list[int] = field(default_factory=list)
     ticks: int = 0
     stage: Stage | None = None
     """What it has been waiting for since the monotonic time `stage_since`. Only monitoring uses this."""
@@ -84,30 +84,30 @@ class PendingRequest:
 class PendingVote:
     """The request to the guards for one HRS, and the responses that `MajorityQuorum` has counted.
 
-    `decided` is called once with the result.
+    `on_decided` is called once with the result.
     """
 
     hrs: HRS
-    asked: bytes
-    decided: Callable[[PendingVote, QuorumResult], None]
+    requested_bytes: bytes
+    on_decided: Callable[[PendingVote, QuorumResult], None]
     waiting: list[PendingRequest] = field(default_factory=list)
     conflicting_requests: list[PendingRequest] = field(default_factory=list)
     """Requests for a different vote at the same HRS. They are tried once this vote is decided."""
     sign_bytes: bytes = field(init=False)
-    """The bytes that the guards are asked to accept: `asked`, or a variant that a guard has already accepted."""
-    question: Accept | None = None
+    """The bytes that the guards are asked to accept: the requested ones, or a variant that a guard already has."""
+    accept_request: Accept | None = None
     """The in-flight request to the guards, or None."""
     digest: bytes = b""
     asked_at: float = 0.0
-    begun: bool = False
+    is_proposed: bool = False
     accepted: dict[str, Answered] = field(default_factory=dict)
     other_variants: dict[str, bytes] = field(default_factory=dict)
     """The members that have accepted a variant with a different timestamp."""
-    against: dict[str, Decision] = field(default_factory=dict)
+    final_refusals: dict[str, Decision] = field(default_factory=dict)
     """The members that will never accept any variant, with their decisions."""
 
     def __post_init__(self) -> None:
-        self.sign_bytes = self.asked
+        self.sign_bytes = self.requested_bytes
 
     @property
     def may_differ_in_timestamp(self) -> bool:
@@ -119,11 +119,11 @@ class PendingVote:
 
     def is_answered_by(self, sign_bytes: bytes | None) -> bool:
         """Return True if a signature over these bytes would answer the waiting requests."""
-        if sign_bytes == self.asked:
+        if sign_bytes == self.requested_bytes:
             return True
         if not self.may_differ_in_timestamp or sign_bytes is None:
             return False
-        return differ_only_in_timestamp(sign_bytes, self.asked)
+        return differ_only_in_timestamp(sign_bytes, self.requested_bytes)
 
     def remove(self, pending: PendingRequest) -> None:
         """Detach a request that is waiting for this vote or conflicts with it."""
@@ -135,15 +135,15 @@ class PendingVote:
         """Discard a member's response."""
         self.accepted.pop(member, None)
         self.other_variants.pop(member, None)
-        self.against.pop(member, None)
+        self.final_refusals.pop(member, None)
 
     def reopen(self) -> None:
         """Discard all responses. The guards will respond again."""
-        self.begun = False
-        self.sign_bytes = self.asked
+        self.is_proposed = False
+        self.sign_bytes = self.requested_bytes
         self.accepted.clear()
         self.other_variants.clear()
-        self.against.clear()
+        self.final_refusals.clear()
 
     def is_blocked(self, reported: Mapping[str, Peeked], missing: Iterable[str], max_missing: int, quorum: int) -> bool:
         """Return True if this vote would need unresponsive guards to outvote those that have a conflicting one.
@@ -168,16 +168,16 @@ class PendingVote:
         """Return the `preferred` variant among the accepted ones that can still reach a majority, if any."""
         if not self.may_differ_in_timestamp:
             return None
-        silent = members - len(self.accepted) - len(self.other_variants) - len(self.against)
+        silent = members - len(self.accepted) - len(self.other_variants) - len(self.final_refusals)
         counts = Counter(self.other_variants.values())
         winnable = [stored for stored in self.other_variants.values() if counts[stored] + silent >= quorum]
         return preferred(winnable) if winnable else None
 
     @property
-    def skipped(self) -> Blocked | None:
+    def skip_decision(self) -> Blocked | None:
         """The decision of a guard that is skipping this height, if there is one."""
         whole_height = Blocked(end_of(self.hrs.height))
-        if whole_height in self.against.values() and whole_height.hrs != self.hrs:
+        if whole_height in self.final_refusals.values() and whole_height.hrs != self.hrs:
             return whole_height
         return None
 
@@ -196,10 +196,10 @@ class PendingVote:
         A skipped height takes precedence, because a vote that other guards accepted at that height was not necessarily
         signed.
         """
-        if (skipped := self.skipped) is not None:
+        if (skipped := self.skip_decision) is not None:
             return skipped
         for kind in (Conflict, Blocked, Regression, Refused):
-            for decision in self.against.values():
+            for decision in self.final_refusals.values():
                 if isinstance(decision, kind):
                     return decision
         if not self.may_differ_in_timestamp:

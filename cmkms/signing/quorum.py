@@ -45,7 +45,7 @@ class MajorityQuorum:
     def __init__(  # noqa: PLR0913 - the last three are only for observability
         self,
         me: str,
-        guards: Roster,
+        roster: Roster,
         ask: Callable[[str, Accept | Peek], object],
         timer: Timer,
         *,
@@ -61,23 +61,23 @@ class MajorityQuorum:
         safety.
         """
         self._me = me
-        self._roster = guards
-        self._key_id = guards.chain_id
-        self._key_hash = guards.key_hash
-        self._roster_id = guards.id
-        self._members = {member.id: member for member in guards.members}
-        self._quorum = guards.needed
+        self._roster = roster
+        self._key_id = roster.chain_id
+        self._key_hash = roster.key_hash
+        self._roster_id = roster.id
+        self._members = {member.id: member for member in roster.members}
+        self._quorum_size = roster.needed
         self._order = self._in_order(sorted(self._members))
-        self._max_missing = len(self._members) - self._quorum
+        self._max_missing = len(self._members) - self._quorum_size
         self._send = ask
         self._timer = timer
-        self._rpc = first_rpc
+        self._last_request_id = first_rpc
         self.term: int | None = None
         """The term in which this replica is the leader, or None."""
-        self._peeked: dict[str, Peeked] = {}
-        self._peeks: dict[int, str] = {}
+        self._watermarks: dict[str, Peeked] = {}
+        self._pending_peeks: dict[int, str] = {}
         self._votes: dict[HRS, PendingVote] = {}
-        self._by_rpc: dict[int, PendingVote] = {}
+        self._votes_by_request_id: dict[int, PendingVote] = {}
         self._disconnected: set[str] = {member for member in self._members if member != me}
         self._refusals: dict[str, str] = {}
         self._not_ready: dict[str, str] = {}
@@ -93,7 +93,7 @@ class MajorityQuorum:
         """Order the local guard after the remote guards needed for a majority, so that their writes overlap."""
         others = [member for member in members if member != self._me]
         local = [self._me] if self._me in self._members else []
-        return [*others[: self._quorum - 1], *local, *others[self._quorum - 1 :]]
+        return [*others[: self._quorum_size - 1], *local, *others[self._quorum_size - 1 :]]
 
     # ------------------------------------------------------------------------------------------ called on lease changes
 
@@ -117,7 +117,7 @@ class MajorityQuorum:
     # --------------------------------------------------------------------------------------------- called by the signer
 
     def propose(self, vote: PendingVote) -> None:
-        """Ask the guards to accept a vote. Its `decided` callback gets the result, possibly before this returns.
+        """Ask the guards to accept a vote. Its `on_decided` callback gets the result, possibly before this returns.
 
         The result may be for a variant with a different timestamp that a guard had already accepted.
         """
@@ -132,7 +132,7 @@ class MajorityQuorum:
         vote = self._votes.get(hrs)
         if vote is not None:
             self._close(vote)
-            if vote.begun:
+            if vote.is_proposed:
                 self.refresh_watermarks()
 
     @property
@@ -147,7 +147,7 @@ class MajorityQuorum:
         if len(problems) <= self._max_missing:
             return None
         unavailable = tuple(GuardUnavailable(member, reason) for member, reason in sorted(problems.items()))
-        return TooFewGuards(self._quorum, len(self._members), unavailable)
+        return TooFewGuards(self._quorum_size, len(self._members), unavailable)
 
     @property
     def not_ready(self) -> dict[str, str]:
@@ -176,10 +176,10 @@ class MajorityQuorum:
         if self.term is None:
             return
         self._start_all()
-        if member not in self._peeked:
+        if member not in self._watermarks:
             self._peek((member,))
         for vote in tuple(self._votes.values()):
-            if vote.begun and member not in vote.accepted and member not in vote.against:
+            if vote.is_proposed and member not in vote.accepted and member not in vote.final_refusals:
                 self._ask(vote, member)
 
     def peer_down(self, member: str) -> None:
@@ -190,7 +190,7 @@ class MajorityQuorum:
 
     def distrust(self, member: str) -> None:
         """Discard the responses of a guard that was rolled back."""
-        self._peeked.pop(member, None)
+        self._watermarks.pop(member, None)
         self._refusals[member] = "was rolled back"
         for vote in self._votes.values():
             vote.forget(member)
@@ -212,60 +212,61 @@ class MajorityQuorum:
 
     def refresh_watermarks(self) -> None:
         """Reread all guards' watermarks before proposing anything else."""
-        self._peeked.clear()
-        self._peeks.clear()
+        self._watermarks.clear()
+        self._pending_peeks.clear()
         self._peek(self._order)
 
     def _peek(self, members: Iterable[str]) -> None:
         if self.term is None:
             return
         for member in members:
-            rpc = self._next_rpc()
-            self._peeks[rpc] = member
-            self._send(member, Peek(rpc, self.term, self._key_id))
+            request_id = self._next_request_id()
+            self._pending_peeks[request_id] = member
+            self._send(member, Peek(request_id, self.term, self._key_id))
         self._ask_again_later()
 
     def _handle_peek(self, member: str, peeked: Peeked) -> None:
-        if self._peeks.pop(peeked.rpc, None) != member or peeked.term != self.term:
+        if self._pending_peeks.pop(peeked.rpc, None) != member or peeked.term != self.term:
             return
         if not peeked.usable or peeked.roster_id != self._roster_id:
             self._refusals[member] = "is not active in this membership"
         else:
             self._refusals.pop(member, None)
-            self._peeked[member] = peeked
+            self._watermarks[member] = peeked
         self._start_all()
 
     @property
-    def ready(self) -> bool:
+    def has_enough_watermarks(self) -> bool:
         """Whether a majority has reported its watermarks in this term, including the local guard if it is usable.
 
         A replica that is not in the roster needs only the members.
         """
-        if self.term is None or len(self._peeked) < self._quorum:
+        if self.term is None or len(self._watermarks) < self._quorum_size:
             return False
         if self._me not in self._members:
             return True
-        return self._me in self._peeked or self._me in self._refusals
+        return self._me in self._watermarks or self._me in self._refusals
 
     # ------------------------------------------------------------------------------------------------------- candidates
 
     def _start_all(self) -> None:
-        if self.ready:
+        if self.has_enough_watermarks:
             for vote in tuple(self._votes.values()):
-                if not vote.begun:
+                if not vote.is_proposed:
                     self._start(vote)
 
     def _start(self, vote: PendingVote) -> None:
-        if not self.ready or len(self._disconnected) > self._max_missing:
-            # A vote that only the local guard accepted could block this HRS for the next leader.
+        """Send a vote to the guards, unless it has to wait for their watermarks or for a conflicting vote."""
+        if not self.has_enough_watermarks or len(self._disconnected) > self._max_missing:
+            # A vote that only the local guard accepted could block this HRS for the next leader, so we wait.
             return
         # If a guard has already accepted this vote with another timestamp, propose that variant.
-        stored = (peeked.sign_bytes for peeked in self._peeked.values() if peeked.hrs == vote.hrs)
+        stored = (peeked.sign_bytes for peeked in self._watermarks.values() if peeked.hrs == vote.hrs)
         if variants := [variant for variant in stored if variant is not None and vote.is_answered_by(variant)]:
             vote.sign_bytes = preferred(variants)
         silent = {*self._disconnected, *self._refusals}
-        vote.begun = not vote.is_blocked(self._peeked, silent, self._max_missing, self._quorum)
-        if vote.begun:
+        vote.is_proposed = not vote.is_blocked(self._watermarks, silent, self._max_missing, self._quorum_size)
+        if vote.is_proposed:
             self._ask_all(vote)
         else:
             self._ask_again_later()
@@ -274,10 +275,12 @@ class MajorityQuorum:
         """Send the same `Accept` request to every guard."""
         if self.term is None:
             return
-        rpc = self._next_rpc()
-        vote.question = Accept(rpc, self.term, self._key_id, self._key_hash, self._roster_id, vote.sign_bytes)
+        request_id = self._next_request_id()
+        vote.accept_request = Accept(
+            request_id, self.term, self._key_id, self._key_hash, self._roster_id, vote.sign_bytes
+        )
         vote.asked_at = self._clock()
-        self._by_rpc[rpc] = vote
+        self._votes_by_request_id[request_id] = vote
         for member in self._order:
             self._ask(vote, member)
         # Compute this while the guards are writing. Their responses arrive only after we return.
@@ -285,11 +288,11 @@ class MajorityQuorum:
         self._ask_again_later()
 
     def _ask(self, vote: PendingVote, member: str) -> None:
-        if vote.question is not None:
-            self._send(member, vote.question)
+        if vote.accept_request is not None:
+            self._send(member, vote.accept_request)
 
     def _handle_answer(self, member: str, answer: Answered) -> None:
-        vote = self._by_rpc.get(answer.rpc)
+        vote = self._votes_by_request_id.get(answer.rpc)
         if vote is None or not self._matches_request(vote, answer):
             # The slowest guard responds after the vote is granted, which still shows that it is no longer refusing.
             if (
@@ -325,7 +328,7 @@ class MajorityQuorum:
                 # The guard may have accepted this vote or a variant and then a later vote. Either way, it will never
                 # support this one again.
                 vote.forget(member)
-                vote.against[member] = decision
+                vote.final_refusals[member] = decision
         self._refusals.pop(member, None)
         self._decide(vote)
 
@@ -339,35 +342,35 @@ class MajorityQuorum:
 
     def _decide(self, vote: PendingVote) -> None:
         """Grant the vote, switch to another variant, reject the vote or keep waiting."""
-        if len(vote.accepted) >= self._quorum:
+        if len(vote.accepted) >= self._quorum_size:
             self._close(vote)
-            vote.decided(vote, Granted(vote.sign_bytes, self._roster, tuple(vote.accepted.values())))
+            vote.on_decided(vote, Granted(vote.sign_bytes, self._roster, tuple(vote.accepted.values())))
             self._on_granted(self._clock() - vote.asked_at)
             return
-        if len(vote.other_variants) + len(vote.against) <= self._max_missing:
+        if len(vote.other_variants) + len(vote.final_refusals) <= self._max_missing:
             return  # The current variant can still win.
-        variant = vote.winnable_variant(len(self._members), self._quorum)
+        variant = vote.winnable_variant(len(self._members), self._quorum_size)
         if variant is not None:
-            self._drop_question(vote)
+            self._drop_request(vote)
             vote.change_to(variant)
             self._ask_all(vote)
             return
         self._close(vote)
-        vote.decided(vote, vote.why_impossible())
+        vote.on_decided(vote, vote.why_impossible())
 
     def _close(self, vote: PendingVote) -> None:
-        self._drop_question(vote)
+        self._drop_request(vote)
         if self._votes.get(vote.hrs) is vote:
             del self._votes[vote.hrs]
 
-    def _drop_question(self, vote: PendingVote) -> None:
+    def _drop_request(self, vote: PendingVote) -> None:
         """Ignore any further responses to the vote's current request."""
-        if vote.question is not None:
-            del self._by_rpc[vote.question.rpc]
-            vote.question = None
+        if vote.accept_request is not None:
+            del self._votes_by_request_id[vote.accept_request.rpc]
+            vote.accept_request = None
 
     def _reopen(self, vote: PendingVote) -> None:
-        self._drop_question(vote)
+        self._drop_request(vote)
         vote.reopen()
 
     # ---------------------------------------------------------------------------------------------------------- retries
@@ -385,35 +388,41 @@ class MajorityQuorum:
         self._retry_timer = None
         if self.term is None:
             return
-        missing = [member for member in self._order if member not in self._peeked and member not in self._disconnected]
-        if not self.ready and missing:
-            self._peeks = {rpc: member for rpc, member in self._peeks.items() if rpc > self._rpc - _PEEKS_KEPT}
+        missing = [
+            member for member in self._order if member not in self._watermarks and member not in self._disconnected
+        ]
+        if not self.has_enough_watermarks and missing:
+            self._pending_peeks = {
+                request_id: member
+                for request_id, member in self._pending_peeks.items()
+                if request_id > self._last_request_id - _PEEKS_KEPT
+            }
             self._peek(missing)
         self._review_blocked()
         for vote in tuple(self._votes.values()):
-            skipped = vote.skipped if self._clock() >= vote.asked_at + SKIPPED_SECONDS else None
-            if vote.begun and skipped is not None:
+            skipped = vote.skip_decision if self._clock() >= vote.asked_at + SKIPPED_SECONDS else None
+            if vote.is_proposed and skipped is not None:
                 self._close(vote)
-                vote.decided(vote, skipped)
-            elif vote.begun:
+                vote.on_decided(vote, skipped)
+            elif vote.is_proposed:
                 for member in self._order:
-                    if member not in vote.against and member not in self._disconnected:
+                    if member not in vote.final_refusals and member not in self._disconnected:
                         self._ask(vote, member)
-        if self._votes or not self.ready:
+        if self._votes or not self.has_enough_watermarks:
             self._ask_again_later()
 
     def _review_blocked(self) -> None:
         """Reread the watermarks for blocked votes, and let conflicting requests at the same HRS go first."""
-        if not self.ready or len(self._disconnected) > self._max_missing:
+        if not self.has_enough_watermarks or len(self._disconnected) > self._max_missing:
             return
-        blocked = [hrs for hrs, vote in self._votes.items() if not vote.begun]
+        blocked = [hrs for hrs, vote in self._votes.items() if not vote.is_proposed]
         for hrs in blocked:
             self._peek(member for member in self._order if member not in self._disconnected)
             self._on_blocked(hrs)
 
-    def _next_rpc(self) -> int:
-        self._rpc += 1
-        return self._rpc
+    def _next_request_id(self) -> int:
+        self._last_request_id += 1
+        return self._last_request_id
 
 
 _PEEKS_KEPT: Final = 1000

@@ -64,10 +64,10 @@ def test_each_server_reports_when_the_key_will_be_generated(tmp_path):
     operators = Operators(tmp_path, [*"123"])
     operators.start(*"12")
     operators.run(10)
-    assert operators.live["2"].why == FoundersOffline(("3",))
+    assert operators.live["2"].waiting_for == FoundersOffline(("3",))
     operators.start("3")
     operators.run(10)
-    assert {str(master.why)[:53] for master in operators.live.values()} == {
+    assert {str(master.waiting_for)[:53] for master in operators.live.values()} == {
         "the key will be generated at 2027-01-15 08:01:00 UTC;"
     }
 
@@ -194,11 +194,11 @@ def test_offline_server_does_not_lower_the_threshold(tmp_path):
     for count in range(3, 20):
         names = [str(number) for number in range(count)]
         listed = FileList("0", names, ShareStore(Home(tmp_path), KEY_NAME, KeyMarker()), 0)
-        needed = listed.needed
+        needed = listed.own_threshold
         assert listed.threshold_among(count) == needed == usual_threshold(count)
         for there in range(needed + 1, count):
-            assert needed == listed.threshold_among(there) < len(listed.takers(names[:there])) == there
-    assert listed.takers(names[:2]) == listed.members
+            assert needed == listed.threshold_among(there) < len(listed.recipients(names[:there])) == there
+    assert listed.recipients(names[:2]) == listed.members
 
 
 def test_scheduled_resharing_requires_all_servers(tmp_path):
@@ -207,7 +207,7 @@ def test_scheduled_resharing_requires_all_servers(tmp_path):
     before = epochs(operators)
     operators.run(130)
     assert epochs(operators) == before
-    assert "are offline: 3" in str(operators.live["1"].why)
+    assert "are offline: 3" in str(operators.live["1"].waiting_for)
 
 
 def test_key_generated_by_a_single_server_is_not_adopted(tmp_path):
@@ -218,7 +218,7 @@ def test_key_generated_by_a_single_server_is_not_adopted(tmp_path):
     operators.start("2", "3")
     operators.run(100)
     assert epochs(operators) == {"1": 1, "2": None, "3": None}
-    assert "at least half" in str(operators.live["1"].why)
+    assert "at least half" in str(operators.live["1"].waiting_for)
 
 
 def test_lost_share_does_not_trigger_a_new_key(tmp_path):
@@ -229,7 +229,7 @@ def test_lost_share_does_not_trigger_a_new_key(tmp_path):
             path.unlink()
     operators.start("3")
     operators.run(100)
-    assert "still missing: 1, 2" in str(operators.live["3"].why)
+    assert "still missing: 1, 2" in str(operators.live["3"].waiting_for)
     operators.start("1")
     operators.run(100)
     assert epochs(operators)["3"] is None
@@ -262,7 +262,7 @@ def test_server_with_different_list_is_reported(tmp_path, others):
     operators.lists["2"] = others
     operators.run(70)
     assert epochs(operators) == before
-    assert f"key server 2 lists {', '.join(others)}" in str(operators.live["1"].why)
+    assert f"key server 2 lists {', '.join(others)}" in str(operators.live["1"].waiting_for)
     operators.lists.clear()
     operators.until(lambda: epochs(operators)["1"] > before["1"], 400)
     operators.until(lambda: operators.settled(*"123"), 400)
@@ -275,10 +275,10 @@ def test_advice_for_mismatched_settings_is_specific_to_key_servers(tmp_path):
     operators.override = 3
     operators.start("1")
     reasons = set()
-    operators.run(100, lambda: reasons.update(str(master.why) for master in operators.live.values()))
+    operators.run(100, lambda: reasons.update(str(master.waiting_for) for master in operators.live.values()))
     assert any("start all key servers with the same --threshold-override" in reason for reason in reasons), reasons
     operators.override = 0
     operators.lists = {"2": "12"}
-    operators.run(200, lambda: reasons.update(str(master.why) for master in operators.live.values()))
+    operators.run(200, lambda: reasons.update(str(master.waiting_for) for master in operators.live.values()))
     assert any("lists 1, 2" in reason for reason in reasons), reasons
     assert not any("cmkms cluster" in reason or "cmkms shares" in reason for reason in reasons), reasons

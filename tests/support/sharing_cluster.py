@@ -135,10 +135,10 @@ class SharingCluster:
 
     def until(self, done, seconds=60.0):
         while not done():
-            assert self.now < 10_000, {name: sharing.why for name, sharing in self.live.items()}
+            assert self.now < 10_000, {name: sharing.waiting_for for name, sharing in self.live.items()}
             self.run(BEAT)
             seconds -= BEAT
-            assert seconds > 0, {name: sharing.why for name, sharing in self.live.items()}
+            assert seconds > 0, {name: sharing.waiting_for for name, sharing in self.live.items()}
 
     # ------------------------------------------------------------------------------------------------------- inspection
 

@@ -104,7 +104,7 @@ class ChainStatuses:
 
         signed = recent.requests.last_signed(key.chain_id)
         missed, counted = blocks.tally(on_chain)
-        lock_notice = lock_problem(nodes, is_key_needed=key.power.is_needed) if key.has_several_nodes else None
+        lock_notice = lock_problem(nodes, is_key_needed=key.power.chain_needs_key) if key.has_several_nodes else None
         rpc_problems = key.rpc_problems
         return ChainStatus(
             chain_id=key.chain_id,
@@ -149,7 +149,7 @@ class ChainStatuses:
             nodes=nodes,
             on_chain=on_chain.newest_signed if on_chain else None,
             signed_elsewhere=key.on_chain.signed_elsewhere,
-            rivals=key.rivals.names,
+            rivals=key.conflicting_cluster.foreign_peers,
             chain_id=chain_id,
             skipped=key.skipped_heights.blocking_height,
             refused=persistent_refusal(without_lost_races(recent.requests.of(chain_id), nodes), self._clock()),

@@ -32,7 +32,7 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     # A node that connected later has been restarted already, and may take minutes to reach the vote.
     connected = [node.seconds for seen in key.nodes.values() for node in seen if node.state == "served"]
     is_same_node = any(seconds + ELSEWHERE_SECONDS >= now - abandoned.when for seconds in connected)
-    relies_on_confirmation = any(guard.is_confirmed for guard in key.proof.unverified.values())
+    relies_on_confirmation = any(guard.is_confirmed for guard in key.proof_forecast.unverified.values())
     if is_same_node and relies_on_confirmation and confirmed is not None:
         return NodeGaveUpBeforeConfirmation(key.chain_id, event.height, confirmed)
     return NodeGaveUp(event.height)
@@ -76,7 +76,7 @@ def _unknown_vote(key: OpenKey) -> str | None:
 
 
 def _guard_evidence(key: OpenKey, member: str, environment: Environment) -> GuardEvidence:
-    unverified = key.proof.unverified.get(member)
+    unverified = key.proof_forecast.unverified.get(member)
     reason = unverified.reason if unverified else None
     peer = key.guards.others.get(member)
     booted_at = voted_at = 0  # Unknown.

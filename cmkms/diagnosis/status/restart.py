@@ -63,7 +63,7 @@ def _for_next_vote(
     key: OpenKey, members: Sequence[Participant], nodes: Sequence[ValidatorNode]
 ) -> Iterator[Participant]:
     """Flag the members whose guard would hold the next vote, and those that would not receive the request for it."""
-    unproven = {member for member, guard in key.proof.unverified.items() if guard.needs_proof_at}
+    unproven = {member for member, guard in key.proof_forecast.unverified.items() if guard.needs_proof_at}
     idle = _idle_addresses(nodes)
     isolated = {
         member

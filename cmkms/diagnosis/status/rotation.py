@@ -25,7 +25,7 @@ def key_statuses(keys: ValidatorKeys) -> tuple[KeyStatus, ...]:
 def missing_key(rotation: KeyRotation, keys: ValidatorKeys) -> Problem | None:
     """Return the problem to report if this replica serves no node because it is missing a key."""
     outlook = rotation.exchange.local_problem(keys) or FetchingKey()
-    missing = tuple(address_of(report.pub_key) for report in rotation.exchange.missing(keys))
+    missing = tuple(address_of(report.pub_key) for report in rotation.exchange.missing_keys(keys))
     return KeyMissing(missing, outlook) if missing else None
 
 
@@ -44,8 +44,8 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[OpenKey]
         else:
             remedy = "" if obstacle.needs_operator else "; run `cmkms key rotate` to finish the rotation"
             yield f"the pending key is not ready, so do not send its transaction: {obstacle.problem}{remedy}"
-    replaced = [key_id for key_id in keys.having(KeyState.SIGNING) if key_id != keys.in_use.key_id]
-    retired = [entry for entry in map(keys.entry, keys.having(KeyState.RETIRED)) if not entry.is_discarded]
+    replaced = [key_id for key_id in keys.in_state(KeyState.SIGNING) if key_id != keys.in_use.key_id]
+    retired = [entry for entry in map(keys.entry, keys.in_state(KeyState.RETIRED)) if not entry.is_discarded]
     if replaced:
         since = max((keys.last_height(key_id) for key_id in replaced if key_id in keys.served), default=0) + 1
         yield (
@@ -54,7 +54,7 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[OpenKey]
         )
     elif retired:
         yield _retired_note(max(retired, key=lambda entry: entry.last_height), served)
-    if keys.having(KeyState.DISCARDED):
+    if keys.in_state(KeyState.DISCARDED):
         yield "a discarded key is being kept in case its transaction was sent; see `cmkms key show`"
 
 

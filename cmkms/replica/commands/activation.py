@@ -49,7 +49,7 @@ def activate(context: Context, request: Activate) -> KeyHistory:
                 f"{member} has a record of {guard.claim.beyond.hrs.words}; the key cannot be activated below that"
             )
     founders = tuple(member for member in replica.others.members if member in request.members)
-    replica.begin(key.key_id, initial, founders)
+    replica.begin_activation(key.key_id, initial, founders)
     return _key_history(context, key)
 
 
@@ -59,7 +59,7 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
     on_chain = open_key.on_chain.newest_report or OnChain(trouble="no RPC endpoint has been queried")
     guards = open_key.guards.all
     current = current_keys(replica, open_key)
-    requested = (open_key.asked_now.height, *(other.asked.get(open_key.key_id, NEVER).height for other in others))
+    requested = (open_key.requested_hrs.height, *(other.asked.get(open_key.key_id, NEVER).height for other in others))
     outdated = [] if open_key.is_active else outdated_lists(replica)
     problems = context.process.node_problems(open_key.chain_id)
     nodes = open_key.nodes
@@ -80,19 +80,21 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
         may_be_retrying=bool(foreign_node) and not node_served_elsewhere(nodes),
-        requested_height=max(open_key.asked.height, open_key.asked_now.height, after_signed),
+        requested_height=max(open_key.highest_request.height, open_key.requested_hrs.height, after_signed),
         is_requesting=any(requested),
         latest_block=on_chain.height,
         rpc_responds=not on_chain.trouble or on_chain.is_behind,
         has_rpc=bool(open_key.config.rpc),
         rpc_lag=on_chain.trouble if on_chain.is_behind else "",
-        request_age=0.0 if open_key.asked_now.height > open_key.asked.height else open_key.asked.seconds,
+        request_age=0.0
+        if open_key.requested_hrs.height > open_key.highest_request.height
+        else open_key.highest_request.seconds,
         initial_watermarks={member: guard.claim.beyond for member, guard in guards.items()},
         guard_errors={member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
         highest_vote=open_key.guards.highest_vote,
         state_file=str(open_key.files.state_file),
-        skipped_height=max(key.skipped_heights.last for key in current),
-        is_exported=any(key.custody.stopped for key in current),
+        skipped_height=max(key.skipped_heights.highest for key in current),
+        is_exported=any(key.custody.stopped_count for key in current),
         is_taken=any(key.custody.is_taken for key in current),
         node_problems=problems.connections,
         rpc_problems=problems.rpc,

@@ -77,7 +77,7 @@ def list_differences(replica: Replica, key: OpenKey) -> list[ListDifference]:
     if key.sharing is not None:
         # A membership change updates these lists in place, whereas the others are only as recent as the last
         # connection.
-        lists |= {me: key.sharing.listed.typed, **key.sharing.listed.lists}
+        lists |= {me: key.sharing.peer_list.identities, **key.sharing.peer_list.reported_lists}
     lines = {member.id: _line_of(member, replica.links.contacts()) for member in members}
     differences: list[ListDifference] = []
     for owner in sorted(lists, key=lambda owner: (owner != me, owner)):
@@ -121,7 +121,7 @@ def outdated_lists(replica: Replica) -> list[ListDifference]:
 
 
 def _peer_lists(replica: Replica) -> dict[str, Mapping[str, bytes]]:
-    return {replica.others.me: replica.listed, **{other.member: other.listed for other in replica.others}}
+    return {replica.others.me: replica.listed_identities, **{other.member: other.listed for other in replica.others}}
 
 
 def _line_of(member: Member, contacts: Iterable[Contact]) -> str:

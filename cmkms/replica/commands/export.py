@@ -24,12 +24,12 @@ from cmkms.replica.replica import Replica
 
 def export_key(context: Context, request: ExportKey) -> ExportReply:
     keys = _ChainKeys(context.replica, context.key(request))
-    if serving := keys.in_use.serving:
-        return ExportReply(stopped=keys.in_use.custody.stopped, serving=", ".join(serving))
+    if serving := keys.in_use.serving_replicas:
+        return ExportReply(stopped=keys.in_use.custody.stopped_count, serving=", ".join(serving))
     if any(key.custody.would_export_be_undone for key in keys.usable):
         return ExportReply(stopped=0, is_returning=True)
     _, *successors = keys.current
-    if not all(key.healthy for key in successors):
+    if not all(key.has_usable_guard for key in successors):
         raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
     # A retry only waits for the peers, and must not record a second export of the same key.
     keys.apply([key for key in keys.usable if key.custody.own.is_ours or not request.is_retry], OpenKey.export_key)
@@ -39,7 +39,7 @@ def export_key(context: Context, request: ExportKey) -> ExportReply:
 def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
     keys = _ChainKeys(context.replica, context.key(request))
     for key in keys.usable:
-        if conflict := key.rivals.why_stopped:
+        if conflict := key.conflicting_cluster.blocking_conflict:
             raise OperatorError(f"{conflict}; stop that signer first")
     keys.apply(keys.usable, OpenKey.reclaim_key)
     return keys.state(needs_second_replica=any(key.custody.needs_second_reclaim for key in keys.current))
@@ -56,8 +56,8 @@ def allow_height(context: Context, request: OpenHeight) -> SigningState:
             f"cannot open height {height}: {reason}. To allow a jump of more than ten million heights, stop the "
             "replica first"
         )
-    keys.apply(unverified, lambda key: key.skipped_heights.open(height))
-    return keys.state(needs_second_replica=any(key.skipped_heights.needs_second_opening for key in unverified))
+    keys.apply(unverified, lambda key: key.skipped_heights.confirm_unsigned(height))
+    return keys.state(needs_second_replica=any(key.skipped_heights.needs_second_confirmation for key in unverified))
 
 
 class _ChainKeys:
@@ -73,7 +73,9 @@ class _ChainKeys:
         self.in_use = in_use
         self.current = current_keys(replica, in_use)
         self.usable = [
-            key for key in replica.keys_of(in_use.chain_id) if key in self.current or (key.is_active and key.healthy)
+            key
+            for key in replica.keys_of(in_use.chain_id)
+            if key in self.current or (key.is_active and key.has_usable_guard)
         ]
 
     def apply(self, keys: Iterable[OpenKey], action: Callable[[OpenKey], None]) -> None:
@@ -90,7 +92,7 @@ class _ChainKeys:
 
     def state(self, *, needs_second_replica: bool = False) -> SigningState:
         return SigningState(
-            stopped=self.in_use.custody.stopped,
+            stopped=self.in_use.custody.stopped_count,
             needs_second_replica=needs_second_replica,
             can_sign=any(key.custody.may_still_sign for key in self.current),
             highest_vote=max(key.guards.highest_vote for key in self.usable),

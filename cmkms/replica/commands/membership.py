@@ -47,7 +47,7 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
         peers=[str(peer) for peer in config.peers],
         lines=network.lines() | {peer.id: str(peer) for peer in config.peers},
         outdated=network.older_releases,
-        is_catching_up=replica.others.cut_off or bool(replica.key_rotation.ineligible),
+        is_catching_up=replica.others.cut_off or bool(replica.key_rotation.ineligible_chains),
         is_cut_off=replica.others.cut_off,
         others_sign=any(claim.phase is GuardPhase.ARMED for claim in reports),
         unreachable={link.id: link.detail for link in network.statuses() if link.detail},
@@ -97,11 +97,11 @@ def change(context: Context, request: ApproveChange) -> Progress:
     if summary.generation != request.generation:
         raise OperatorError("the membership has changed since this change was planned; review the plan again")
     if key.sharing is not None and planned.lowers_to is None:
-        key.sharing.hand_to({machine.id: machine.identity for machine in planned.machines}, summary.quorum_size)
+        key.sharing.set_holders({machine.id: machine.identity for machine in planned.machines}, summary.quorum_size)
     if summary.has_effect:
         key.roster_change.approve(planned.machines, summary.quorum_size, planned.lowers_to)
     else:
-        key.roster_change.take_back()
+        key.roster_change.withdraw_approval()
     return _progress(key)
 
 
@@ -113,11 +113,11 @@ def _progress(key: OpenKey) -> Progress:
     ready = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}
     sharing = key.sharing
     former_holders = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
-    approval = roster_change.approvals.wanted
+    approval = roster_change.approvals.leading_approval
     return Progress(
         key_id=key.key_id,
         is_under_way=approval is not None or key.guards.is_closed,
-        waiting_for=text_of(roster_change.why),
+        waiting_for=text_of(roster_change.waiting_for),
         generation=0 if roster is None else roster.number,
         members=members,
         quorum_size=0 if roster is None else roster.needed,

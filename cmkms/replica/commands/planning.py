@@ -59,7 +59,7 @@ def plan_change(replica: Replica, key: OpenKey, request: PlanChange) -> PlannedC
     lowers_to = _lowers_to(request)
     machines = _machines(replica, key, roster, request)
     approvals = key.roster_change.approvals
-    needed = request.threshold or approvals.needed_for(machines)
+    needed = request.threshold or approvals.quorum_size_for(machines)
     if not majority(len(machines)) <= needed <= len(machines):
         raise OperatorError(f"the quorum size must be between {majority(len(machines))} and {len(machines)}")
     roles = _roles(replica, key, roster, machines)
@@ -98,7 +98,7 @@ def _explain_no_effect(replica: Replica, key: OpenKey, unavailable: list[str]) -
     message = f"nothing to change: these replicas already sign for chain {key.chain_id}"
     if unavailable:
         message += f"; {', '.join(unavailable)} would remain unusable or unreachable"
-    if unlisted := [member for member in unavailable if member not in replica.listed]:
+    if unlisted := [member for member in unavailable if member not in replica.listed_identities]:
         message += f". Editing `peer` does not remove a member; run `cmkms cluster remove {' '.join(unlisted)}`"
     return message
 
@@ -119,7 +119,7 @@ def _current_roster(key: OpenKey) -> Roster:
         if armed:
             raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(armed)}")
         raise OperatorError(f"chain {key.chain_id} is not active yet: {key.waiting_for}")
-    if key.custody.stopped:
+    if key.custody.stopped_count:
         raise OperatorError(ReclaimTakenKey(key.chain_id) if key.custody.is_taken else ReclaimExportedKey(key.chain_id))
     return key.roster
 
@@ -194,7 +194,7 @@ def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChang
     current = {member.id: member.identity for member in roster.members}
     wanted = _member_ids(replica, key, current, request)
     requested = _identities(request)
-    listed = replica.listed
+    listed = replica.listed_identities
     guards = key.guards.all
 
     def identity(member: str) -> bytes:
@@ -202,7 +202,7 @@ def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChang
             return given
         if key.sharing is not None:
             # The member will receive a share, so trust only an identity that was entered on this host.
-            return key.sharing.listed.identity_of(member) or listed.get(member, b"")
+            return key.sharing.peer_list.identity_of(member) or listed.get(member, b"")
         connected = guards[member].identity if member in guards else b""
         # An empty identity is unknown. A peer entry without a fingerprint admits whichever host has connected.
         if connected and listed.get(member) in {connected, b""}:
@@ -229,7 +229,7 @@ def _member_ids(replica: Replica, key: OpenKey, current: Iterable[str], request:
         return {*current}
     if entries is None:
         former = {member.id for proof in key.roster_change.proofs for member in proof.before.members}
-        return {*current, *(replica.listed.keys() - former)}
+        return {*current, *(replica.listed_identities.keys() - former)}
     has_duplicates = len(set(entries)) != len(entries)
     if has_duplicates or not 0 < len(entries) <= MAX_MEMBERS:
         raise OperatorError(_MALFORMED_MEMBERS)

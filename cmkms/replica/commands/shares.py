@@ -68,7 +68,7 @@ def split_key(context: Context, request: SplitKey) -> SharesReply:
         raise OperatorError(_IS_WHOLE)
     if not sharing_or_key.is_whole:
         raise OperatorError("the key is already split into shares")
-    sharing_or_key.put_into_shares()
+    sharing_or_key.split_whole_key()
     return _status(sharing_or_key)
 
 

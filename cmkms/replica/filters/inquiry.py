@@ -14,38 +14,38 @@ class Inquiry(Struct, frozen=True, kw_only=True):
 
     Attributes:
         positions: Each sentry's latest `VoteObservation.position`.
-        seen: The latest vote by this key that a node has shown.
-        requested: When each of the most recent heights was first requested.
-        timed_out: The sentries for which a vote's wait has expired. Later heights do not wait for them.
-        opened: The last height that an operator has confirmed, even if the node was lost since. It counts as the next
-            height.
-        repeated: A height at which the node has requested the key's last vote again.
+        shown_vote: The latest vote by this key that a node has shown.
+        first_requested_at: When each of the most recent heights was first requested.
+        timed_out_sentries: The sentries for which a vote's wait has expired. Later heights do not wait for them.
+        confirmed_height: The last height that an operator has confirmed, even if the node was lost since. It counts
+            as the next height.
+        repeated_height: A height at which the node has requested the key's last vote again.
         skipped: The height that the guard gave up, so that it can sign the next one.
         withheld: The height that an operator would have to confirm, if a vote was held or refused for lack of proof.
     """
 
     positions: ByNode[tuple[int, int] | None] = ()
-    seen: HRS | None = None
-    requested: tuple[tuple[int, float], ...] = ()
-    timed_out: frozenset[str] = frozenset()
-    opened: int | None = None
-    repeated: int | None = None
+    shown_vote: HRS | None = None
+    first_requested_at: tuple[tuple[int, float], ...] = ()
+    timed_out_sentries: frozenset[str] = frozenset()
+    confirmed_height: int | None = None
+    repeated_height: int | None = None
     skipped: int | None = None
     withheld: int | None = None
 
     def interrupted(self) -> Inquiry:
         """Return what outlasts an interruption. A vote that was shown stays signed."""
-        return Inquiry(seen=self.seen, withheld=self.withheld)
+        return Inquiry(shown_vote=self.shown_vote, withheld=self.withheld)
 
     def reconnected(self, *, has_node: bool) -> Inquiry:
         """Return what outlasts the loss of the node, or its return."""
         # A repeated request can arrive before the report that its node has connected.
-        repeated = self.repeated if has_node else None
-        return replace(self.interrupted(), opened=self.opened, repeated=repeated)
+        repeated = self.repeated_height if has_node else None
+        return replace(self.interrupted(), confirmed_height=self.confirmed_height, repeated_height=repeated)
 
     def with_votes(self, name: str, shown: VoteObservation) -> Inquiry:
         inquiry = replace(self, positions=with_node(self.positions, name, shown.position))
-        if shown.voted is not None and (self.seen is None or shown.voted > self.seen):
+        if shown.voted is not None and (self.shown_vote is None or shown.voted > self.shown_vote):
             # A sentry that shows a new vote has evidently recovered, and may show more.
-            return replace(inquiry, seen=shown.voted, timed_out=frozenset())
+            return replace(inquiry, shown_vote=shown.voted, timed_out_sentries=frozenset())
         return inquiry

@@ -45,7 +45,9 @@ RULES: Final = (
         "awaiting-sentry",
         Action.WAIT,
         "a sentry was queried moments ago and has not shown the votes yet",
-        lambda case: case.waited < PATIENCE_SECONDS and bool(case.silent - case.inquiry.timed_out),
+        lambda case: (
+            case.seconds_waited < PATIENCE_SECONDS and bool(case.silent_sentries - case.inquiry.timed_out_sentries)
+        ),
     ),
     Row(
         "confirmed",
@@ -57,13 +59,13 @@ RULES: Final = (
         "no-vote",
         Action.VERIFY,
         "the guard has lost no votes at this height, and every sentry has responded without objection",
-        lambda case: case.is_complete and case.have_all_responded,
+        lambda case: case.has_complete_record and case.have_all_responded,
     ),
     Row(
         "key-needed",
         Action.VERIFY,
         "the chain cannot advance without this key, and every sentry has responded without objection",
-        lambda case: case.needs_key and case.have_all_responded,
+        lambda case: case.chain_needs_key and case.have_all_responded,
     ),
     Row(
         "awaiting-proof",
@@ -81,7 +83,7 @@ RULES: Final = (
         "next-height",
         Action.VERIFY,
         "the request continues from the guard's own record",
-        lambda case: case.is_next,
+        lambda case: case.continues_record,
     ),
     Row(
         "after-skip",

@@ -46,7 +46,7 @@ class Case:
         self.inquiry: Final = inquiry
         self.is_intact: Final = not trust.has_doubt
         self.is_allowed: Final = may_accept(trust, asked.height, local.endpoints)
-        self.waited: Final = now - dict(self.inquiry.requested).get(asked.height, now)
+        self.seconds_waited: Final = now - dict(self.inquiry.first_requested_at).get(asked.height, now)
         self._nodes = {
             name: node
             for name, node in local.nodes
@@ -62,12 +62,16 @@ class Case:
         }
         self.may_be_halted: Final = bool(rounds)
         """Whether a sentry shows the chain at this height."""
-        self.silent: Final = self.sentries - {name for name, reached in rounds.items() if reached >= asked.round}
+        self.silent_sentries: Final = self.sentries - {
+            name for name, reached in rounds.items() if reached >= asked.round
+        }
         """The sentries that do not show the votes: they have not responded, are behind or are on another chain."""
-        self.have_all_responded: Final = bool(self.sentries) and not self.silent
-        self.is_complete: Final = self.is_intact or (has_new_block(trust, asked.height) and not self.has_unknown_vote)
+        self.have_all_responded: Final = bool(self.sentries) and not self.silent_sentries
+        self.has_complete_record: Final = self.is_intact or (
+            has_new_block(trust, asked.height) and not self.has_unknown_vote
+        )
         """Whether the guard has lost no votes at this height or above."""
-        self.needs_proof: Final = bool(self.sentries) and not self.is_complete
+        self.needs_proof: Final = bool(self.sentries) and not self.has_complete_record
         """Whether the guard is barred from continuing from its own record."""
 
     # ------------------------------------------------------------------------------------------------------- objections
@@ -75,12 +79,12 @@ class Case:
     @property
     def has_voted(self) -> bool:
         """Whether a node has shown a vote by this key at this HRS or a later one, even if it no longer does."""
-        return self.inquiry.seen is not None and self.inquiry.seen >= self.asked
+        return self.inquiry.shown_vote is not None and self.inquiry.shown_vote >= self.asked
 
     @property
     def has_unknown_vote(self) -> bool:
         """Whether the key has just cast a vote that suggests another signer, in which case new blocks prove nothing."""
-        seen = self.inquiry.seen
+        seen = self.inquiry.shown_vote
         if seen is None or seen <= self._last_vote:
             return False
         return self.asked.height <= seen.height + 1
@@ -112,7 +116,7 @@ class Case:
         return bool(self._local.identifying - identified)
 
     @property
-    def needs_key(self) -> bool:
+    def chain_needs_key(self) -> bool:
         """Whether every sentry has said that the chain cannot advance without this key."""
         return self.sentries <= {name for name, node in self._nodes.items() if node.needs_key}
 
@@ -124,7 +128,7 @@ class Case:
         return max(watermark, reached) if reached is not None and self.is_intact else watermark
 
     @property
-    def is_next(self) -> bool:
+    def continues_record(self) -> bool:
         """Whether the request continues where the key left off. A key that has never signed can start anywhere.
 
         If another signer had the key, only a repeated request for the last vote suggests that there is no later one.
@@ -132,11 +136,11 @@ class Case:
         """
         last = self._last_vote.height
         height = self.asked.height
-        if height <= last or height == self.inquiry.opened:
+        if height <= last or height == self.inquiry.confirmed_height:
             return True
         if last not in {height - 1, NEVER.height}:
             return False
-        if not self.trust.had_other_signer or self.inquiry.repeated == last:
+        if not self.trust.had_other_signer or self.inquiry.repeated_height == last:
             return True
         is_launch = last == NEVER.height
         return is_launch and all(node.needs_key is not False for node in self._nodes.values())

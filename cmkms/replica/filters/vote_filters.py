@@ -92,6 +92,7 @@ class VoteFilters:
     # ----------------------------------------------------------------------------------------------------------- events
 
     def follow(self, event: Event, trust: Trust, /) -> None:
+        """Update the filters after one of the guard's events. `trust` is the guard's state after that event."""
         had_node = self._trust.has_node
         self._trust = trust
         if trust.has_node != had_node:
@@ -134,17 +135,18 @@ class VoteFilters:
             case CaughtUp():
                 self._inquiry = replace(inquiry, withheld=None)
             case Confirmed(height=height):
-                self._inquiry = replace(inquiry, opened=height, skipped=None, withheld=None)
+                self._inquiry = replace(inquiry, confirmed_height=height, skipped=None, withheld=None)
                 self.ruling = None
 
     def note_repeat(self, height: int) -> None:
         """Note that the node has requested the key's last vote again, so the chain has not advanced beyond `height`."""
         if not self.is_verified:
-            self._inquiry = replace(self._inquiry, repeated=height)
+            self._inquiry = replace(self._inquiry, repeated_height=height)
 
     # ------------------------------------------------------------------------------------------------------------ votes
 
     def prepare(self, record: GuardRecord, asked: HRS, /) -> None:
+        """Gather evidence for a requested vote before the guard decides on it."""
         if self.is_verified:
             return
         if asked.height == record.hrs.height:
@@ -153,6 +155,7 @@ class VoteFilters:
             self._host.ask_nodes(asked.height)
 
     def objection(self, record: GuardRecord, asked: HRS, /) -> Objection | None:
+        """Return why this vote must wait or be skipped, or None if it passes, which also verifies the guard."""
         if self.is_verified:
             return None
         case = self.case(record, asked)
@@ -183,7 +186,7 @@ class VoteFilters:
     @property
     def shown_vote(self) -> HRS | None:
         """The latest vote by this key that a node has shown to the unverified guard."""
-        return self._inquiry.seen
+        return self._inquiry.shown_vote
 
     @property
     def state(self) -> TrustState:
@@ -229,22 +232,22 @@ def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
     """Return the inquiry after a vote was held or refused."""
     before = case.inquiry
     height = case.asked.height
-    requested = before.requested
+    requested = before.first_requested_at
     if height not in dict(requested):
         requested = (*requested, (height, case.now))
-    has_expired = case.waited >= PATIENCE_SECONDS and not case.is_committed
+    has_expired = case.seconds_waited >= PATIENCE_SECONDS and not case.is_committed
     # A sentry stays timed out only for as long as it is silent.
-    timed_out = case.silent if has_expired else before.timed_out & case.silent
-    inquiry = replace(before, requested=requested[-_MAX_REQUESTED:], timed_out=timed_out)
+    timed_out = case.silent_sentries if has_expired else before.timed_out_sentries & case.silent_sentries
+    inquiry = replace(before, first_requested_at=requested[-_MAX_REQUESTED:], timed_out_sentries=timed_out)
     if ruling.rule is LAST_RESORT:
         return replace(inquiry, skipped=height, withheld=None)
 
     is_brief_wait = ruling.rule is AWAITING_SENTRY and len(requested) == 1
     if is_brief_wait or not case.needs_proof:
         return inquiry
-    if before.seen is not None and case.has_unknown_vote:
+    if before.shown_vote is not None and case.has_unknown_vote:
         # Never invite an operator to confirm a height at which the key is known to have cast a lost vote.
-        first_unsigned = max(height, before.seen.height + 1)
+        first_unsigned = max(height, before.shown_vote.height + 1)
         return replace(inquiry, withheld=min(first_unsigned, MAX_HEIGHT))
     if case.is_committed and has_new_block(case.trust, MAX_HEIGHT):
         return inquiry  # The node is merely behind, and will reach a height for which the guard has proof.

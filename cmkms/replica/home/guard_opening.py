@@ -313,6 +313,7 @@ def key_objection(files: GuardFiles) -> Problem:
 
 
 def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGuard) -> Problem | None:
+    """Return a problem if the activation marker describes another identity or another guard."""
     member = marker.member(files.member_id)
     if member is None or member.identity != files.identity:
         return OtherIdentity(files.home.identity_file)
@@ -340,6 +341,7 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
 
 
 def _unlisted_founders(files: GuardFiles) -> Problem | None:
+    """Return a problem if the peer list omits a replica with which this guard has an unfinished activation."""
     record = readable_record(files.path)
     was_activated = files.marker_file.exists() or (record is not None and record.armed)
     if was_activated or files.joins_file.exists():
@@ -353,6 +355,7 @@ def _unlisted_founders(files: GuardFiles) -> Problem | None:
 
 
 def _rollback_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
+    """Return a problem if the last saved signature is above the guard's watermark, as after a restore."""
     issued = load_last_issued(files)
     if issued is None or issued.hrs <= record.hrs:
         return None

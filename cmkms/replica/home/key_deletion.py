@@ -83,25 +83,25 @@ def is_key_file_in_use(config: NodeConfig, path: Path) -> bool:
     """Return True if a configured chain reads its key or fallback from this file, following symlinks."""
     stores = KeyStores(config.home.path, config.key_stores)
     used = list[KeyReference | None]()
-    for chain in config.chains:
-        if is_missing(config.home.shares_marker(chain.id)):  # A key in shares has no key file.
-            used.append(chain.key)
+    for key_config in config.chains:
+        if is_missing(config.home.shares_marker(key_config.id)):  # A key in shares has no key file.
+            used.append(key_config.key)
             with suppress(ConfigError):  # An invalid `fallback` is reported when the chain loads.
-                used.append(stores.fallback(chain.key, Owner(config.id, chain.id)))
+                used.append(stores.fallback(key_config.key, Owner(config.id, key_config.id)))
     used_paths = {os.path.realpath(reference.path) for reference in used if reference and reference.path}
     return os.path.realpath(path) in used_paths
 
 
 def _chains_using(config: NodeConfig, pub_key: bytes, discarded: KeyId | None) -> set[str]:
     users = set[str]()
-    for chain in config.chains:
+    for key_config in config.chains:
         try:
-            if chain.id != discarded and public_key_of(config, chain) == pub_key:
-                users.add(chain.chain_id)
+            if key_config.id != discarded and public_key_of(config, key_config) == pub_key:
+                users.add(key_config.chain_id)
         except CmkmsError as error:
             raise KeyInUseError(
-                f"key {address_of(pub_key)} was not deleted because {chain.chain_id} may sign with it; fix or remove "
-                f"that chain, whose key cannot be read: {error}"
+                f"key {address_of(pub_key)} was not deleted because {key_config.chain_id} may sign with it; fix or "
+                f"remove that chain, whose key cannot be read: {error}"
             ) from error
     return users
 

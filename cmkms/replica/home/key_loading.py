@@ -114,7 +114,7 @@ def _share_sealer(config: NodeConfig, key_id: KeyId) -> OwnSealer | None:
 
 def load_key(
     config: NodeConfig,
-    chain: ChainConfig,
+    key_config: ChainConfig,
     log: KeyLog | None = None,
     *,
     ask: bool = True,
@@ -125,7 +125,7 @@ def load_key(
 
     Args:
         config: The replica's configuration.
-        chain: The chain whose key to load.
+        key_config: The settings of the key to load.
         log: Passed by the daemon, in which case the key may become available only later.
         ask: If False, do not request a passphrase from a key store or the user until something must be signed.
         waits: If False, fail immediately when the key store is offline.
@@ -134,45 +134,47 @@ def load_key(
 
     May raise `OperatorError`, `UnavailableError` or `KeyNotGeneratedError`.
     """
-    key, notice = _load_key(config, chain, log, ask=ask, waits=waits, former=former)
-    default_state = default_state_file(config.home, chain.key, chain.id if len(config.chain_ids) > 1 else None)
+    key, notice = _load_key(config, key_config, log, ask=ask, waits=waits, former=former)
+    default_state = default_state_file(
+        config.home, key_config.key, key_config.id if len(config.chain_ids) > 1 else None
+    )
     identity = load_identity(config.home.identity_file)
     files = GuardFiles(
         home=config.home,
-        key_id=chain.id,
+        key_id=key_config.id,
         member_id=config.id,
         # Members are identified by the hash of their public identity key, which can also be derived from a certificate
         # pin.
         identity=hashlib.sha256(identity.public_key).digest(),
         key_type=key.type_name,
         pub_key=key.pub_key,
-        state_file=chain.state_file,
+        state_file=key_config.state_file,
         members=tuple(peer.id for peer in config.peers),
-        needs_state=chain.names_state and chain.state_file != default_state,
+        needs_state=key_config.names_state and key_config.state_file != default_state,
         typed=_pinned_identities(config),
     )
     if former is None:
-        return LoadedKey(chain, key, files, notice)
+        return LoadedKey(key_config, key, files, notice)
     replacement = former.replacement.after_edit(
-        former.config.validator_addrs, chain.validator_addrs, config.has_node_at
+        former.config.validator_addrs, key_config.validator_addrs, config.has_node_at
     )
-    return LoadedKey(chain, key, files, notice, replacement)
+    return LoadedKey(key_config, key, files, notice, replacement)
 
 
-def begin_loading(config: NodeConfig, chain: ChainConfig, load: Callable[[], _Result]) -> Future[_Result]:
+def begin_loading(config: NodeConfig, key_config: ChainConfig, load: Callable[[], _Result]) -> Future[_Result]:
     """Run `load` on its own thread if this chain's key or passphrase is in a store, which may not respond.
 
     Otherwise, or if a prompt may need the terminal, it runs on this thread.
     """
     passphrase = config.key_stores.get("encrypted-file", {}).get("passphrase", "")
-    if os.path.lexists(config.home.shares_marker(chain.id)):
+    if os.path.lexists(config.home.shares_marker(key_config.id)):
         source = config.shares_sealed_by or passphrase
-    elif chain.key.store == FILE:
+    elif key_config.key.store == FILE:
         return in_foreground(load)
-    elif chain.key.store == "encrypted-file":
+    elif key_config.key.store == "encrypted-file":
         source = passphrase
     else:
-        source = chain.key.place
+        source = key_config.key.place
     is_in_store = bool(source) and not is_source(source)
     may_prompt = any("prompt" in table.values() for table in config.key_stores.values())
     if is_in_store and not may_prompt:
@@ -182,7 +184,10 @@ def begin_loading(config: NodeConfig, chain: ChainConfig, load: Callable[[], _Re
 
 def load_all_keys(config: NodeConfig) -> list[tuple[ChainConfig, Future[LoadedKey]]]:
     """Begin to load every key for a command, so that it waits for a hung store only once."""
-    return [(chain, begin_loading(config, chain, partial(load_key, config, chain))) for chain in config.chains]
+    return [
+        (key_config, begin_loading(config, key_config, partial(load_key, config, key_config)))
+        for key_config in config.chains
+    ]
 
 
 def with_peer_list(loaded: LoadedKey, config: NodeConfig) -> LoadedKey:
@@ -195,76 +200,77 @@ def _pinned_identities(config: NodeConfig) -> frozenset[bytes]:
     return frozenset(peer.identity for peer in config.peers if peer.pin and peer.id != config.id)
 
 
-def public_key_of(config: NodeConfig, chain: ChainConfig) -> bytes | None:
+def public_key_of(config: NodeConfig, key_config: ChainConfig) -> bytes | None:
     """Return a key's public key, or None if it has not been generated yet. Raises the same errors as `load_key`."""
     try:
-        return load_key(config, chain, ask=False).key.pub_key
+        return load_key(config, key_config, ask=False).key.pub_key
     except KeyNotGeneratedError:
         return None
 
 
-def check_size_limit(stores: KeyStores, chain: ChainConfig, key: KeyReference) -> None:
+def check_size_limit(stores: KeyStores, key_config: ChainConfig, key: KeyReference) -> None:
     """Raise `OperatorError` if the chain signs raw bytes, and the key's store is known to be too limited for them."""
-    if chain.raw_bytes and (limit := stores.size_limit(key)) is not None:
+    if key_config.raw_bytes and (limit := stores.size_limit(key)) is not None:
         raise OperatorError(
             f"{key.place} signs at most {limit:,} bytes, which is too little for raw_bytes, so the validator would "
             "miss proposals; use another key store"
         )
 
 
-def noise_identity(chain: ChainConfig, home: Home, key: ConsensusKey) -> Identity | None:
+def noise_identity(key_config: ChainConfig, home: Home, key: ConsensusKey) -> Identity | None:
     """Return this replica's identity for `noise://` nodes, or None if the chain has no such node or it has none yet.
 
     A derived identity is saved to disk, because nodes must recognize this replica even if the key is later rotated or
     split, or its key store is offline. May raise `OperatorError` or `DiskError`.
     """
-    if not chain.has_noise_node:
+    if not key_config.has_noise_node:
         return None
-    identity = identity_for_nodes(home, chain.id, key)
+    identity = identity_for_nodes(home, key_config.id, key)
     if identity is None:
         return None
-    file = home.provisional_noise_key_file(chain.id)
-    if is_missing(file) and is_missing(home.noise_key_file(chain.id)):
+    file = home.provisional_noise_key_file(key_config.id)
+    if is_missing(file) and is_missing(home.noise_key_file(key_config.id)):
         make_private_dir(file.parent)
         write_identity(file, identity)
     return identity
 
 
 def _load_key(
-    config: NodeConfig, chain: ChainConfig, log: KeyLog | None, *, ask: bool, waits: bool, former: LoadedKey | None
+    config: NodeConfig, key_config: ChainConfig, log: KeyLog | None, *, ask: bool, waits: bool, former: LoadedKey | None
 ) -> tuple[ConsensusKey, str]:
     """Return the key and its `LoadedKey.notice`, which is empty if there is nothing to warn about."""
-    if (marker := read_key_marker(config.home, chain.id)) is not None:
+    if (marker := read_key_marker(config.home, key_config.id)) is not None:
         if not marker.key:
             raise KeyNotGeneratedError(
-                f"this replica has no key for chain {chain.id} yet; the replicas generate it once they are all "
+                f"this replica has no key for chain {key_config.id} yet; the replicas generate it once they are all "
                 "connected. If they have already generated it, run `cmkms shares show`"
             )
         return KeyInShares(marker.key), ""
-    if former is not None and former.config.key == chain.key and not key_problem(former.key):
+    if former is not None and former.config.key == key_config.key and not key_problem(former.key):
         return former.key, former.notice
-    if chain.key.path is not None and is_missing(chain.key.path):
-        raise SecretFileError(_explain_missing_file(config, chain))
+    if key_config.key.path is not None and is_missing(key_config.key.path):
+        raise SecretFileError(_explain_missing_file(config, key_config))
     stores = KeyStores(config.home.path, config.key_stores, log or SILENT)
-    owner = Owner(config.id, chain.id)
+    owner = Owner(config.id, key_config.id)
     if log is not None:
-        return stores.load_for_service(chain.key, owner, waits=waits)
-    key = stores.check(chain.key, owner) if ask else stores.defer(chain.key, owner)
+        return stores.load_for_service(key_config.key, owner, waits=waits)
+    key = stores.check(key_config.key, owner) if ask else stores.defer(key_config.key, owner)
     return key, ""
 
 
-def _explain_missing_file(config: NodeConfig, chain: ChainConfig) -> str:
-    stray_markers = set(config.home.shares_marker(chain.id).parent.glob("*.shares"))
+def _explain_missing_file(config: NodeConfig, key_config: ChainConfig) -> str:
+    stray_markers = set(config.home.shares_marker(key_config.id).parent.glob("*.shares"))
     if stray_markers:
         stray_markers -= {config.home.shares_marker(key.id) for key in config.chains}
     if stray_markers:
         former_id = min(stray_markers).stem
         return (
-            f"this replica has no key for chain {chain.id}, but has key shares for {former_id}; if that is the "
-            f"chain's former ID, stop this replica and run `cmkms shares rename {quote(former_id)} {quote(chain.id)}`"
+            f"this replica has no key for chain {key_config.id}, but has key shares for {former_id}; if that is the "
+            f"chain's former ID, stop this replica and run `cmkms shares rename {quote(former_id)} "
+            f"{quote(key_config.id)}`"
         )
-    hint = hint_if_hidden(str(chain.key.path)) if is_service() else ""
+    hint = hint_if_hidden(str(key_config.key.path)) if is_service() else ""
     return (
-        f"{chain.key.path}: no such file; put the key for chain {chain.id} there (mode 0600), or correct the path "
-        f"in the configuration{hint}"
+        f"{key_config.key.path}: no such file; put the key for chain {key_config.id} there (mode 0600), or correct "
+        f"the path in the configuration{hint}"
     )

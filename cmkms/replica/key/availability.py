@@ -44,29 +44,29 @@ class Availability:
         guards: GuardSet,
         key: ConsensusKey,
         sharing: Sharing | None,
-        unanswered: Callable[[], Mapping[str, str]],
+        unresponsive: Callable[[], Mapping[str, str]],
         log: Log,
     ) -> None:
-        """Initialize the evaluator. On the leader, `unanswered` returns why each failing guard is not responding."""
+        """Initialize the evaluator. On the leader, `unresponsive` returns why each failing guard is not responding."""
         self._guards = guards
         self.key = key
         self._sharing = sharing
-        self._unanswered = unanswered
+        self._unresponsive_guards = unresponsive
         self._others = guards.others
         self._log = log
-        self._logged: dict[str, Problem | None] = {}
-        self._flaps: dict[str, RepeatFilter] = {}
-        self._seen: dict[str, OtherReplica] = {}
+        self._logged_problems: dict[str, Problem | None] = {}
+        self._log_limits: dict[str, RepeatFilter] = {}
+        self._last_reports: dict[str, OtherReplica] = {}
         """The last report of every peer that has ever connected."""
 
     @property
-    def suffices(self) -> bool:
+    def has_quorum(self) -> bool:
         """Whether enough replicas are available to sign."""
         roster = self._guards.roster
-        unanswered = self._unanswered()
+        unresponsive = self._unresponsive_guards()
         if roster is None:
             return False
-        responding = [member.id for member in roster.members if not unanswered.get(member.id)]
+        responding = [member.id for member in roster.members if not unresponsive.get(member.id)]
         available = [member for member in responding if not self._guard_problem(member)]
         if self._sharing is not None:  # With a whole key, only the leader's copy has to work.
             available = [member for member in available if not self._key_problem(member)]
@@ -86,7 +86,7 @@ class Availability:
     @property
     def participants(self) -> tuple[Participant, ...]:
         """The state of each replica, including anything that keeps it from signing."""
-        return self._participants(self._unanswered())
+        return self._participants(self._unresponsive_guards())
 
     @property
     def shown(self) -> tuple[Participant, ...]:
@@ -98,13 +98,13 @@ class Availability:
         """Like `shown`, but without the latest refusals, which only the leader knows and only another vote clears."""
         return self._for_display(self._participants({}))
 
-    def _participants(self, unanswered: Mapping[str, str]) -> tuple[Participant, ...]:
+    def _participants(self, unresponsive: Mapping[str, str]) -> tuple[Participant, ...]:
         roster = self._guards.roster
         ids = self._others.members if roster is None else [member.id for member in roster.members]
         return tuple(
             Participant(
                 member_id,
-                self._guard_problem(member_id) or _verbatim(unanswered.get(member_id)),
+                self._guard_problem(member_id) or _verbatim(unresponsive.get(member_id)),
                 self._key_problem(member_id),
                 just_disconnected=self._just_disconnected(member_id),
                 is_offline=member_id != self._others.me and self._others.get(member_id) is None,
@@ -125,7 +125,7 @@ class Availability:
 
     def log_change_of(self, other: OtherReplica) -> None:
         """Log when a connected peer's guard drops out of or rejoins the quorum, which changes the fault tolerance."""
-        self._seen[other.member] = other
+        self._last_reports[other.member] = other
         claim = other.guards.get(self._guards.key_id)
         if self._guards.roster is None or claim is None:
             return  # Activation and configuration mismatches are reported elsewhere.
@@ -133,10 +133,10 @@ class Availability:
         is_working = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
         member = other.member
         problem = None if is_working else self._guard_problem(other.member)
-        if problem == self._logged.get(member):
+        if problem == self._logged_problems.get(member):
             return
-        self._logged[member] = problem
-        if not self._flaps.setdefault(member, RepeatFilter()).should_log(problem, self._others.clock()):
+        self._logged_problems[member] = problem
+        if not self._log_limits.setdefault(member, RepeatFilter()).should_log(problem, self._others.clock()):
             return
         if problem:
             self._log.warning(
@@ -152,13 +152,13 @@ class Availability:
         """Return True if the replica disconnected only a moment ago."""
         if self._others.get(member):
             return False
-        seen = self._seen.get(member)
+        seen = self._last_reports.get(member)
         return seen is not None and self._others.clock() - seen.heard < ELSEWHERE_SECONDS
 
     def _key_problem(self, member: str) -> Problem | None:
         """Return the problem, if any, with a replica's key or key share."""
         if self._sharing is not None:
-            return NoShare() if self._sharing.lacks(member) else None
+            return NoShare() if self._sharing.lacks_share(member) else None
         if member == self._others.me:
             return key_problem(self.key)
         other = self._others.get(member)
@@ -174,7 +174,7 @@ class Availability:
         others = self._others
         key_id = self._guards.key_id
         if member == others.me:
-            return self._guards.refusal or self._objection(member, self._guards.claim)
+            return self._guards.refusal or self._reported_problem(member, self._guards.claim)
         if (other := others.get(member)) is None:
             return Offline()
         if (claim := other.guards.get(key_id)) is None:
@@ -183,7 +183,7 @@ class Availability:
             return Silent()
         if not others.trusts(member, key_id, claim.file_id):
             return PeerGuardRolledBack(member)
-        return self._objection(member, claim)
+        return self._reported_problem(member, claim)
 
     def _as_relayed(self, member: Participant) -> Participant:
         """Describe a disconnected replica by the report that another peer has relayed, if there is one."""
@@ -194,9 +194,9 @@ class Availability:
         claim = distant.guards.get(self._guards.key_id)
         if claim is None:
             return member
-        return replace(member, guard=self._objection(member.replica, claim), is_offline=False)
+        return replace(member, guard=self._reported_problem(member.replica, claim), is_offline=False)
 
-    def _objection(self, member: str, claim: GuardStatus) -> Problem | None:
+    def _reported_problem(self, member: str, claim: GuardStatus) -> Problem | None:
         """Return the reason, if any, why a guard's own report excludes it from the quorum."""
         roster = self._guards.roster
         has_our_roster = roster is None or claim.roster_id == roster.id

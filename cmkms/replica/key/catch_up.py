@@ -90,7 +90,7 @@ class CatchUp:
                 problem = StateAtNonMember()
             elif problem := state_objection(self._guards.files, record):
                 event = "the state file in this home was not applied to the guard"
-            elif not self._take_state(state, guard, record):
+            elif not self._apply_state(state, guard, record):
                 problem = StateUnknownToMost()
             elif imported := set_state_file_aside(self._guards.files, self._disk, guard.record or record):
                 self._warn(event, str(imported))
@@ -103,7 +103,7 @@ class CatchUp:
             self._guards.announcement.unapplied_state = StateUnapplied(problem)
             self._warn(event, str(problem))
 
-    def _take_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
+    def _apply_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
         """Raise the local guard to `state`, tell the peers, and return True once a majority of guards reflect it."""
         beyond = last_known_signature(self._guards.files, record)
         if beyond != UNKNOWN:
@@ -127,6 +127,7 @@ class CatchUp:
         return knowing >= majority(len(roster.members))
 
     def _knows(self, guard: ObservedGuard, state: SignState) -> bool:
+        """Return True if a guard is past `state`, or has that vote and has also adopted our custody."""
         if guard.claim.hrs > state.hrs:
             return True
         return guard.claim.knows(state.hrs, state.sign_bytes) and self._custody.has_followed(guard)

@@ -28,11 +28,11 @@ class ConflictingCluster:
         self._guards = guards
         self._others = guards.others
         self._change = change
-        self._since: float | None = None
-        self.names: tuple[str, ...] = ()
+        self._conflict_since: float | None = None
+        self.foreign_peers: tuple[str, ...] = ()
 
     @property
-    def why_stopped(self) -> Problem | None:
+    def blocking_conflict(self) -> Problem | None:
         """The conflict, if any, that currently keeps this replica from signing."""
         roster = self._guards.membership.roster
         if roster is None:
@@ -44,27 +44,28 @@ class ConflictingCluster:
         return RivalSigns(tuple(foreign)) if foreign else None
 
     def recheck(self, peers: Mapping[str, ObservedGuard]) -> bool:
-        """Update `names`, and return True if this is a standalone replica that must stop for a conflicting signer.
+        """Update `foreign_peers`, and return True if this replica is standalone and must stop because of them.
 
         That stop must be durable, because the replica may not reach that signer again after a restart.
         """
         foreign = self._foreign_among(peers)
         if not foreign:
-            self._since = None
-            self.names = ()
+            self._conflict_since = None
+            self.foreign_peers = ()
             return False
         now = self._others.clock()
-        if self._since is None:
-            self._since = now
-        if now < self._since + PATIENCE_SECONDS:
+        if self._conflict_since is None:
+            self._conflict_since = now
+        if now < self._conflict_since + PATIENCE_SECONDS:
             return False
-        self.names = tuple(foreign)
-        return self.why_stopped is not None
+        self.foreign_peers = tuple(foreign)
+        return self.blocking_conflict is not None
 
     def _foreign_among(self, peers: Mapping[str, ObservedGuard]) -> list[str]:
         return sorted(member for member, guard in peers.items() if self._is_foreign(member, guard.claim))
 
     def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
+        """Return True if a peer's guard is signing with our key under a roster that this cluster has never had."""
         roster = self._guards.membership.roster
         change = self._change
         if roster is None or claim.roster_id == roster.id:

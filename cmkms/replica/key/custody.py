@@ -27,7 +27,7 @@ class KeyCustody:
         self._guards = guards
         self._log = log
         self._uncounted = UncountedCustody()
-        self._imported = ImportedVote(guards.local.record)
+        self._imported_vote = ImportedVote(guards.local.record)
         self._has_state_file = False
         """Whether the home has had a state file at the guard's watermark since the last `follow`."""
         self._has_interrupted = False
@@ -50,20 +50,20 @@ class KeyCustody:
     @property
     def cluster_problem(self) -> Problem | None:
         """Why any member's guard has stopped signing, or None if the key is ours on all of them."""
-        if not self.stopped:
+        if not self.stopped_count:
             return None
         return KeyTaken() if self.is_taken else KeyExported()
 
     @property
-    def stopped(self) -> int:
+    def stopped_count(self) -> int:
         """The number of members whose guards have stopped signing because another signer has the key."""
-        stopped_peers = sum(not claim.is_ours for claim in self._claims.values())
+        stopped_peers = sum(not claim.is_ours for claim in self._peer_reports.values())
         return stopped_peers if self.own.is_ours else stopped_peers + 1
 
     @property
     def is_taken(self) -> bool:
         """Whether any member has stopped signing because another signer was detected."""
-        custodies = (self.own, *(claim.custody for claim in self._claims.values()))
+        custodies = (self.own, *(claim.custody for claim in self._peer_reports.values()))
         return any(custody is not None and custody.holder is Holder.TAKEN for custody in custodies)
 
     @property
@@ -72,7 +72,7 @@ class KeyCustody:
         roster = self._guards.roster
         if roster is None:
             return False
-        custodies = [self.own, *self._uncounted.interpret(self.own, self._claims)]
+        custodies = [self.own, *self._uncounted.interpret(self.own, self._peer_reports)]
         reclaims = [custody for custody in custodies if custody.is_ours]
         # Count down from all members, because one that has not reported may still be signing.
         possible_signers = len(roster.members)
@@ -86,9 +86,9 @@ class KeyCustody:
     def needs_second_reclaim(self) -> bool:
         """Whether an operator must reclaim the key on a second replica before the peers resume signing."""
         roster = self._guards.roster
-        if roster is None or not self.stopped:
+        if roster is None or not self.stopped_count:
             return False
-        confirmations = sum(self._confirms_reclaim(claim) for claim in self._claims.values())
+        confirmations = sum(self._confirms_reclaim(claim) for claim in self._peer_reports.values())
         if self.own.is_ours:
             confirmations += 1
         return confirmations < roster.min_reports
@@ -102,7 +102,7 @@ class KeyCustody:
     @property
     def would_export_be_undone(self) -> bool:
         """Whether a peer that runs an earlier release is still announcing the last reclaim."""
-        claims = self._claims.values()
+        claims = self._peer_reports.values()
         return self.own.is_ours and any(claim.announces_reclaim and claim.custody is None for claim in claims)
 
     def is_reclaimed_by(self, member: str) -> bool:
@@ -112,7 +112,7 @@ class KeyCustody:
         return claim is not None and claim.is_ours and (claim.custody or NEVER_TRANSFERRED) > self.own
 
     @property
-    def _claims(self) -> dict[str, GuardStatus]:
+    def _peer_reports(self) -> dict[str, GuardStatus]:
         roster = self._guards.roster
         return {} if roster is None else _claims_of_members(roster, self._guards.peers)
 
@@ -124,7 +124,7 @@ class KeyCustody:
         """
         guard = self._guards.local
         before = self.own
-        claims = self._claims
+        claims = self._peer_reports
         if guard.refused:
             raise OperatorError("this replica has no guard")
         try:
@@ -132,7 +132,7 @@ class KeyCustody:
         except DiskError as error:
             raise OperatorError(str(error)) from error
         if holder is Holder.OURS or holder is not before.holder:
-            self._changed_hands()
+            self._note_new_holder()
         self._announce(claims)
 
     def node_disconnected(self) -> None:
@@ -162,7 +162,7 @@ class KeyCustody:
             if is_interruption:
                 self._has_interrupted = True
             if custody.holder is not before.holder:
-                self._changed_hands()
+                self._note_new_holder()
         self._announce(claims)
 
     # ------------------------------------------------------------------------------------------------------ state files
@@ -170,25 +170,25 @@ class KeyCustody:
     @property
     def has_unshared_import(self) -> bool:
         """Whether the key has yet to be reclaimed on account of an imported vote."""
-        return self._imported.needs_reclaim
+        return self._imported_vote.needs_reclaim
 
     def note_import(self, vote: Watermark) -> None:
         """Take note of the vote in a state file. Call this before the peers can learn its signature."""
         self._has_state_file = vote.hrs == self._guards.claim.hrs
-        self._imported.note(vote)
+        self._imported_vote.note(vote)
         self.compare_import()
 
     def compare_import(self) -> None:
         """Check whether a peer lacks the imported vote. Call this as soon as one connects, before it can catch up."""
-        if self._imported.is_open and (record := self._guards.local.record) is not None:
-            self._imported.compare(record, self._claims.values())
+        if self._imported_vote.is_pending and (record := self._guards.local.record) is not None:
+            self._imported_vote.compare(record, self._peer_reports.values())
 
     def share_import(self, roster: Roster) -> bool:
         """Reclaim the key if an import requires it, and return True if so. Raises `DiskError` if the write fails."""
         self.compare_import()
-        if not self._imported.needs_reclaim:
+        if not self._imported_vote.needs_reclaim:
             return False
-        return self._imported.reclaim(self._guards.local, roster, self._claims.values())
+        return self._imported_vote.reclaim(self._guards.local, roster, self._peer_reports.values())
 
     def has_followed(self, guard: ObservedGuard) -> bool:
         """Return True unless a member's guard can be expected to adopt the local guard's custody, and has not yet."""
@@ -199,7 +199,7 @@ class KeyCustody:
 
     # -------------------------------------------------------------------------------------------------------- reporting
 
-    def _changed_hands(self) -> None:
+    def _note_new_holder(self) -> None:
         key_id = self._guards.key_id
         roster = self._guards.roster
         me = self._guards.files.member_id
@@ -214,6 +214,7 @@ class KeyCustody:
                 self._log.critical("the key was taken by another signer; signing has stopped", chain=key_id)
 
     def _announce(self, claims: Mapping[str, GuardStatus]) -> None:
+        """Keep announcing a reclaim for as long as a peer with an earlier release has yet to learn of it."""
         self._guards.announcement.announces_reclaim = self._uncounted.update(self.own, claims)
 
 

@@ -42,16 +42,22 @@ class GuardTransport:
         self._key_id = files.key_id
         self._environment = environment
         self._send_to = send
-        self._own = own
+        self._local_guard = own
         self._queued_for_own_guard = 0
         self.quorum: MajorityQuorum | None = None
         """Counts the current members' responses. None until the key is active."""
-        self._shared: SharedKey | None = None
+        self._shared_key: SharedKey | None = None
         if sharing is not None:
-            self._shared = SharedKey(
-                self._me, sharing, files.verify, self._send, self._order, environment.timer, self._blame
+            self._shared_key = SharedKey(
+                self._me,
+                sharing,
+                files.verify,
+                self._send,
+                self._guards_fastest_first,
+                environment.timer,
+                self._log_invalid_share,
             )
-        self.key: Final[SigningKey] = self._shared or UnsharedKey(loaded.key)
+        self.key: Final[SigningKey] = self._shared_key or UnsharedKey(loaded.key)
         """Produces the signature once a quorum of guards has accepted the vote."""
         # A request for raw bytes carries the node's chain ID, which is the ID of the chain's first key.
         key_id = key_id_of(config.chain_id, 1) if config.is_rotated else config.id
@@ -61,19 +67,21 @@ class GuardTransport:
             objection = self.raw_bytes.refuses
             self._cosigning = CosigningGuard(own, sharing, files.verify, environment.timer, objection, guards.local)
 
-    def _blame(self, member: str) -> None:
+    def _log_invalid_share(self, member: str) -> None:
         self._environment.log.error("a replica sent an invalid signature share", chain=self._key_id, peer=member)
 
-    def _order(self) -> tuple[str, ...]:
+    def _guards_fastest_first(self) -> tuple[str, ...]:
         return () if self.quorum is None else self.quorum.order
 
-    def unanswered(self) -> Mapping[str, str]:
+    def unresponsive_guards(self) -> Mapping[str, str]:
         """Return the reason why each failing guard is not responding. Empty unless this replica is the leader."""
         return {} if self.quorum is None or self.quorum.term is None else self.quorum.problems
 
     def ask(self, member: str, request: Accept | Peek) -> bool:
         """Send a request to a member's guard, which may be the local one. The response is never synchronous."""
-        return self._send(member, request if self._shared is None else self._shared.question(member, request))
+        return self._send(
+            member, request if self._shared_key is None else self._shared_key.with_share_request(member, request)
+        )
 
     def _send(self, member: str, request: Accept | Peek | Cosign) -> bool:
         """Send a request to a guard, preserving the order of local and remote requests.
@@ -110,24 +118,24 @@ class GuardTransport:
             return self._cosigning.answer(leader, request)
         match request:
             case Accept():
-                return self._own.accept(request)
+                return self._local_guard.accept(request)
             case Peek():
-                return self._own.peek(request)
+                return self._local_guard.peek(request)
             case Cosign():
                 return None  # This replica holds the whole key.
 
     def answered(self, member: str, identity: bytes, answer: Answered | Peeked | Cosigned) -> None:
         """Pass a guard's response to the quorum. The connection has authenticated `member` and `identity`."""
         if isinstance(answer, Cosigned):
-            guard_response = None if self._shared is None else self._shared.handle_response(member, answer)
+            guard_response = None if self._shared_key is None else self._shared_key.handle_response(member, answer)
         else:
             guard_response = answer
         if self.quorum is not None and guard_response is not None:
             self.quorum.answered(member, identity, guard_response)
 
     def peer_up(self, member: str) -> None:
-        if self._shared is not None:
-            self._shared.peer_up(member)
+        if self._shared_key is not None:
+            self._shared_key.peer_up(member)
         if self.quorum is not None:
             self.quorum.peer_up(member)
 
@@ -137,5 +145,5 @@ class GuardTransport:
             self.quorum.peer_down(member)
         if self._cosigning is not None:
             self._cosigning.peer_down(member)
-        if self._shared is not None:
-            self._shared.peer_down(member)
+        if self._shared_key is not None:
+            self._shared_key.peer_down(member)

@@ -23,26 +23,26 @@ class ImportedVote:
 
     def __init__(self, record: GuardRecord | None) -> None:
         self._vote: Watermark | None = None
-        self.is_open = False
+        self.is_pending = False
         """Whether a peer that lacks the vote would have to be told."""
         self.needs_reclaim = False
         """Whether a peer has lacked the vote. The peer may have copied the vote since, but not the doubt."""
         if record is not None and record.is_unproven:
             # The vote may have been imported while the replica was stopped, or just before a crash.
             self._vote = Watermark(record.hrs, record.sign_bytes)
-            self.is_open = True
+            self.is_pending = True
 
     def note(self, vote: Watermark) -> None:
         """Take note of the vote in a state file. Call this before the peers can learn its signature."""
         if vote != self._vote:
             self._vote = vote
-            self.is_open = True
+            self.is_pending = True
 
     def compare(self, record: GuardRecord, peers: Collection[GuardStatus]) -> None:
         """Update `needs_reclaim` from the reports of the other members."""
         if not record.is_unproven:
-            self._close()  # The guard has had proof since, or the key must be reclaimed anyway.
-        if self._vote is None or not self.is_open:
+            self._finish()  # The guard has had proof since, or the key must be reclaimed anyway.
+        if self._vote is None or not self.is_pending:
             return
         for peer in peers:
             has_reclaim_coming = (peer.custody or NEVER_TRANSFERRED) < record.custody
@@ -61,11 +61,11 @@ class ImportedVote:
         reported = [peer.custody or NEVER_TRANSFERRED for peer in peers]
         latest = next_custody(record.custody, reported, min_reports=1, is_served=False)
         guard.adopt_custody(latest.transferred(Holder.OURS))
-        self._close()
+        self._finish()
         return True
 
-    def _close(self) -> None:
-        self.is_open = False
+    def _finish(self) -> None:
+        self.is_pending = False
         self.needs_reclaim = False
 
 

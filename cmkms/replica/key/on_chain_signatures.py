@@ -34,7 +34,7 @@ from cmkms.problems import Problem
 from cmkms.problems.network import ClockAheadOfChain, NodeContradicted, NodeStuck
 from cmkms.replica.home.key_lifecycle import voted_height
 from cmkms.replica.membership.guard_set import GuardSet
-from cmkms.replica.ports import Environment, Send
+from cmkms.replica.ports import LATEST_BLOCKS, Environment, Send
 from cmkms.signing.last_signature import Signatures
 
 WARNING_SECONDS: Final = 600.0
@@ -130,19 +130,19 @@ class OnChainSignatures:
         """The nodes that monitoring does not follow, each with one that contradicts it. Decisions ignore this."""
         self._jail_report = OnChain()
         """The report with the highest block among those that included the validator's jail status."""
-        self._unchecked: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
+        self._unchecked_sightings: deque[_Sighting] = deque(maxlen=_MAX_UNCHECKED)
         """This key's on-chain precommits that have yet to be compared with the guards, lowest first."""
-        self._peeked: dict[str, Peeked] = {}
+        self._peer_watermarks: dict[str, Peeked] = {}
         """Each peer's latest response when asked for its watermark."""
         self._foreign_heights: set[int] = set()
         """Heights signed by another signer."""
-        self._last_elsewhere = _Position(0, 0)
+        self._last_foreign_vote = _Position(0, 0)
         """The other signer's last vote."""
-        self._resolved = _Position(0, 0)
+        self._last_resolved_vote = _Position(0, 0)
         """Its last vote whose warning a reclaim has ended."""
         self._custody_at_warning = NEVER_TRANSFERRED
-        self._seen_at = 0.0
-        self._stopped_at = 0
+        self._foreign_vote_seen_at = 0.0
+        self._stopped_at_height = 0
         """The conflicting height at which signing was last stopped. Only later ones count toward another stop."""
         self._confirming_until = 0.0
 
@@ -181,6 +181,7 @@ class OnChainSignatures:
         return self._with_jail_status(newest)
 
     def _with_jail_status(self, report: OnChain) -> OnChain:
+        """Return the report with the most recent jail status that any node has shown."""
         last = self._jail_report
         if report.has_record and report.height >= last.height:
             return report
@@ -194,6 +195,7 @@ class OnChainSignatures:
         )
 
     def _has_returned_to_set(self, report: OnChain) -> bool:
+        """Return True if the validator was outside the set in the last jail report, and has been in it since."""
         last = self._jail_report
         if not last.is_outside:
             return False
@@ -266,9 +268,10 @@ class OnChainSignatures:
 
     def observe_watermark(self, member: str, peeked: Peeked) -> None:
         """Handle a peer's response to `_ask_lagging_guards`."""
-        self._peeked[member] = peeked
+        self._peer_watermarks[member] = peeked
 
     def _observe_verified(self, sign_bytes: bytes) -> None:
+        """Compare an on-chain precommit with ours at that HRS. If we know of none, queue it for `recheck`."""
         try:
             chain_id, hrs = chain_and_hrs_of(sign_bytes)
         except SignBytesError:
@@ -281,20 +284,20 @@ class OnChainSignatures:
         if issued_bytes == sign_bytes:
             self._resolve_warning(hrs)
         elif issued_bytes is not None:
-            self._found_elsewhere(hrs)
-        elif not self._unchecked or hrs > self._unchecked[-1].hrs:
-            self._unchecked.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
-            self._ask_lagging_guards(self._unchecked[-1])
+            self._record_foreign_vote(hrs)
+        elif not self._unchecked_sightings or hrs > self._unchecked_sightings[-1].hrs:
+            self._unchecked_sightings.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
+            self._ask_lagging_guards(self._unchecked_sightings[-1])
 
     def _resolve_warning(self, hrs: HRS) -> None:
         """End the warning if our own precommit at `hrs` follows both the other signer's last vote and a reclaim."""
         if not self.signed_elsewhere:
             return
-        if _Position(self._signatures.roster_number, hrs.height) <= self._last_elsewhere:
+        if _Position(self._signatures.roster_number, hrs.height) <= self._last_foreign_vote:
             return
         # Without a reclaim, our vote may merely have been quicker than the other signer's.
         if self._custody.is_ours and self._custody > self._custody_at_warning:
-            self._resolved = self._last_elsewhere
+            self._last_resolved_vote = self._last_foreign_vote
 
     def _predates_roster(self, hrs: HRS) -> bool:
         """Return True if `hrs` predates the current roster, which may follow a reset that this home has no record of.
@@ -317,12 +320,12 @@ class OnChainSignatures:
 
     def recheck(self) -> Findings:
         """Evaluate the precommits that have been observed. Each finding is returned only once."""
-        if not self._unchecked and not self._foreign_heights:
+        if not self._unchecked_sightings and not self._foreign_heights:
             return _NOTHING
         unknown_vote = self._compare_with_guards()
         is_taken = self._is_conclusive
         if is_taken:
-            self._stopped_at = max(self._foreign_heights)
+            self._stopped_at_height = max(self._foreign_heights)
             self._confirming_until = 0.0
         return Findings(unknown_vote, is_taken)
 
@@ -330,10 +333,10 @@ class OnChainSignatures:
         """Return the newest precommit that has had time to settle, unless a majority of guards have reached it."""
         roster = self._guards.roster
         now = self._others.clock()
-        if not self._unchecked or roster is None:
+        if not self._unchecked_sightings or roster is None:
             return None
-        self._ask_lagging_guards(self._unchecked[-1])
-        settled = [sighting for sighting in self._unchecked if now >= sighting.seen_at + SETTLED_SECONDS]
+        self._ask_lagging_guards(self._unchecked_sightings[-1])
+        settled = [sighting for sighting in self._unchecked_sightings if now >= sighting.seen_at + SETTLED_SECONDS]
         if not settled:
             return None
         sighting = settled[-1]
@@ -342,7 +345,7 @@ class OnChainSignatures:
         if len(claims) < needed:
             return None  # Try again once more guards have responded.
         for _ in settled:
-            self._unchecked.popleft()
+            self._unchecked_sightings.popleft()
 
         was_reset_since = roster.lowered and roster != sighting.roster
         if was_reset_since or self._predates_roster(sighting.hrs):
@@ -351,7 +354,7 @@ class OnChainSignatures:
         if len(reached) >= needed:
             return None
         if self._is_denied(sighting.hrs, claims, roster):
-            self._found_elsewhere(sighting.hrs)
+            self._record_foreign_vote(sighting.hrs)
         return Watermark(sighting.hrs, sighting.sign_bytes)
 
     def _conclusive_reports(self, sighting: _Sighting, roster: Roster) -> list[GuardStatus]:
@@ -378,7 +381,7 @@ class OnChainSignatures:
         """
         if claim.hrs >= sighting.hrs:
             return claim
-        peeked = self._peeked.get(member)
+        peeked = self._peer_watermarks.get(member)
         if peeked is None or peeked.rpc < _request_id(sighting.seen_at):
             return None
         is_same_guard = peeked.usable and (peeked.roster_id, peeked.file_id) == (claim.roster_id, claim.file_id)
@@ -389,7 +392,7 @@ class OnChainSignatures:
             if self._conclusive_report(sighting, member, guard.claim) is None:
                 self._send_to(member, Peek(_request_id(self._others.clock()), NO_TERM, self._guards.key_id))
 
-    def _found_elsewhere(self, hrs: HRS) -> None:
+    def _record_foreign_vote(self, hrs: HRS) -> None:
         """Record another signer's vote. The first one holds our votes while the next blocks are checked."""
         now = self._others.clock()
         position = _Position(self._signatures.roster_number, hrs.height)
@@ -397,20 +400,21 @@ class OnChainSignatures:
             self._environment.log.critical(
                 "another signer uses this key", chain=self._guards.key_id, signed_at=str(hrs)
             )
-        if not self.signed_elsewhere and position > self._resolved:
+        if not self.signed_elsewhere and position > self._last_resolved_vote:
             self._custody_at_warning = self._custody
             self._confirming_until = now + CONFIRMING_SECONDS
             for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):
-                self._environment.timer(seconds, lambda: self._ask_nodes(0))  # 0 asks for the latest blocks.
+                self._environment.timer(seconds, lambda: self._ask_nodes(LATEST_BLOCKS))
         self._foreign_heights.add(hrs.height)
-        self._seen_at = now
-        self._last_elsewhere = max(self._last_elsewhere, position)
+        self._foreign_vote_seen_at = now
+        self._last_foreign_vote = max(self._last_foreign_vote, position)
         if self._is_conclusive:
             self._confirming_until = math.inf  # Hold every vote until the finding has been applied.
 
     @property
     def _is_conclusive(self) -> bool:
-        return sum(height > self._stopped_at for height in self._foreign_heights) >= CONFLICTING_HEIGHTS_TO_STOP
+        """Whether another signer has signed at enough new heights for signing to stop."""
+        return sum(height > self._stopped_at_height for height in self._foreign_heights) >= CONFLICTING_HEIGHTS_TO_STOP
 
     @property
     def is_confirming(self) -> bool:
@@ -420,5 +424,5 @@ class OnChainSignatures:
     @property
     def signed_elsewhere(self) -> int:
         """The last height signed by another signer, or 0 if none was seen recently or a reclaim has succeeded."""
-        is_recent = self._others.clock() < self._seen_at + WARNING_SECONDS
-        return self._last_elsewhere.height if is_recent and self._last_elsewhere > self._resolved else 0
+        is_recent = self._others.clock() < self._foreign_vote_seen_at + WARNING_SECONDS
+        return self._last_foreign_vote.height if is_recent and self._last_foreign_vote > self._last_resolved_vote else 0

@@ -196,7 +196,7 @@ class OpenKey:
         if opened.last_issued is not None:
             self.signatures.keep(opened.last_issued)
         self._rosters_applied = 0
-        self._is_due = True
+        self._is_step_due = True
         """Whether an event needs a step at the next heartbeat."""
         self._state_at_last_step: tuple[GuardRecord | None, SignState | None] = None, None
         self._sees_state_file = False
@@ -208,11 +208,11 @@ class OpenKey:
         self.custody: Final = KeyCustody(guards, log)
         self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
         self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
-        self.proof: Final = ProofForecast(
+        self.proof_forecast: Final = ProofForecast(
             guards, self.filters, rpc, environment, partial(ports.recent.block_seconds, self.chain_id), opened.reason
         )
-        self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof, send)
-        self.asked: Final = HighestRequest(environment.clock)
+        self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof_forecast, send)
+        self.highest_request: Final = HighestRequest(environment.clock)
         self.roster_change: Final = RosterChange(
             guards,
             signatures=signatures,
@@ -223,13 +223,15 @@ class OpenKey:
             send=send,
             sign=context.sign,
             on_closed=lambda: self.signer.pause(_CHANGING),
-            on_roster=self._follow,
+            on_roster=self._switch_roster,
             ballots=context.ballots,
         )
-        self.rivals: Final = ConflictingCluster(guards, self.roster_change)
+        self.conflicting_cluster: Final = ConflictingCluster(guards, self.roster_change)
         self.service: Final = GuardService(self.key_id, self.guard, lambda: others.leadership.term, self._objection)
         self.transport: Final = GuardTransport(loaded, guards, self.service, sharing, environment, send)
-        self.availability: Final = Availability(guards, self.consensus_key, sharing, self.transport.unanswered, log)
+        self.availability: Final = Availability(
+            guards, self.consensus_key, sharing, self.transport.unresponsive_guards, log
+        )
         self._directory = directory = ports.recent.directory
         self.power: Final = RpcVotingPower(rpc, environment.clock)
         self._arbiter = NodeArbiter(lambda: directory.ids(self.chain_id).values(), self.power, signatures)
@@ -241,7 +243,7 @@ class OpenKey:
             Routing(others, send, self.files.verify, self._others_would_reject, directory.is_reporting),
             arbiter=self._arbiter,
             clock=environment.clock,
-            on_repeat=self.skipped_heights.asked_again,
+            on_repeat=self.skipped_heights.note_repeated_request,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
             custody_problem=lambda: self.custody.cluster_problem,
             refuse_after=_REFUSE_AFTER[config.on_outage],
@@ -253,13 +255,13 @@ class OpenKey:
             guards,
             log,
             self._pause,
-            self._activated,
+            self._on_activated,
             never_signed=never_signed,
             is_rotated=config.is_rotated,
             in_shares=in_shares,
         )
         self._restore_roster(opened.marker)
-        self.report()
+        self.update_report()
 
     def close(self) -> None:
         """Stop signing, save the last signature and close the guard."""
@@ -280,7 +282,7 @@ class OpenKey:
         """Switch to new settings. Reopening the guard would be an interruption, which can cost a block."""
         self.loaded = loaded
         self.config = loaded.config
-        self._is_due = True
+        self._is_step_due = True
         self.guards.files = replace(
             self.files, state_file=loaded.files.state_file, needs_state=loaded.files.needs_state
         )
@@ -297,7 +299,7 @@ class OpenKey:
     def _forget_endpoint(self, name: str) -> None:
         """Discard what an endpoint has shown. It may have been removed for being on another chain, or for lying."""
         self.on_chain.forget(name)
-        self.proof.forget(name)
+        self.proof_forecast.forget(name)
         verifier = self.guard.verifier
         for empty_observation in (ChainObservation(self.chain_id, 0), VoteObservation()):
             verifier.apply(Observed(name, empty_observation))
@@ -355,31 +357,31 @@ class OpenKey:
         """The guards being activated and the HRS that a node is requesting, or None once the key is active."""
         if self.is_active:
             return None
-        return ActivationProgress(self.key_id, self.activation.members, self.asked_now)
+        return ActivationProgress(self.key_id, self.activation.members, self.requested_hrs)
 
     def handle_activation_progress(self, reported: ActivationProgress) -> None:
         """Handle a peer's report of its activation progress."""
-        self.activation.begin_with(reported.members)
-        self.asked.note(reported.asked.height)
+        self.activation.narrow_members(reported.members)
+        self.highest_request.note(reported.asked.height)
 
     @property
-    def asked_now(self) -> HRS:
+    def requested_hrs(self) -> HRS:
         """The highest HRS that local nodes have requested, or `NEVER` if no request is pending."""
-        return self.signer.asked if self.signer.waiting else NEVER
+        return self.signer.highest_requested if self.signer.node_request_count else NEVER
 
     @property
     def situation(self) -> ClusterView:
         """This replica's view of whether the cluster can sign with the key, regardless of node requests."""
-        precondition = self._precondition
+        precondition = self._unmet_precondition
         view = ClusterView(
             self.availability.shown,
             self.availability.needed,
             shared=self.sharing is not None,
-            precondition=precondition or self.skipped_heights.waiting,
+            precondition=precondition or self.skipped_heights.silent_sentries_problem,
             hears=self.guards.others.hears,
-            passed=self._passed,
+            passed=self._quorum_watermark,
         )
-        if precondition is None and (unproven := self.skipped_heights.lost_quorum(view.participants, view.needed)):
+        if precondition is None and (unproven := self.skipped_heights.quorum_problem(view.participants, view.needed)):
             return replace(view, precondition=unproven, is_able=False)
         match self.guards.others.route():
             case LocalLeader():
@@ -402,13 +404,13 @@ class OpenKey:
         return self.is_able or bool(others.is_able(via, self.key_id))
 
     @property
-    def _precondition(self) -> Problem | None:
+    def _unmet_precondition(self) -> Problem | None:
         """The condition, if any, that must be resolved before anything can be signed."""
         if self.guards.is_closed:
-            obstacle = self.roster_change.why
+            obstacle = self.roster_change.waiting_for
             return ChangeWaits(obstacle) if obstacle else Changing()
         if not self.is_active:
-            return self.activation.waiting
+            return self.activation.waiting_for
         if self.files.alone and self.guard.disabled:
             return OnlyGuardDisabled(self.guard.disabled.reason)
         return self.custody.problem
@@ -426,7 +428,7 @@ class OpenKey:
         return self._directory.count(self.chain_id) > 1
 
     @property
-    def serving(self) -> list[str]:
+    def serving_replicas(self) -> list[str]:
         """The replicas that are connected to one of this chain's nodes."""
         others = self.guards.others
         here = [others.me] if self._is_served_here else []
@@ -451,7 +453,7 @@ class OpenKey:
         return any(node.state == "served" for node in self._context.ports.nodes.seen(self.chain_id))
 
     @property
-    def _passed(self) -> HRS:
+    def _quorum_watermark(self) -> HRS:
         """The highest HRS that a quorum of guards has reached, below which nothing can be signed anymore."""
         if self.roster is None:
             return NEVER
@@ -469,7 +471,7 @@ class OpenKey:
     @property
     def is_able(self) -> bool:
         """Whether this replica has a working key or key share and can reach a quorum of guards."""
-        return self._has_key and self.availability.suffices and self.custody.own.is_ours
+        return self._has_working_key and self.availability.has_quorum and self.custody.own.is_ours
 
     @property
     def is_held(self) -> bool:
@@ -477,10 +479,10 @@ class OpenKey:
         quorum = self.transport.quorum
         if quorum is None or quorum.term is None:
             return False
-        return self._has_key and quorum.is_held
+        return self._has_working_key and quorum.is_held
 
     @property
-    def _has_key(self) -> bool:
+    def _has_working_key(self) -> bool:
         return not key_problem(self.consensus_key) and (self.sharing is None or self.sharing.current is not None)
 
     @property
@@ -489,7 +491,7 @@ class OpenKey:
         return self.waiting_for is None
 
     @property
-    def healthy(self) -> bool:
+    def has_usable_guard(self) -> bool:
         """Whether the local guard is usable, which makes this replica eligible to lead."""
         return self.guard.phase is not GuardPhase.REFUSED and self.guard.phase is not GuardPhase.DISABLED
 
@@ -521,7 +523,7 @@ class OpenKey:
         """Advance the activation as far as the peers' reports allow. Return True if the local status changed."""
         return not self.is_active and self.activation.step(predecessor)
 
-    def _activated(self) -> None:
+    def _on_activated(self) -> None:
         """Start querying the members' guards, now that the local guard is active."""
         guard = self.guard
         if self.is_active or guard.record is None:
@@ -556,14 +558,14 @@ class OpenKey:
                 # Peers may not have finished this activation yet, and would otherwise start below this guard's height.
                 with suppress(OperatorError):
                     state = home_state(self.files)
-                    self.guards.announcement.beyond = UNKNOWN if state is None else initial_watermark(state)
+                    self.guards.announcement.later_signature = UNKNOWN if state is None else initial_watermark(state)
             if guard.closed is not None:
                 self.signer.pause(_CHANGING)
         elif guard.joins:
             to_join = newest or roster_to_join(self.files)
             if to_join is not None:
                 self._apply_roster(to_join)
-            self.activation.report(LocalGuardIsNew(self.files.member_id), is_routine=False)
+            self.activation.report_waiting(LocalGuardIsNew(self.files.member_id), is_routine=False)
         else:
             # Do this before sending any report, because the next guard to be activated depends on it.
             self.activation.read_home(guard)
@@ -580,7 +582,7 @@ class OpenKey:
     def start(self) -> None:
         """Let a guard that was restored from a backup catch up, so that the peers never see it lagging."""
         self._advance_guard(self.guards.peers)
-        self.report()
+        self.update_report()
 
     def tick(self, *, is_turn: bool) -> bool:
         """Handle a heartbeat, and return True if the key was stepped.
@@ -597,7 +599,8 @@ class OpenKey:
         return needs_step
 
     def _has_work(self, *, saw_state_file: bool) -> bool:
-        if self._is_due:
+        """Return True if the key must be stepped now, instead of waiting for its turn."""
+        if self._is_step_due:
             return True
         if (self.guard.record, self.signatures.last) != self._state_at_last_step:
             return True
@@ -608,32 +611,32 @@ class OpenKey:
         is_holding_vote = self.filters.height_of(Action.WAIT) is not None
         if is_holding_vote or self.guard.closed is not None:
             return True
-        if self.sharing is not None and self.roster_change.why:  # No event announces the end of a resharing.
+        if self.sharing is not None and self.roster_change.waiting_for:  # No event announces the end of a resharing.
             return True
         # An activation must know the highest height that a node has requested.
-        return not self.is_active and self.asked_now.height > self.asked.height
+        return not self.is_active and self.requested_hrs.height > self.highest_request.height
 
     def step(self) -> None:
-        """Advance everything that depends on time or on the peers' reports, and update `reported` and `was_able`."""
-        self._is_due = False
+        """Advance everything that depends on time or on the peers' reports, and then update our own report."""
+        self._is_step_due = False
         if not self.is_active:
-            self.asked.note(self.asked_now.height)
+            self.highest_request.note(self.requested_hrs.height)
         peers = self.guards.peers
         self._advance_guard(peers)
         self.roster_change.step()
-        self.report()
-        self.skipped_heights.recheck(self.reported, peers)
-        self.proof.step()
+        self.update_report()
+        self.skipped_heights.recheck(self.reported_status, peers)
+        self.proof_forecast.step()
         if self.has_several_nodes:
             self.power.refresh()
         self._state_at_last_step = self.guard.record, self.signatures.last
 
-    def report(self) -> None:
+    def update_report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
-        self.reported = self.guards.claim
+        self.reported_status = self.guards.claim
         self.was_able = self.is_able
         self.was_held = not self.was_able and self.is_held
-        self.proof.update()
+        self.proof_forecast.update()
 
     def _advance_guard(self, peers: Mapping[str, ObservedGuard]) -> None:
         """Update the guard's watermark, then its custody, then its verification. Each depends on those before it."""
@@ -644,11 +647,11 @@ class OpenKey:
         is_served = self.is_served
         self._catch_up.raise_guard()
         unknown_vote, is_taken = self.on_chain.recheck()
-        is_split_brain = self.rivals.recheck(peers)
+        is_split_brain = self.conflicting_cluster.recheck(peers)
         with suppress(DiskError, OperatorError):  # A failed write disables the guard, which reports the error.
             if unknown_vote is not None and self._is_guard_below(unknown_vote.hrs):
                 guard.raise_to(unknown_vote.hrs, unknown_vote.sign_bytes, elsewhere=True)
-                self.proof.saw_unknown_vote()
+                self.proof_forecast.saw_unknown_vote()
             if (is_taken or is_split_brain) and self.custody.own.is_ours:
                 self.custody.transfer(Holder.TAKEN)
             self.custody.follow(roster, peers, is_served=is_served)
@@ -697,21 +700,23 @@ class OpenKey:
 
     def _note_tip(self, node: str, shown: ChainObservation) -> None:
         if signs_for(self.key_id, shown.chain_id):
-            self.proof.saw_tip(node, shown.newest, None if shown.is_lagging else shown.newest_at)
+            self.proof_forecast.saw_tip(node, shown.newest, None if shown.is_lagging else shown.newest_at)
 
     def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
         self.on_chain.observe_node(node, reported, precommits)
         if reported.is_behind or not reported.trouble:
-            self.proof.saw_tip(node, reported.height, None if reported.is_behind else unix(reported.block_time))
+            self.proof_forecast.saw_tip(
+                node, reported.height, None if reported.is_behind else unix(reported.block_time)
+            )
         if self.on_chain.is_confirming:
-            self._is_due = True
+            self._is_step_due = True
 
     def observe_precommit(self, sign_bytes: bytes, signature: bytes) -> None:
         """Handle an on-chain precommit that a peer reports."""
         self.on_chain.observe(sign_bytes, signature)
         if self.on_chain.is_confirming:
-            self._is_due = True
+            self._is_step_due = True
 
     def observe_included(self, height: int, sign_bytes: bytes) -> None:
         """Handle a peer's report of a final commit, which counts only if it has a precommit that the cluster issued."""
@@ -720,7 +725,7 @@ class OpenKey:
             self.on_chain.read_by_peer = height
 
     def export_key(self) -> None:
-        """Stop signing, so that another signer can take over. No replica may be `serving` a node.
+        """Stop signing, so that another signer can take over. No replica may be serving a node.
 
         Raises:
             OperatorError: If this replica has no guard or the write fails.
@@ -733,7 +738,7 @@ class OpenKey:
         Raises:
             OperatorError: If this replica has no guard or the write fails.
         """
-        if self.custody.stopped:
+        if self.custody.stopped_count:
             self.custody.transfer(Holder.OURS)
 
     # ---------------------------------------------------------------------------------------------------------- signing
@@ -744,7 +749,7 @@ class OpenKey:
         Any of the following is sufficient: a later signature, the local guard, a majority of guards (counting the
         leader's), or enough guards skipping this height that the rest cannot form a quorum.
         """
-        if self.roster is None or self.signatures.is_past(hrs):
+        if self.roster is None or self.signatures.has_signed_above(hrs):
             return True
         if self._local_guard_would_reject(hrs, sign_bytes):
             return True
@@ -757,16 +762,17 @@ class OpenKey:
         return is_skipped and accepting_count < self.roster.needed
 
     def _local_guard_would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
-        if not self.healthy or self.guard.record is None:
+        if not self.has_usable_guard or self.guard.record is None:
             return False
         return hrs.height == self.filters.height_of(Action.SKIP) or self.guards.claim.would_reject(hrs, sign_bytes)
 
     def _with_threshold(self, roster: Roster) -> Roster:
         """Fill in the key share threshold, which the hash of a first roster does not cover."""
+        # Only a first roster has no starting watermark (`begins`).
         lacks_threshold = roster.begins is None and not roster.epoch
         if self.sharing is None or not lacks_threshold:
             return roster
-        needed = self.sharing.needed_at_first(tuple(member.id for member in roster.members))
+        needed = self.sharing.initial_threshold(tuple(member.id for member in roster.members))
         return replace(roster, needed=needed, epoch=IN_SHARES)
 
     def _apply_roster(self, roster: Roster) -> None:
@@ -818,14 +824,15 @@ class OpenKey:
     def _pause(self, reason: Problem) -> None:
         self.signer.pause(str(reason))
 
-    def _follow(self, roster: Roster) -> None:
+    def _switch_roster(self, roster: Roster) -> None:
         """Switch to a new roster after a membership change."""
         self.activation.cancel()
         self._apply_roster(roster)
         self._context.on_roster()
 
     def _objection(self) -> Refused | None:
-        if conflict := self.rivals.why_stopped:
+        """Return a temporary refusal if another signer may be using the key, or None if the guard may accept votes."""
+        if conflict := self.conflicting_cluster.blocking_conflict:
             return Refused(RefusedBecause.NOT_READY, str(conflict))
         return _CONFIRMING if self.on_chain.is_confirming else None
 
@@ -833,13 +840,13 @@ class OpenKey:
 
     def peer_nodes_changed(self, *, is_serving: bool) -> None:
         """Handle a peer that has started or stopped serving one of this chain's nodes."""
-        self._is_due = True
+        self._is_step_due = True
         if not self.is_served and not is_serving:
             self.guard.verifier.apply(NodeLost())
 
     def claim_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
-        self._is_due = True
+        self._is_step_due = True
         self.custody.compare_import()
         if self.custody.is_reclaimed_by(member) or self.custody.has_unshared_import:
             self._advance_guard(self.guards.peers)  # The operator may start the node as soon as a reclaim returns.
@@ -847,13 +854,13 @@ class OpenKey:
             self.transport.quorum.peer_up(member)
 
     def peer_up(self, member: str, *, has_missed_news: bool = False) -> None:
-        self._is_due = True
+        self._is_step_due = True
         self.custody.compare_import()
         self.transport.peer_up(member)
         self.roster_change.peer_up(member, has_missed_news=has_missed_news)
 
     def peer_down(self, member: str) -> None:
-        self._is_due = True
+        self._is_step_due = True
         self.transport.peer_down(member)
         self.signer.peer_down(member)
         self.roster_change.peer_down(member)

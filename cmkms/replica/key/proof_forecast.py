@@ -193,9 +193,9 @@ class ProofForecast:
         next_for_chain = 1 if tip is None else tip + 1
         height = min(max(next_for_guard, next_for_chain), MAX_HEIGHT)
         case = self._filters.case(record, HRS(height, 0, Step.PREVOTE))
-        if case.inquiry.seen is None or not case.has_unknown_vote:
+        if case.inquiry.shown_vote is None or not case.has_unknown_vote:
             return case
-        return self._filters.case(record, HRS(min(case.inquiry.seen.height + 1, MAX_HEIGHT), 0, Step.PREVOTE))
+        return self._filters.case(record, HRS(min(case.inquiry.shown_vote.height + 1, MAX_HEIGHT), 0, Step.PREVOTE))
 
 
 def last_vote_time(record: GuardRecord) -> int:
@@ -217,5 +217,5 @@ def _would_need_proof(case: Case) -> bool:
     if not case.needs_proof or case.is_confirmed:
         return False
     showing = {name for name, position in case.inquiry.positions if position is not None}
-    is_exempt = case.needs_key and case.sentries <= showing
+    is_exempt = case.chain_needs_key and case.sentries <= showing
     return not is_exempt

@@ -51,7 +51,7 @@ class SkippedHeights:
         self._given_up_height = 0
         """The height that the guards have been skipping since `_given_up_at`, or 0 if there is none."""
         self._given_up_at = 0.0
-        self._repeats: dict[str, int] = {}
+        self._repeated_heights: dict[str, int] = {}
         self._confirmations: dict[str, _Confirmation] = {}
         """The confirmations that are waiting for a second one, by replica."""
         self.confirmed: int | None = None
@@ -62,32 +62,32 @@ class SkippedHeights:
     @property
     def is_confirmable(self) -> bool:
         """Whether any guard has a use for an operator's confirmation."""
-        return bool(self.last) or any(claim.is_ours and not claim.is_sure for claim in self._active_claims)
+        return bool(self.highest) or any(claim.is_ours and not claim.is_sure for claim in self._active_claims)
 
     def is_plausible(self, height: int) -> bool:
         """Return False if every guard has voted above `height`, or if it is too far ahead to be signed."""
         lowest = min((claim.hrs.height for claim in self._active_claims), default=0)
         if not lowest:
             return height >= 1  # A key that has never signed can start anywhere.
-        highest = max(lowest, self.last) + MAX_HEIGHT_JUMP
+        highest = max(lowest, self.highest) + MAX_HEIGHT_JUMP
         return lowest <= height <= highest
 
     @property
     def _active_claims(self) -> list[GuardStatus]:
         return [guard.claim for guard in self._guards.all.values() if guard.claim.phase is GuardPhase.ARMED]
 
-    def open(self, height: int) -> None:
+    def confirm_unsigned(self, height: int) -> None:
         """Allow signing at `height` and above, which the local operator has confirmed are unsigned."""
-        self._count(self._others.me, height)
+        self._count_confirmation(self._others.me, height)
         self._confirm(height)
         self._broadcast(UnsignedHeight(self._guards.key_id, height, by_operator=True))
 
     @property
-    def needs_second_opening(self) -> bool:
+    def needs_second_confirmation(self) -> bool:
         """Whether an operator must confirm on a second replica before the peers will sign."""
         return self._others.me in self._confirmations
 
-    def asked_again(self, height: int) -> None:
+    def note_repeated_request(self, height: int) -> None:
         """Handle a node that repeats its last request, which was already signed at `height`."""
         if not all(guard.claim.is_sure for guard in self._guards.all.values()):
             self._filters.note_repeat(height)
@@ -100,14 +100,14 @@ class SkippedHeights:
     def observe_remote(self, member: str, unsigned: UnsignedHeight) -> None:
         """Record a peer's report. It takes effect once the reporting replicas must include an honest one."""
         if unsigned.by_operator:
-            self._count(member, unsigned.height)
-        elif unsigned.round == MAX_ROUND:  # The peer's node has repeated its last request; see `asked_again`.
-            self._repeats[member] = unsigned.height
-            matching_reports = list(self._repeats.values()).count(unsigned.height)
-            if self._suffice(matching_reports):
+            self._count_confirmation(member, unsigned.height)
+        elif unsigned.round == MAX_ROUND:  # The peer's node has repeated its last request; see `note_repeated_request`.
+            self._repeated_heights[member] = unsigned.height
+            matching_reports = list(self._repeated_heights.values()).count(unsigned.height)
+            if self._are_enough_reports(matching_reports):
                 self._filters.note_repeat(unsigned.height - 1)
 
-    def _count(self, member: str, height: int) -> None:
+    def _count_confirmation(self, member: str, height: int) -> None:
         """Apply the confirmations once there are enough. Each is used only once, so that a voided one stays void."""
         now = self._others.clock()
         claim = self._guards.claim
@@ -118,7 +118,7 @@ class SkippedHeights:
             for confirmation in self._confirmations.values()
             if now < confirmation.expires and confirmation.scope == scope
         ]
-        if self._suffice(len(valid_heights)):
+        if self._are_enough_reports(len(valid_heights)):
             self._confirmations.clear()
             self._confirm(max(valid_heights))
 
@@ -127,13 +127,13 @@ class SkippedHeights:
         self._verifier.apply(Confirmed(height))
         self._proof.update()
 
-    def _suffice(self, reports: int) -> bool:
+    def _are_enough_reports(self, reports: int) -> bool:
         roster = self._guards.roster
         return roster is not None and reports >= roster.min_reports
 
     # ----------------------------------------------------------------------------------------------------------- status
 
-    def lost_quorum(self, participants: Sequence[Participant], needed: int) -> QuorumAwaitsBlock | None:
+    def quorum_problem(self, participants: Sequence[Participant], needed: int) -> QuorumAwaitsBlock | None:
         """Return a problem if there would be a quorum but for the guards that are waiting for proof."""
         heights = [member.guard.height for member in participants if isinstance(member.guard, GuardAwaitsProof)]
         usable = [member for member in participants if not member.guard]  # `guard` is the guard's problem.
@@ -157,17 +157,17 @@ class SkippedHeights:
         return ConfirmationNeeded(self._guards.chain_id, max(heights))
 
     @property
-    def waiting(self) -> SentriesSilent | None:
+    def silent_sentries_problem(self) -> SentriesSilent | None:
         """The problem that names the unresponsive sentries for which a vote is being held, if any."""
         record = self._guards.local.record
         ruling = self._filters.ruling
         if record is None or ruling is None or ruling.rule.action is not Action.WAIT:
             return None
         case = self._filters.case(record, ruling.hrs)
-        return SentriesSilent(tuple(sorted(case.silent)), ruling.hrs.height) if case.silent else None
+        return SentriesSilent(tuple(sorted(case.silent_sentries)), ruling.hrs.height) if case.silent_sentries else None
 
     @property
-    def last(self) -> int:
+    def highest(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
         held = self._filters.height_of(Action.WAIT) or 0
         skipped = [claim.skipped for claim in self._active_claims if claim.is_ours]

@@ -26,14 +26,16 @@ class RpcVotingPower:
         self._queried_at = -inf
 
     @property
-    def is_needed(self) -> bool | None:
+    def chain_needs_key(self) -> bool | None:
+        """Whether the chain cannot advance without this key, or None if no endpoint has reported that yet."""
         # If the endpoints disagree, assume that the key is needed.
         results = [report.is_needed for report in self._rpc.powers if report.is_needed is not None]
         return any(results) if results else None
 
-    def request_need(self, height: int) -> Need:
-        if self.is_needed:
-            return Need.POSSIBLE
+    def check_key_needed(self, height: int) -> Need:
+        """Return whether the chain may need this key at `height`. If that is still `PENDING`, query the endpoints."""
+        if self.chain_needs_key:
+            return Need.POSSIBLE  # A report from any height is enough to assume so, but not to rule it out.
         results = [report.is_needed for report in self._rpc.powers if report.height == height]
         if any(is_needed is False for is_needed in results):  # None means that the query failed.
             return Need.RULED_OUT
@@ -44,7 +46,7 @@ class RpcVotingPower:
 
     def refresh(self) -> None:
         """Query the current voting power if that is due."""
-        interval = _RETRY_SECONDS if self.is_needed is None else _REFRESH_SECONDS
+        interval = _RETRY_SECONDS if self.chain_needs_key is None else _REFRESH_SECONDS
         if self._clock() >= self._queried_at + interval:
             self._query(0)  # 0 asks for the current height.
 

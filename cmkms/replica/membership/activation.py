@@ -104,7 +104,7 @@ class Activation:
         """The replicas being activated together: the predecessor's members, or all peers that were not excluded."""
         self.is_blocked = False
         """Whether the activation cannot finish without an operator."""
-        self.waiting: Problem = guards.refusal or Starting()
+        self.waiting_for: Problem = guards.refusal or Starting()
         """The condition that the activation is waiting for."""
 
     def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> None:
@@ -117,7 +117,7 @@ class Activation:
         if self._announcement.refused:
             raise OperatorError(self._announcement.refused)
         if guard.phase is not GuardPhase.UNBOUND or not self._takes_part:
-            raise OperatorError(f"this replica's guard cannot take part in the activation: {self.waiting}")
+            raise OperatorError(f"this replica's guard cannot take part in the activation: {self.waiting_for}")
         if not self._is_majority_with_me(members):
             raise OperatorError(
                 f"the members ({', '.join(members)}) must be a majority of the replicas and include this one"
@@ -125,7 +125,7 @@ class Activation:
         self._announcement.initial = initial
         self.members = members
 
-    def begin_with(self, members: tuple[str, ...]) -> None:
+    def narrow_members(self, members: tuple[str, ...]) -> None:
         """Adopt the smaller set of members that a peer is activating, because its operator excluded the rest.
 
         With key shares, every operator must confirm this separately, because the excluded replicas also hold shares.
@@ -160,7 +160,7 @@ class Activation:
         if predecessor is not None and guard.phase is GuardPhase.UNBOUND:
             self.members = tuple(sorted(member for member, _ in predecessor.founders))
             if not self.members:
-                return self._wait(PredecessorInactive())
+                return self._wait_and_announce(PredecessorInactive())
         changed = self.read_home(guard)
         for _ in range(_MAX_STEPS):
             if self._announcement.refused or self._guards.is_active:
@@ -174,15 +174,15 @@ class Activation:
         """Abandon the activation because the peers are already active. The local guard will join them later."""
         announcement = self._announcement
         announcement.initial = UNKNOWN
-        announcement.beyond = UNKNOWN
+        announcement.later_signature = UNKNOWN
         announcement.refused = None
-        announcement.agrees = b""
+        announcement.proposed_digest = b""
         self._takes_part = self.is_blocked = False
 
-    def report(self, reason: Problem, *, is_routine: bool) -> None:
+    def report_waiting(self, reason: Problem, *, is_routine: bool) -> None:
         """Log a new reason for waiting, at debug level if it will resolve without an operator."""
-        if reason != self.waiting:
-            self.waiting = reason
+        if reason != self.waiting_for:
+            self.waiting_for = reason
             self._on_waiting(reason)
             # During a rotation the current key keeps signing, and `cmkms key rotate` shows what its successor is
             # waiting for.
@@ -201,9 +201,11 @@ class Activation:
         announcement = self._announcement
         before = copy(announcement)
         try:
-            announcement.beyond = merge_watermarks((announcement.beyond, last_known_signature(files, record)))
+            announcement.later_signature = merge_watermarks(
+                (announcement.later_signature, last_known_signature(files, record))
+            )
             announcement.refused = None
-            if guard.phase is GuardPhase.UNBOUND and announcement.beyond == UNKNOWN:
+            if guard.phase is GuardPhase.UNBOUND and announcement.later_signature == UNKNOWN:
                 announcement.refused = missing_state(files)
                 state = home_state(files)
                 announcement.has_unused_state = state is not None and state.hrs.height == 0
@@ -211,10 +213,10 @@ class Activation:
             announcement.refused = problem_of(error)
         has_changed = announcement != before
         if announcement.refused:
-            self._wait(announcement.refused, is_routine=False)
-        if announcement.beyond != before.beyond:
+            self._wait_and_announce(announcement.refused, is_routine=False)
+        if announcement.later_signature != before.later_signature:
             self._log.info(
-                "found a state file in this home", chain=files.key_id, signed_at=str(announcement.beyond.hrs)
+                "found a state file in this home", chain=files.key_id, signed_at=str(announcement.later_signature.hrs)
             )
         return has_changed
 
@@ -239,22 +241,22 @@ class Activation:
         try:
             match step:
                 case Wait(why=reason):
-                    return self._wait(reason)
+                    return self._wait_and_announce(reason)
                 case Blocked(what_to_do=reason):
-                    return self._wait(reason, is_routine=False)
+                    return self._wait_and_announce(reason, is_routine=False)
                 case Announce(digest=digest, why=reason):
-                    return self._wait(reason, digest)
+                    return self._wait_and_announce(reason, digest)
                 case Bind(members=members, initial=initial, why=reason):
                     guard.bind(members, initial, self._predecessor)
                     if self._may_repeat_activation:
                         guard.verifier.apply(StartingPointAdopted())
-                    self.report(reason, is_routine=True)
+                    self.report_waiting(reason, is_routine=True)
                     return True
                 case Arm(members=members, above=above):
                     guard.activate(members, [other.claim for other in self._guards.all.values()])
                     # Keep announcing this, since a guard that activates later may not hear it from the replica that
                     # found it.
-                    self._announcement.beyond = merge_watermarks((self._announcement.beyond, above))
+                    self._announcement.later_signature = merge_watermarks((self._announcement.later_signature, above))
                     hrs = self._guards.own.claim.hrs
                     replicas = ", ".join(self.members)
                     self._log.info("activating this key", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
@@ -264,7 +266,7 @@ class Activation:
                     self._on_activated()
                     return False
         except DiskError as error:
-            return self._wait(problem_of(error))
+            return self._wait_and_announce(problem_of(error))
 
     @property
     def _may_repeat_activation(self) -> bool:
@@ -272,11 +274,11 @@ class Activation:
         is_predecessor_sure = self._predecessor is None or not self._predecessor.verifier.trust.has_doubt
         return not (self._has_heard_operator and is_predecessor_sure)
 
-    def _wait(self, reason: Problem, digest: bytes = b"", *, is_routine: bool = True) -> bool:
+    def _wait_and_announce(self, reason: Problem, digest: bytes = b"", *, is_routine: bool = True) -> bool:
         """Report `reason` and announce `digest`, or no digest if it is empty. Return True if that digest is new."""
         is_bound = self._guards.own.claim.phase is GuardPhase.BOUND
         has_begun = bool(digest) or is_bound
-        self.report(reason, is_routine=is_routine and has_begun)
-        has_changed = digest != self._announcement.agrees
-        self._announcement.agrees = digest
+        self.report_waiting(reason, is_routine=is_routine and has_begun)
+        has_changed = digest != self._announcement.proposed_digest
+        self._announcement.proposed_digest = digest
         return has_changed

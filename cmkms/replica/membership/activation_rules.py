@@ -134,14 +134,14 @@ def next_step(
         case GuardPhase.REFUSED | GuardPhase.DISABLED:
             return Blocked(claims.explain_unusable(claim))
         case GuardPhase.BOUND if claims.has_active_member(claim.roster_id):
-            return claims.arm(known)
+            return claims.activation_step(known)
     if problem := claims.why_incompatible() or claims.why_left_out():
         return Blocked(problem)
-    if problem := claims.waits():
+    if problem := claims.why_waiting():
         # A missing member may already be active, which would let a bound guard activate too. Starting over would
         # forfeit that.
         return Wait(problem)
-    return claims.bound(known) if claim.phase is GuardPhase.BOUND else claims.unbound()
+    return claims.step_if_bound(known) if claim.phase is GuardPhase.BOUND else claims.step_if_unbound()
 
 
 class _Claims:
@@ -171,7 +171,7 @@ class _Claims:
     def has_active_member(self, roster_id: RosterId) -> bool:
         return any(claim.roster_id == roster_id for claim in self.in_phase(GuardPhase.ARMED).values())
 
-    def unbound(self) -> NextStep:
+    def step_if_unbound(self) -> NextStep:
         """Return the next step for an unbound local guard, given that all members are connected and usable."""
         if problem := self._contradiction():
             return Blocked(problem)
@@ -190,7 +190,7 @@ class _Claims:
             return Announce(digest, AwaitingAgreement(tuple(late), str(initial)))
         return Bind(self._roster_id, self._members, initial, Agreed(tuple(self._present), str(initial)))
 
-    def bound(self, bound_members: tuple[Member, ...]) -> NextStep:
+    def step_if_bound(self, bound_members: tuple[Member, ...]) -> NextStep:
         """Return the next step for a bound local guard, given that all members are connected and usable.
 
         The guard can only ever complete the activation that it is bound to.
@@ -202,9 +202,9 @@ class _Claims:
             return Blocked(self._unfinishable(GuardFileChanged()))
         if late := self.in_phase(GuardPhase.UNBOUND):
             return Wait(AwaitingBinding(tuple(late)))
-        return self.arm(bound_members)
+        return self.activation_step(bound_members)
 
-    def arm(self, bound_members: tuple[Member, ...]) -> NextStep:
+    def activation_step(self, bound_members: tuple[Member, ...]) -> NextStep:
         """Return the step that activates the local guard, given that all of its members are bound."""
         roster_id = self._local_guard.claim.roster_id
         # The guard's record has only the roster's hash, so look for the list of members that matches it.
@@ -215,7 +215,11 @@ class _Claims:
                     watermark for watermark in reported if not watermark_defect(watermark, self._key_id)
                 )
                 return Arm(roster_id, members, above)
-        return Wait(RosterForgotten(roster_id, self._absent())) if self._missing else Blocked(RosterLost(roster_id))
+        return (
+            Wait(RosterForgotten(roster_id, self._describe_missing()))
+            if self._missing
+            else Blocked(RosterLost(roster_id))
+        )
 
     # ------------------------------------------------------------------------------------------ obstacles to activation
 
@@ -285,10 +289,10 @@ class _Claims:
 
     # ----------------------------------------------------------------------------------------------------- availability
 
-    def waits(self) -> Problem | None:
+    def why_waiting(self) -> Problem | None:
         """Describe the members that we are waiting for, or return None if all are connected and usable."""
         unusable_guards = {**self.in_phase(GuardPhase.REFUSED), **self.in_phase(GuardPhase.DISABLED)}
-        problems: list[Problem] = [AwaitingMembers(self._absent())] if self._missing else []
+        problems: list[Problem] = [AwaitingMembers(self._describe_missing())] if self._missing else []
         problems += [
             MemberGuardUnusable(member, self.explain_unusable(claim)) for member, claim in unusable_guards.items()
         ]
@@ -300,7 +304,7 @@ class _Claims:
             problems.append(NotActivated(self._key_id))
         return all_of(problems)
 
-    def _absent(self) -> tuple[str, ...]:
+    def _describe_missing(self) -> tuple[str, ...]:
         return tuple(f"{member} ({reason})" for member, reason in self._missing.items())
 
     def _roster_of(self, members: tuple[Member, ...]) -> RosterId:

@@ -95,13 +95,13 @@ class RosterChange:
         self._sign = sign
         self._on_closed = on_closed
         self._on_roster = on_roster
-        self._ballots = ballots
+        self._ballot_limit = ballots
         self._log = environment.log
         self.proofs = self._read_rosters()
         """The proofs of all past and current rosters, oldest first."""
         self.approvals: Final = Approvals(guards, signatures, sharing, info, environment, sign)
         self._rejected_rosters: Final = RepeatFilter()
-        self._requests: Final = Allowance(burst=32, per_second=4)
+        self._request_allowance: Final = Allowance(burst=32, per_second=4)
         """Limits each leader's requests, which cost up to two synced writes. A ballot takes four requests."""
         self._peer_rosters: dict[str, Roster | None] = {}
         """The roster reported by each connected peer. Earlier releases do not report one."""
@@ -121,9 +121,9 @@ class RosterChange:
         return isinstance(self._state, BallotLeader)
 
     @property
-    def why(self) -> Problem | None:
+    def waiting_for(self) -> Problem | None:
         """The condition, if any, that the current change is waiting for."""
-        return self._state.why if isinstance(self._state, BallotLeader) else self._state
+        return self._state.waiting_for if isinstance(self._state, BallotLeader) else self._state
 
     # ------------------------------------------------------------------------------------------------- operator actions
 
@@ -142,8 +142,8 @@ class RosterChange:
         self._send_news()
         self.step()
 
-    def take_back(self) -> None:
-        self.approvals.take_back()
+    def withdraw_approval(self) -> None:
+        self.approvals.withdraw()
         self._send_news()
         self.step()
 
@@ -196,11 +196,11 @@ class RosterChange:
         state = self._state
         if roster is None:
             return
-        wanted = self.approvals.wanted
+        wanted = self.approvals.leading_approval
         if wanted is not None and self.approvals.sign_join(roster, wanted):
             self._send_news()
         plan = self.approvals.plan(roster)
-        is_offered = isinstance(state, BallotLeader) and state.offered is not None
+        is_offered = isinstance(state, BallotLeader) and state.offered_plan is not None
         available = {*self._peer_rosters, self._info.me}
         if isinstance(plan, ApprovedPlan):
             self._ensure_ballot_leader(roster).step(plan, available)
@@ -220,7 +220,7 @@ class RosterChange:
                 self._info,
                 environment,
                 self.approvals,
-                self._ballots,
+                self._ballot_limit,
                 self._send,
                 self.step,
                 environment.clock(),
@@ -241,6 +241,7 @@ class RosterChange:
     # ----------------------------------------------------------------------------------------------------- peer updates
 
     def _handle_news(self, member: str, news: News) -> None:
+        """Record a peer's roster and statements, and send it whatever it has missed."""
         mine = self._guards.roster
         self._peer_rosters[member] = news.roster
         # An earlier release does not ask, but one without a roster may have opened this key after we connected.
@@ -264,6 +265,7 @@ class RosterChange:
             self._send_news()
 
     def _proofs_missed_since(self, theirs: Roster | None) -> tuple[MembershipProof, ...]:
+        """Return the proofs that a peer needs to get from its roster to ours."""
         mine = self._guards.roster
         if mine is None:
             return ()
@@ -338,8 +340,8 @@ class RosterChange:
         if guard.record is None or guard.disabled or roster is None:
             return BallotRejected(promised, "its guard is unusable")
         # A leader that our operator is keeping must be able to overtake the ballots of one that is being removed.
-        is_trusted = member == self._info.me or self.approvals.keeps(member, roster)
-        if not is_trusted and not self._requests.take(member, self._environment.clock()):
+        is_trusted = member == self._info.me or self.approvals.operator_keeps(member, roster)
+        if not is_trusted and not self._request_allowance.take(member, self._environment.clock()):
             return BallotRejected(promised, "it has received too many requests from this leader")
         try:
             match message:
@@ -354,7 +356,7 @@ class RosterChange:
                     approved = self._admit_close(member, message, roster)
                     promise = guard.promise(roster, ballot, approved, self._sign)
                     if was_open:
-                        self._ballots.count_closed(self._guards.key_id)
+                        self._ballot_limit.count_closed(self._guards.key_id)
                     self._on_closed()
                     return BallotResponse(promise)
                 case AskToAgree():
@@ -382,7 +384,7 @@ class RosterChange:
             approved = approved.counted(roster)
         ballot_leader = self._ensure_ballot_leader(roster)
         if approved is not None:
-            ballot_leader.offered = approved
+            ballot_leader.offered_plan = approved
         ballot_leader.follow(member, message.ballot, approved)
         return approved
 
@@ -418,7 +420,7 @@ class RosterChange:
         """Install the rosters that have a valid proof and are newer than the current roster."""
         current = self._guards.roster
         try:
-            newest = self._newest(current, rosters)
+            newest = self._newest_proven_roster(current, rosters)
         except RosterError as error:
             self._log_rejection(rosters, error)
             return
@@ -435,7 +437,7 @@ class RosterChange:
             fields = {"chain": self._guards.key_id, "why": str(error)}
             self._log.error("cannot write the membership to disk", **fields)
         self.approvals.clear()
-        self._ballots.release(self._guards.key_id)
+        self._ballot_limit.release(self._guards.key_id)
         self._state = None
         members = ", ".join(member.id for member in newest.members)
         self._log.warning(
@@ -456,7 +458,7 @@ class RosterChange:
         if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
             self._log.warning("rejected a membership from another replica", chain=self._guards.key_id, why=str(error))
 
-    def _newest(self, current: Roster | None, rosters: tuple[MembershipProof, ...]) -> Roster:
+    def _newest_proven_roster(self, current: Roster | None, rosters: tuple[MembershipProof, ...]) -> Roster:
         """Return the newest roster that validly follows `current`, or raise `RosterError`."""
         if current is not None:
             return follow(current, rosters)[-1].roster
@@ -470,7 +472,7 @@ class RosterChange:
         if (sharing := self._sharing) is not None:
             # This replica has no earlier roster to check against, so count only votes from identities that an operator
             # entered on this host.
-            approved_identities = {sharing.listed.identity_of(member.id) for member in last.before.members}
+            approved_identities = {sharing.peer_list.identity_of(member.id) for member in last.before.members}
             last = replace(last, votes=tuple(vote for vote in last.votes if vote.identity in approved_identities))
         last.check_for_new_guard(self._guards.files.typed)
         return last.roster

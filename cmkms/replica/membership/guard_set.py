@@ -33,8 +33,8 @@ class Announcement:
 
     Attributes:
         initial: The initial watermark, if this replica's operator has set one.
-        agrees: The digest of the activation that this replica proposes, or empty.
-        beyond: A later signature found in the home directory that the guard does not have.
+        proposed_digest: The digest of the activation that this replica proposes, or empty.
+        later_signature: A later signature found in the home directory that the guard does not have.
         has_unused_state: Whether the home has a state file at height 0.
         refused: Why the state file keeps the guard out of the activation.
         unapplied_state: Why the active guard has not applied the state file in its home.
@@ -42,8 +42,8 @@ class Announcement:
     """
 
     initial: InitialWatermark = UNKNOWN
-    agrees: bytes = b""
-    beyond: InitialWatermark = UNKNOWN
+    proposed_digest: bytes = b""
+    later_signature: InitialWatermark = UNKNOWN
     has_unused_state: bool = False
     refused: Problem | None = None
     unapplied_state: Problem | None = None
@@ -89,12 +89,12 @@ class GuardSet:
             self.key_id,
             key_hash,
             initial=announcement.initial,
-            agrees=announcement.agrees,
+            agrees=announcement.proposed_digest,
             announces_reclaim=announcement.announces_reclaim,
             note=note,
         )
-        if announcement.beyond != UNKNOWN:
-            return replace(status, beyond=announcement.beyond)
+        if announcement.later_signature != UNKNOWN:
+            return replace(status, beyond=announcement.later_signature)
         is_unused = announcement.has_unused_state and status.phase is GuardPhase.UNBOUND
         return replace(status, beyond=UNUSED_STATE) if is_unused else status
 

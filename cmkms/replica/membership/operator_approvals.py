@@ -87,7 +87,7 @@ class Approvals:
         return News(self._guards.roster, (approval,) if approval else (), (joins,) if joins else ())
 
     @property
-    def wanted(self) -> Approval | None:
+    def leading_approval(self) -> Approval | None:
         """The change that has the most unexpired approvals, preferring the newest on a tie. None if there are none."""
         roster = self._guards.roster
         if roster is None or not self._approvals:
@@ -102,12 +102,12 @@ class Approvals:
         approvals = {} if roster is None else self._recent_approvals(roster)
         return [member for member, approval in approvals.items() if approval.change == wanted.change]
 
-    def keeps(self, member: str, roster: Roster) -> bool:
+    def operator_keeps(self, member: str, roster: Roster) -> bool:
         """Return True if the local operator has approved a change whose new members include `member`."""
         own = self._recent_approvals(roster).get(self._info.me)
         return own is not None and any(machine.id == member for machine in own.machines)
 
-    def needed_for(self, machines: tuple[Machine, ...]) -> int:
+    def quorum_size_for(self, machines: tuple[Machine, ...]) -> int:
         """Return the quorum size for these members: a majority or, with key shares, the chosen threshold."""
         roster = self._guards.roster
         sharing = self._sharing
@@ -118,7 +118,7 @@ class Approvals:
             return usual_threshold(count)
         if roster.epoch or _are_members(machines, roster):
             return roster.needed
-        return sharing.listed.threshold(count)
+        return sharing.peer_list.threshold_for(count)
 
     def needed_approvals(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
         return approvals_needed(roster, machines, needed, lowers=lowers, in_shares=self._sharing is not None)
@@ -134,9 +134,9 @@ class Approvals:
         staying = {Machine(member.id, member.identity) for member in roster.members}.intersection(machines)
         return max(approvals, len(staying))
 
-    def staying(self, roster: Roster, approved: ApprovedPlan | None) -> list[str]:
+    def staying_members(self, roster: Roster, approved: ApprovedPlan | None) -> list[str]:
         """Return the members that the change keeps. No peer's approval or plan overrides the local operator's."""
-        wanted = self._recent_approvals(roster).get(self._info.me) or self.wanted
+        wanted = self._recent_approvals(roster).get(self._info.me) or self.leading_approval
         if wanted:
             kept = set(wanted.machines)
         else:
@@ -160,7 +160,7 @@ class Approvals:
         approval = Approval(roster.id.hash, machines, needed, at, lowers_to, watermark)
         self._approvals[self._info.identity] = self._sign(approval)
 
-    def take_back(self) -> None:
+    def withdraw(self) -> None:
         self._approvals.pop(self._info.identity, None)
 
     def clear(self) -> None:
@@ -201,7 +201,7 @@ class Approvals:
             return False
         if guard.phase is GuardPhase.BOUND and guard.closed is None:
             return False  # The peers may still complete its activation.
-        epoch, _ = self._epoch(roster, wanted)
+        epoch, _ = self._share_epoch(roster, wanted)
         if roster.has(own.member) and epoch == roster.epoch:
             return False  # Neither the guard nor its share is new.
         if roster.epoch and not epoch:
@@ -213,7 +213,7 @@ class Approvals:
         self._joins[self._info.identity] = self._sign(statement)
         return True
 
-    def _epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, bool]:
+    def _share_epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, bool]:
         """Return the members' share epoch and whether it has been dealt. An unchanged membership keeps its epoch."""
         sharing = self._sharing
         if sharing is None or (_are_members(wanted.machines, roster) and wanted.needed == roster.needed):
@@ -229,7 +229,7 @@ class Approvals:
 
         If the plan needs new key shares, this also starts dealing them.
         """
-        wanted = self.wanted
+        wanted = self.leading_approval
         if wanted is None:
             return None
         approvers = self.approved_by(wanted)
@@ -239,21 +239,21 @@ class Approvals:
             return ApprovalsMissing(
                 missing, tuple(member.id for member in roster.members if member.id not in approvers)
             )
-        epoch, is_dealt = self._epoch(roster, wanted)
+        epoch, is_dealt = self._share_epoch(roster, wanted)
         if not is_dealt and self._sharing is not None:
             return _start_dealing(self._sharing, wanted)
-        members = [self._member(roster, machine, epoch) for machine in wanted.machines]
+        members = [self._planned_member(roster, machine, epoch) for machine in wanted.machines]
         if problems := [member for member in members if isinstance(member, Problem)]:
             return all_of(problems)
         ordered = sorted((member for member in members if isinstance(member, Member)), key=lambda member: member.id)
         plan = Plan(tuple(ordered), wanted.needed, epoch, wanted.lowers_to)
         if not lowers and plan == roster.renewed:
             return None
-        if too_few := self._too_few(roster, plan):
+        if too_few := self._member_shortage(roster, plan):
             return too_few
         return ApprovedPlan(plan, tuple(self._approvals.values()), tuple(self._joins.values())).counted(roster)
 
-    def _member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | Problem:
+    def _planned_member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | Problem:
         """Return the `Member` that this replica will become, or the problem that is blocking it."""
         current = roster.member(machine.id)
         if current is not None and current.identity != machine.identity:
@@ -275,7 +275,7 @@ class Approvals:
     def guard_of(self, member: str) -> ObservedGuard | None:
         return self._guards.own if member == self._info.me else self._guards.peers.get(member)
 
-    def _too_few(self, roster: Roster, plan: Plan) -> Problem | None:
+    def _member_shortage(self, roster: Roster, plan: Plan) -> Problem | None:
         """Return a problem if too few members are available to start the change."""
         available = sum(self.is_available(member) for member in plan.members)
         if available < plan.needed:
@@ -312,7 +312,7 @@ class Approvals:
         starting_watermark(len(roster.members), roster.min_quorum, watermarks, signed)  # Called only for its error.
 
     def can_start(self, approved: ApprovedPlan, roster: Roster) -> bool:
-        return self.is_recent(approved, roster) and not self._too_few(roster, approved.plan)
+        return self.is_recent(approved, roster) and not self._member_shortage(roster, approved.plan)
 
     def is_recent(self, approved: ApprovedPlan | None, roster: Roster) -> bool:
         """Return True unless there is a plan whose approval is invalid or has expired by this host's clock."""
@@ -342,7 +342,7 @@ def _are_members(machines: tuple[Machine, ...], roster: Roster) -> bool:
 def _start_dealing(sharing: Sharing, wanted: Approval) -> Problem:
     """Deal shares if this host's operator has entered the new members, and return what the change is waiting for."""
     identities = {machine.id: machine.identity for machine in wanted.machines}
-    if not sharing.listed.is_typed(identities, wanted.needed):
+    if not sharing.peer_list.matches(identities, wanted.needed):
         return DealingShares()
     return sharing.deal_to_list() or DealingShares()
 

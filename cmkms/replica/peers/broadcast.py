@@ -56,23 +56,23 @@ class StatusBroadcast:
         self._is_announcement_due = False
         self._has_lost_node = False
         self._broadcast_at = -inf
-        self._activations: set[ActivationProgress] = set()
+        self._sent_activations: set[ActivationProgress] = set()
         """The progress that the peers have already received."""
         self._last_broadcast: Status | None = None
         self.proof_report = ProofReport(ports.environment.booted_at, ())
         self.starting_guards = StartingGuards()
         self.node_list = NodeList()
         """The report and the lists that the connected peers have received."""
-        self.nodes = 0
+        self.node_count = 0
         """The number of node connections in use at the last count."""
-        self.changes = 0
+        self.change_count = 0
         """The number of broadcasts that reported something other than new signatures."""
 
     def recount_nodes(self) -> bool:
-        """Update `nodes`, and return True if it changed."""
-        before = self.nodes
-        self.nodes = self._node_view.count_served()
-        return self.nodes != before
+        """Update `node_count`, and return True if it changed."""
+        before = self.node_count
+        self.node_count = self._node_view.count_served()
+        return self.node_count != before
 
     def announce(self) -> None:
         """Schedule a broadcast as soon as possible. Consecutive changes are coalesced into one message."""
@@ -114,7 +114,9 @@ class StatusBroadcast:
                 self._send(member, node_list)
 
     def _send_proof_report(self) -> None:
-        guards = tuple(key.proof.reported for key in self._keys.values() if key.proof.reported is not None)
+        guards = tuple(
+            key.proof_forecast.reported for key in self._keys.values() if key.proof_forecast.reported is not None
+        )
         if guards != self.proof_report.guards:
             self.proof_report = ProofReport(self._environment.booted_at, guards)
             for member in self._others.names:
@@ -129,7 +131,7 @@ class StatusBroadcast:
 
     def repeat_activations(self) -> None:
         """Include the progress of every activation in the next broadcast, even if it has not changed."""
-        self._activations.clear()
+        self._sent_activations.clear()
 
     def status(self) -> Status:
         if self._is_announcement_due:
@@ -138,10 +140,11 @@ class StatusBroadcast:
 
     def _refreshed_status(self) -> Status:
         for key in self._keys.values():
-            key.report()
+            key.update_report()
         return self._current_status()
 
     def _current_status(self) -> Status:
+        """Return the status as of each key's last `update_report`."""
         leader, term = self._others.leader()
         # Report only a leader that we hear from directly. Otherwise two replicas could keep a dead leader alive by
         # quoting each other.
@@ -149,8 +152,8 @@ class StatusBroadcast:
             lease = self._others.leadership.lease
             leader, term = (lease.leader, lease.term) if lease is not None else ("", 0)
         able = tuple(key_id for key_id, key in self._keys.items() if key.was_able)
-        claims = tuple(key.reported for key in self._keys.values())
-        return Status(term, leader, self._others.names, self.nodes, able, claims)
+        claims = tuple(key.reported_status for key in self._keys.values())
+        return Status(term, leader, self._others.names, self.node_count, able, claims)
 
     def send_changes(self) -> None:
         """Broadcast whatever has changed since the last broadcast, unless an announcement is about to do so."""
@@ -160,7 +163,7 @@ class StatusBroadcast:
         self._send_proof_report()
         before = self._last_broadcast
         status = self._current_status()
-        if status != before or not self._activations.issuperset(self._current_activations()):
+        if status != before or not self._sent_activations.issuperset(self._current_activations()):
             update = None if before is None else _watermark_updates(before, status)
             self._broadcast(status, update)
 
@@ -170,11 +173,11 @@ class StatusBroadcast:
     def _broadcast(self, status: Status, update: WatermarkUpdate | None) -> None:
         """Send `status` to the peers, or only `update` to those that support it."""
         current = self._current_activations()
-        activations = [progress for progress in current if progress not in self._activations]
+        activations = [progress for progress in current if progress not in self._sent_activations]
         self._last_broadcast = status
-        self._activations = {*current}
+        self._sent_activations = {*current}
         if update is None:
-            self.changes += 1
+            self.change_count += 1
             self._broadcast_at = self._environment.clock()
         others = tuple(self._others)
         # Send activations first, because the statuses that follow may involve guards that an operator excluded.

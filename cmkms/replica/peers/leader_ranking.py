@@ -74,7 +74,7 @@ class LeaderRanking:
         keys = [key for key_id, key in self._keys.items() if key_id in key_ids]
         signable = [key for key in keys if self._counts_as_signable(key)]
         are_all_open = len(keys) == len(key_ids)
-        return Fitness(len(signable), has_working_guards=are_all_open and all(key.healthy for key in keys))
+        return Fitness(len(signable), has_working_guards=are_all_open and all(key.has_usable_guard for key in keys))
 
     def _counts_as_signable(self, key: OpenKey) -> bool:
         if key.was_able:

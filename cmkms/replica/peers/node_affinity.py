@@ -70,6 +70,7 @@ class NodeAffinity:
 
     @property
     def is_due(self) -> bool:
+        """Whether it is time for the next check. A leader briefly defers it while a key is voting."""
         now = self._clock()
         if now < self._interval_start + _CHECK_SECONDS:
             return False
@@ -119,11 +120,12 @@ class NodeAffinity:
         return sorted(forwarders, key=lambda member: counts.forwarded[member], reverse=True)
 
     def _peers_near_a_node(self) -> set[str]:
-        # A slow request is also sent through a third replica, which is no closer to the node.
+        """Return the peers that serve a node or, if none does, those that relay for a replica that we cannot reach."""
+        # A slow request is also sent through a third replica, so forwarding alone does not show that a peer is near.
         serving = {other.member for other in self._others if other.status is not None and other.status.nodes}
         if serving:
             return serving
-        # That is, unless the node's replica can be reached only through it.
+        # The node's replica is out of our reach, so a peer that does reach it is the closest.
         intermediaries = set[str]()
         for member in self._others.leadership.members:
             if relayed := self._others.reported(member):
@@ -161,7 +163,7 @@ class NodeAffinity:
 
 def _is_voting(key: OpenKey) -> bool:
     """Return True if the key is signing now, or has yet to sign the precommit that ends its round."""
-    if key.signer.signing > 0:
+    if key.signer.pending_vote_count > 0:
         return True
     last = key.signatures.last
     return last is not None and last.hrs.step is not Step.PRECOMMIT

@@ -69,6 +69,7 @@ class RollbackAlerts:
     def _check(
         self, member: str, key: OpenKey, reported: GuardStatus | Answered | Peeked, mark: SeenWatermark | None
     ) -> None:
+        """If a guard's report reveals a new rollback, log it, send the peer the proof and stop counting that guard."""
         # Use our own key ID, because a malicious peer can put any chain in its response.
         key_id = key.key_id
         rollback = self._detector.check(member, key_id, reported.file_id, reported.sequence, mark)

@@ -98,6 +98,7 @@ class SignedSequences:
             del files[oldest]
 
     def _check_own_past(self, key_id: KeyId, guard: Guard, signed: SignedStatement) -> None:
+        """Disable the local guard if a statement that we signed earlier proves that it has been rolled back."""
         if (record := guard.record) is None:
             return
         try:

@@ -48,9 +48,11 @@ class SigningTimeMeter:
         self._send = send
         self._ports = ports
         self._pauses = Durations()
-        self._due_at = inf
-        self._probes = Allowance(burst=3, per_second=0.1)
-        self._rechecks = Allowance(burst=6, per_second=1 / 600)  # A store may always vary, and charge for each request.
+        self._next_update_at = inf
+        self._probe_allowance = Allowance(burst=3, per_second=0.1)
+        self._recheck_allowance = Allowance(
+            burst=6, per_second=1 / 600
+        )  # A store may always vary, and charge for each request.
         self.sessions: Mapping[str, Session] = {}
         self.low = SigningTime(0.0, 0.0, 0.0, 0.0)
         """The estimate from what has repeatedly been slow. A replica judges itself by this one."""
@@ -60,8 +62,8 @@ class SigningTimeMeter:
     def update(self, interval: float, *, repeat: bool) -> None:
         """Measure again, and publish any change. Call this every `interval` seconds."""
         now = self._others.clock()
-        self._pauses.record(max(0.0, now - self._due_at))  # A starved process is late for votes too.
-        self._due_at = now + interval
+        self._pauses.record(max(0.0, now - self._next_update_at))  # A starved process is late for votes too.
+        self._next_update_at = now + interval
         relays = self._ports.nodes.relay_round_trips()
         served = self._ports.nodes.count_served()
         # The pauses of the replica that forwards a request would delay any other leader as much as this one.
@@ -79,10 +81,10 @@ class SigningTimeMeter:
         if other.member != leader:
             return
         if self.high.store == inf or is_much_lower(self.low.store, time.store):
-            self._probe(self._stored_keys, self._probes)  # Its store may be the same as ours.
+            self._probe(self._keys_in_stores, self._probe_allowance)  # Its store may be the same as ours.
         elif self.high.store > time.store + _OUTLIER_SECONDS:
             # A follower rarely uses its store, so one slow request, often the first, would count for over a minute.
-            self._probe(filter(_has_outlier, self._stored_keys), self._rechecks)
+            self._probe(filter(_has_outlier, self._keys_in_stores), self._recheck_allowance)
 
     def _probe(self, keys: Iterable[AsyncKey], allowance: Allowance) -> None:
         """Time one more request for one of these keys."""
@@ -99,7 +101,7 @@ class SigningTimeMeter:
         return max(session.kernel_round_trip, self._others.leadership.election.delays.get(member, 0.0))
 
     @property
-    def _stored_keys(self) -> list[AsyncKey]:
+    def _keys_in_stores(self) -> list[AsyncKey]:
         return [key.consensus_key for key in self._keys.values() if is_async(key.consensus_key)]
 
     def _estimate(self, relays: Sequence[float], served: int, pick: _Pick, forwarding: _Pick) -> SigningTime:
@@ -115,7 +117,7 @@ class SigningTimeMeter:
         peer_hops = [count * self.round_trip(member, forwarding) for member, count in nodes_by_peer.items() if count]
         total_hop_seconds = sum(relays) + sum(peer_hops)
         round_trips = {voter.member: self.round_trip(voter.member, pick) for voter in voters}
-        store_seconds = [pick(key.durations) for key in self._stored_keys] or [0.0]  # A key in memory takes no time.
+        store_seconds = [pick(key.durations) for key in self._keys_in_stores] or [0.0]  # A key in memory takes no time.
         return SigningTime(
             hop=total_hop_seconds / node_count if node_count else inf,
             quorum=self._others.majority_round_trip(round_trips),

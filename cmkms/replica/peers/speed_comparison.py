@@ -119,7 +119,8 @@ class SpeedComparison:
         if peer.signing_time is not None:
             return False
         if peer.status is None:
-            return False  # It has only just connected. A current release sends its time before its first status.
+            # A current release sends its time before its first status, so until then we cannot tell the releases apart.
+            return False
         if self._others.leadership.stands_aside:
             return False
         return is_much_lower(self._meter.high.seconds, than=self._seconds_of(leader))

@@ -40,7 +40,7 @@ from cmkms.problems.keys import (
     RpcNotCurrent,
     RpcUnusable,
 )
-from cmkms.replica.ports import KeyHome, Send
+from cmkms.replica.ports import LATEST_BLOCKS, KeyHome, Send
 from cmkms.replica.rotation.retirement import Retirement
 from cmkms.replica.rotation.validator_keys import MAX_LIVE_KEYS, ValidatorKeys
 from cmkms.signing.shares.sharing import Sharing
@@ -67,9 +67,9 @@ class KeyExchange:
         self._sharings = sharings
         self._others = others
         self._send = send
-        self._tables: dict[ChainId, KeyTable] = {}
+        self._sent_tables: dict[ChainId, KeyTable] = {}
         """The table last sent to the peers for each chain."""
-        self._fetches = Allowance(burst=2 * MAX_LIVE_KEYS, per_second=2)
+        self._fetch_allowance = Allowance(burst=2 * MAX_LIVE_KEYS, per_second=2)
         """Limits each chain's fetches, which use the key store.
 
         Discarded keys are counted separately, because a single member can report any number of them.
@@ -79,7 +79,7 @@ class KeyExchange:
 
     def reports(self, keys: ValidatorKeys) -> Iterator[tuple[str, KeyReport]]:
         """Yield a `(member, report)` pair for each key that a member reports for this chain."""
-        for other in keys.members:
+        for other in keys.member_peers:
             reported = other.key_table(keys.chain).keys
             # A member that lists a key twice must count only once.
             by_key = {report.key_id: report for report in reported if _is_valid(report, keys.chain)}
@@ -97,7 +97,7 @@ class KeyExchange:
             return own
         return max(own, descending[keys.peer_majority - 1])
 
-    def missing(self, keys: ValidatorKeys) -> list[KeyReport]:
+    def missing_keys(self, keys: ValidatorKeys) -> list[KeyReport]:
         """Return the activated keys that the members have but this replica cannot sign with."""
         active = [report for _, report in self.reports(keys) if report.is_active and report.state not in _ENDED]
         counts = Counter((report.key_id, report.pub_key, report.in_shares) for report in active)
@@ -113,14 +113,14 @@ class KeyExchange:
                 confirmed[report.key_id] = report
         return [report for report in confirmed.values() if _is_missing(keys, report)]
 
-    def _wanted(self, keys: ValidatorKeys) -> list[KeyReport]:
+    def _keys_to_fetch(self, keys: ValidatorKeys) -> list[KeyReport]:
         """Return the keys to fetch.
 
         One member's report is enough for a discarded key, because such a key is never offered. This matters when a
         cluster grows so much that most of its members are new.
         """
         discarded = (report for _, report in self.reports(keys) if report.state is KeyState.DISCARDED)
-        reports = self.missing(keys)
+        reports = self.missing_keys(keys)
         reports += [report for report in discarded if report.is_active and _is_missing(keys, report)]
         # Keep one report per key. Going backward lets the first one win, so that a confirmed report takes precedence.
         by_key = {report.key_id: report for report in reversed(reports)}
@@ -131,23 +131,23 @@ class KeyExchange:
     def step(self, keys: ValidatorKeys) -> None:
         """Act on the members' reports, and publish any local changes."""
         self._adopt_id(keys)
-        for key_id in keys.having(KeyState.PENDING, KeyState.DISCARDED):
+        for key_id in keys.in_state(KeyState.PENDING, KeyState.DISCARDED):
             if keys.entry(key_id).is_discarded:
                 continue
             if reason := self._why_discarded(keys, key_id):
                 self._home.discard(key_id, reason)
-        if keys.has_room:
-            for report in self._wanted(keys):
+        if keys.has_room_for_key:
+            for report in self._keys_to_fetch(keys):
                 is_discarded = report.state is KeyState.DISCARDED
-                if self._fetches.take((keys.chain, is_discarded), self._others.clock()):
+                if self._fetch_allowance.take((keys.chain, is_discarded), self._others.clock()):
                     self._fetch(keys, report)
         if keys.pending is not None:
-            self._push(keys, keys.pending)
-        self._publish(self._table(keys))
+            self._send_pending_key(keys, keys.pending)
+        self._publish(self._build_table(keys))
 
     def withdraw(self, chain: ChainId) -> None:
         """Tell the peers that this replica no longer serves a chain."""
-        if chain in self._tables:
+        if chain in self._sent_tables:
             self._publish(KeyTable(chain))
 
     def _adopt_id(self, keys: ValidatorKeys) -> None:
@@ -165,6 +165,7 @@ class KeyExchange:
                     return
 
     def _why_discarded(self, keys: ValidatorKeys, key_id: KeyId) -> Problem | None:
+        """Return the reason, if any, why a key that has not signed yet must be discarded."""
         if key_id in keys.stale:
             return MembersChanged()
         if key_id != keys.newest:
@@ -180,21 +181,24 @@ class KeyExchange:
                 return ConcurrentKey(member)
         return None
 
-    def _push(self, keys: ValidatorKeys, key_id: KeyId) -> None:
+    def _send_pending_key(self, keys: ValidatorKeys, key_id: KeyId) -> None:
         """Send a pending key to the members that lack it or, if it is to be generated as shares, only its ID."""
         key = keys.served.get(key_id)
         if key is None:
             sharing = self._sharings.get(key_id)
-            if sharing is not None and not sharing.key:
-                for other in keys.members:
+            if sharing is not None and not sharing.key:  # There is no public key yet, so the DKG has still to run.
+                for other in keys.member_peers:
                     self._send(other.member, NewKey(key_id))
-                    sharing.peer_up(other.member, other.identity)  # It ignored our messages until it had the key ID.
+                    # The peer has ignored our share messages for this unknown key ID, so we send them again.
+                    sharing.peer_up(other.member, other.identity)
         elif not key.is_active and isinstance(key.consensus_key, WholeKey):
-            for other in keys.members:
+            for other in keys.member_peers:
+                # A member opens a guard for each key that it has, so one without a guard still needs the key.
                 if key_id not in other.guards:
                     self._send(other.member, NewKey(key_id, key=encode_key(key.consensus_key)))
 
     def _fetch(self, keys: ValidatorKeys, report: KeyReport) -> None:
+        """Obtain a key that the members report. For a key in shares, only its public key is stored at this point."""
         key_id = report.key_id
         own = keys.in_use
         if report.in_shares:
@@ -206,7 +210,7 @@ class KeyExchange:
 
         def request(proof: bytes | Unsignable) -> None:
             if isinstance(proof, bytes):
-                for other in keys.members:
+                for other in keys.member_peers:
                     self._send(other.member, KeyRequest(key_id, proof))
 
         if own.sharing is None:
@@ -215,7 +219,7 @@ class KeyExchange:
         else:
             request(b"")  # A share cannot sign a proof by itself; see `answer_request`.
 
-    def _table(self, keys: ValidatorKeys) -> KeyTable:
+    def _build_table(self, keys: ValidatorKeys) -> KeyTable:
         reports: list[KeyReport] = []
         for key_id, state in keys.states.items():
             if (key := keys.served.get(key_id)) is not None:
@@ -239,13 +243,13 @@ class KeyExchange:
             return RpcMissing()
         report = pending.on_chain.newest_report
         if report is None or report.trouble:
-            pending.rpc.ask(0)  # Poll the latest blocks again for the next call.
+            pending.rpc.ask(LATEST_BLOCKS)  # The next call can then use a fresh report.
             return RpcNotCurrent() if report is None else RpcUnusable(report.trouble)
         return None
 
     def _publish(self, table: KeyTable) -> None:
-        if self._tables.get(table.chain_id) != table:
-            self._tables[table.chain_id] = table
+        if self._sent_tables.get(table.chain_id) != table:
+            self._sent_tables[table.chain_id] = table
             for other in self._others:
                 self._send(other.member, table)
 
@@ -253,26 +257,27 @@ class KeyExchange:
 
     def peer_up(self, member: str) -> None:
         # The empty messages tell the peer that this release can rotate and exchange keys.
-        for message in (NewKey(), KeyTable(), *self._tables.values()):
+        for message in (NewKey(), KeyTable(), *self._sent_tables.values()):
             self._send(member, message)
 
     @staticmethod
     def store_table(other: OtherReplica, table: KeyTable) -> None:
+        """Store a peer's key table. The number of tables is capped, because a peer can invent chains."""
         if table.chain_id in other.key_tables or len(other.key_tables) <= MAX_GUARDS:
             other.key_tables[table.chain_id] = table
 
     def receive_key(self, keys: ValidatorKeys, other: OtherReplica, message: NewKey) -> None:
         """Store a key that this replica requested, or a member's new key."""
         key_id = message.chain_id
-        if other not in keys.members:
+        if other not in keys.member_peers:
             return
-        if key_id in keys.served or not keys.has_room:
+        if key_id in keys.served or not keys.has_room_for_key:
             return
         try:
             key = parse_key(message.key, _RECEIVED) if message.key else None
         except CmkmsError:
             return
-        wanted = next((report for report in self._wanted(keys) if report.key_id == key_id), None)
+        wanted = next((report for report in self._keys_to_fetch(keys) if report.key_id == key_id), None)
         if wanted is not None:
             is_requested_key = key is not None and key.pub_key == wanted.pub_key
             if is_requested_key and not wanted.in_shares:
@@ -285,14 +290,15 @@ class KeyExchange:
             self._home.add(key_id, key, keys.new_entry())
 
     def answer_request(self, keys: ValidatorKeys, other: OtherReplica, request: KeyRequest) -> None:
+        """Send a whole key to the member that requests it, if it proves that it has another key of the chain."""
         key = keys.served.get(request.chain_id)
-        if other not in keys.members:
+        if other not in keys.member_peers:
             return
         if key is None or not isinstance(key.consensus_key, WholeKey):
             return
         # If the current key is split into shares, no replica can produce a proof, so hand out a whole key as long as it
         # has never signed.
-        is_unused = keys.states[key.key_id] is not KeyState.SIGNING and not keys.heights[key.key_id]
+        is_unused = keys.states[key.key_id] is not KeyState.SIGNING and not keys.last_vote_heights[key.key_id]
         needs_proof = keys.in_use.sharing is None or not is_unused
         if not needs_proof or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
             self._send(other.member, NewKey(request.chain_id, key=encode_key(key.consensus_key)))
@@ -310,6 +316,7 @@ def _is_valid(report: KeyReport, chain: ChainId) -> bool:
 
 
 def _is_missing(keys: ValidatorKeys, report: KeyReport) -> bool:
+    """Return True if this replica should be able to sign with a reported key, but cannot."""
     if (key := keys.served.get(report.key_id)) is not None:
         return not key.is_active
     entry = keys.entry(report.key_id)

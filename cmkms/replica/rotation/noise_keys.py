@@ -55,35 +55,35 @@ class NoiseKeyExchange:
         """Act on the responses to the last request, and ask again if they settle nothing. Call this once a second."""
         if keys.in_use.roster is None or keys.in_use.is_left_out:
             return
-        if self._settle(keys):
+        if self._settle_identity(keys):
             return
         self._responses[keys.chain] = {}
-        for other in keys.members:
+        for other in keys.member_peers:
             self._send(other.member, NoiseKey(keys.chain, is_request=True))
 
     def received(self, keys: ValidatorKeys, other: OtherReplica, message: NoiseKey) -> None:
-        if other not in keys.members:
+        if other not in keys.member_peers:
             return
         if message.is_request:
             self._respond(keys, other)
         elif (responses := self._responses.get(keys.chain)) is not None:
             responses[other.identity] = message.seed
             if self._have_all_responded(keys):
-                self._settle(keys)
+                self._settle_identity(keys)
 
     def _respond(self, keys: ValidatorKeys, other: OtherReplica) -> None:
         try:
             identity = settled_noise_identity(keys.in_use.files.home, keys.in_use.key_id)
         except CmkmsError as error:  # An unreadable identity must not be reported as none.
-            self._report(keys, error)
+            self._log_failure(keys, error)
         else:
             self._send(other.member, NoiseKey(keys.chain, seed=_NONE if identity is None else identity.seed))
 
-    def _settle(self, keys: ValidatorKeys) -> bool:
+    def _settle_identity(self, keys: ValidatorKeys) -> bool:
         """Store the identity that follows from the responses so far, and return True if there is one."""
         oldest_key = next(iter(keys.served.values()))
         try:
-            if seed := self._most_common(keys):
+            if seed := self._most_common_seed(keys):
                 identity: Identity | None = Identity.from_seed(seed)
             elif self._have_all_responded(keys):
                 identity = noise_identity(oldest_key.config, oldest_key.files.home, oldest_key.consensus_key)
@@ -94,20 +94,20 @@ class NoiseKeyExchange:
             self._responses.pop(keys.chain, None)
             settle_noise_identity(oldest_key.files.home, oldest_key.key_id, identity)
         except CmkmsError as error:
-            self._report(keys, error)
+            self._log_failure(keys, error)
             return False
         if seed:
             self._log.info("adopted the members' Noise ID", chain=keys.chain, noise_id=peer_id(identity.public_key))
         self._on_settled()
         return True
 
-    def _most_common(self, keys: ValidatorKeys) -> bytes:
+    def _most_common_seed(self, keys: ValidatorKeys) -> bytes:
         """Return the seed that the most members sent, if any. A member that is serving a node breaks a tie.
 
         Members can disagree, because a host that joined under an earlier release kept the identity that it derived.
         """
         responses = self._responses.get(keys.chain, {})
-        senders = [other for other in keys.members if responses.get(other.identity)]
+        senders = [other for other in keys.member_peers if responses.get(other.identity)]
         seeds = [responses[other.identity] for other in senders]
         serving = {responses[other.identity] for other in senders if keys.chain in other.served}
         return max(seeds, key=lambda seed: (seeds.count(seed), seed in serving), default=_NONE)
@@ -120,6 +120,6 @@ class NoiseKeyExchange:
             return False
         return all(member.identity in responses for member in roster.members if member.id != me)
 
-    def _report(self, keys: ValidatorKeys, error: CmkmsError) -> None:
+    def _log_failure(self, keys: ValidatorKeys, error: CmkmsError) -> None:
         if self._failures.should_log(str(error), keys.in_use.guards.others.clock()):
             self._log.error("cannot read or store the Noise identity", chain=keys.chain, reason=str(error))

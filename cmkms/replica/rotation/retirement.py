@@ -20,7 +20,7 @@ from cmkms.core.votes.names import KeyId, number_of
 from cmkms.nodes.key_choice import KeyStanding
 from cmkms.problems.keys import ForeignKey
 from cmkms.replica.key.open_key import OpenKey
-from cmkms.replica.ports import KeyHome
+from cmkms.replica.ports import LATEST_BLOCKS, KeyHome
 from cmkms.replica.rotation.validator_keys import ValidatorKeys, last_vote, watermark_height
 
 RETIRED_AFTER_HEIGHTS: Final = 10
@@ -35,7 +35,7 @@ class Retirement:
     def __init__(self, home: KeyHome) -> None:
         self._home = home
         self._replaced: set[KeyId] = set()
-        self._dropped: set[KeyId] = set()
+        self._retired_by_peers: set[KeyId] = set()
         """The keys that the other members have retired. That alone only keeps them from being offered to a node."""
 
     def is_replaced(self, key_id: KeyId) -> bool:
@@ -46,22 +46,22 @@ class Retirement:
         entry = self._home.stored.get(key.key_id)
         is_foreign = entry is not None and entry.is_foreign
         height = 0 if is_foreign else last_vote(key)
-        is_withheld = self.is_replaced(key.key_id) or key.key_id in self._dropped
+        is_withheld = self.is_replaced(key.key_id) or key.key_id in self._retired_by_peers
         return KeyStanding(key.address, height, is_withheld, is_foreign)
 
     def follow_members(self, keys: ValidatorKeys) -> None:
         """Note which of a chain's older keys the other members have retired."""
         older = (key_id for key_id in keys.served if number_of(key_id) < number_of(keys.in_use.key_id))
-        self._dropped -= keys.served.keys()
-        self._dropped |= {key_id for key_id in older if _members_have_retired(keys, key_id)}
+        self._retired_by_peers -= keys.served.keys()
+        self._retired_by_peers |= {key_id for key_id in older if _members_have_retired(keys, key_id)}
 
     def step(self, keys: ValidatorKeys) -> None:
         """Retire the keys that the current key has replaced for good."""
         self._discard_foreign(keys)
         successor = keys.in_use.key_id
-        for key_id in keys.having(KeyState.SIGNING):
+        for key_id in keys.in_state(KeyState.SIGNING):
             old = keys.served.get(key_id)
-            if old is None or keys.heights[key_id] >= keys.heights[successor]:
+            if old is None or keys.last_vote_heights[key_id] >= keys.last_vote_heights[successor]:
                 continue
             is_retired_by_peers = _members_have_retired(keys, key_id)
             if key_id not in self._replaced and not _confirm_with_chain(
@@ -69,7 +69,10 @@ class Retirement:
             ):
                 continue
             self._replaced.add(key_id)
-            if is_retired_by_peers or keys.heights[successor] >= keys.heights[key_id] + RETIRED_AFTER_HEIGHTS:
+            if (
+                is_retired_by_peers
+                or keys.last_vote_heights[successor] >= keys.last_vote_heights[key_id] + RETIRED_AFTER_HEIGHTS
+            ):
                 _stop_guard(old)
                 self._home.retire(old.loaded, _last_height(keys, key_id), successor)
 
@@ -92,7 +95,7 @@ class Retirement:
                 self._home.discard(key_id, ForeignKey(block), is_foreign=True)
             elif own_block:  # The keys are polled separately, so our own key's report may just be older.
                 for key in own_keys:
-                    key.rpc.ask(0)
+                    key.rpc.ask(LATEST_BLOCKS)
 
 
 def _stop_guard(key: OpenKey) -> None:
@@ -119,7 +122,7 @@ def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
     if any(key_id in other.guards for other in others):
         return own
     reported = (other.key_table(keys.chain).retired_at for other in others)
-    successor_height = keys.heights[keys.in_use.key_id]
+    successor_height = keys.last_vote_heights[keys.in_use.key_id]
     plausible = [height for height in reported if height < successor_height]
     return max([own, *plausible])
 
@@ -127,7 +130,7 @@ def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
 def _members_have_retired(keys: ValidatorKeys, key_id: KeyId) -> bool:
     """Return True if a majority of the other members sign with the current key and no longer have this one."""
     count = 0
-    for other in keys.members:
+    for other in keys.member_peers:
         states = {report.key_id: report.state for report in other.key_table(keys.chain).keys}
         if key_id not in states and states.get(keys.in_use.key_id) is KeyState.SIGNING:
             count += 1
@@ -144,6 +147,6 @@ def _confirm_with_chain(old: OpenKey, new: OpenKey, *, needs_block: bool) -> boo
     lacks_block = needs_block and _last_block(new) <= last_vote(old)
     if has_left_set and not lacks_block:
         return True
-    old.rpc.ask(0)
-    new.rpc.ask(0)
+    old.rpc.ask(LATEST_BLOCKS)
+    new.rpc.ask(LATEST_BLOCKS)
     return False

@@ -77,13 +77,13 @@ class KeyRotation:
         """Initialize the coordinator.
 
         `keys_of` returns a chain's keys, oldest first. `on_eligibility` is called when the nodes that this replica can
-        serve may have changed, because of `ineligible`, `unconfirmed` or its Noise identity.
+        serve may have changed, because of `ineligible_chains`, `unconfirmed_chains` or its Noise identity.
         """
         home = ports.keys
         self._on_eligibility = on_eligibility
-        self.ineligible: Final = set[ChainId]()
+        self.ineligible_chains: Final = set[ChainId]()
         """The chains whose nodes this replica must not serve, because it is missing a key or is not a member."""
-        self.unconfirmed = set[ChainId]()
+        self.unconfirmed_chains = set[ChainId]()
         """The chains whose nodes this replica must not serve for now, because its keys may have been retired."""
         self._started_at = others.clock()
         self._keys = keys
@@ -94,7 +94,7 @@ class KeyRotation:
         self.retirement: Final = Retirement(home)
         self.exchange: Final = KeyExchange(home, self.retirement, sharings, others, send)
         self._noise_keys = NoiseKeyExchange(send, ports.environment.log, on_eligibility)
-        self._unstored: dict[KeyId, WholeKey] = {}
+        self._unstored_keys: dict[KeyId, WholeKey] = {}
         """New keys that are not stored yet.
 
         Retries reuse them, so that a failing key store does not fill up with keys.
@@ -121,7 +121,7 @@ class KeyRotation:
                 self._noise_keys.step(keys)
 
     def confirm_keys(self) -> None:
-        """Update `unconfirmed`. Call this at startup, after a peer's first status, and periodically."""
+        """Update `unconfirmed_chains`. Call this at startup, after a peer's first status, and periodically."""
         chains = {key.chain_id for key in self._keys.values()}
         confirmed = {key.chain_id for key in self._keys.values() if _majority_has_key(key)}
         unconfirmed = set[ChainId]()
@@ -129,8 +129,8 @@ class KeyRotation:
             keys = self.keys(chain)
             if keys is not None and self._may_be_retired(keys):
                 unconfirmed.add(chain)
-        if unconfirmed != self.unconfirmed:
-            self.unconfirmed = unconfirmed
+        if unconfirmed != self.unconfirmed_chains:
+            self.unconfirmed_chains = unconfirmed
             self._on_eligibility()
 
     def _may_be_retired(self, keys: ValidatorKeys) -> bool:
@@ -151,16 +151,16 @@ class KeyRotation:
         """Compare a chain's keys with those of the other members, and act on any differences."""
         if (keys := self.keys(chain)) is None:
             self.exchange.withdraw(chain)
-            self.ineligible.discard(chain)
+            self.ineligible_chains.discard(chain)
             return
         self.retirement.follow_members(keys)
         self.exchange.step(keys)
-        was_ineligible = keys.chain in self.ineligible
-        is_ineligible = keys.in_use.is_left_out or bool(self.exchange.missing(keys))
+        was_ineligible = keys.chain in self.ineligible_chains
+        is_ineligible = keys.in_use.is_left_out or bool(self.exchange.missing_keys(keys))
         if is_ineligible:
-            self.ineligible.add(keys.chain)
+            self.ineligible_chains.add(keys.chain)
         else:
-            self.ineligible.discard(keys.chain)
+            self.ineligible_chains.discard(keys.chain)
         if is_ineligible != was_ineligible:
             self._on_eligibility()
 
@@ -189,7 +189,7 @@ class KeyRotation:
             self.exchange.answer_request(keys, other, message)
         elif not message.makes:
             self.exchange.receive_key(keys, other, message)
-        elif other in keys.members:  # Earlier releases ask the leader to create the key.
+        elif other in keys.member_peers:  # Earlier releases ask the leader to create the key.
             with suppress(OperatorError):
                 self.advance(keys, self.plan(keys, shares=False).key_id, shares=False)
 
@@ -207,7 +207,7 @@ class KeyRotation:
         _check_signing_key(current)
         if key_id is None or (shares and not keys.is_in_shares(key_id)):
             _check_new_key(current, shares=shares)
-            if not keys.has_room or len(self._keys) >= MAX_GUARDS:
+            if not keys.has_room_for_key or len(self._keys) >= MAX_GUARDS:
                 raise OperatorError(
                     f"{keys.chain} has too many keys; run `cmkms key delete-retired --discarded` on every replica"
                 )
@@ -218,7 +218,7 @@ class KeyRotation:
                     f"{MAX_CHAIN_ID_BYTES} bytes; create new home directories with `cmkms cluster init "
                     "--generate-key` instead"
                 )
-        height = keys.heights[current.key_id]
+        height = keys.last_vote_heights[current.key_id]
         return RotationPlan(key_id, shares, current.key_id, current.address, height, current.config.rpc, keys.states)
 
     def advance(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle | None:
@@ -233,7 +233,7 @@ class KeyRotation:
             if obstacle := self._why_not_create(keys):
                 return obstacle
             return self._create(keys, key_id, shares=shares)
-        self._unstored.pop(key_id, None)
+        self._unstored_keys.pop(key_id, None)
         new = keys.served.get(key_id)
         if new is not None and self._may_activate(keys, new):
             founders = tuple(sorted(member for member, _ in keys.in_use.guard.founders))
@@ -260,7 +260,7 @@ class KeyRotation:
         new = keys.served.get(key_id)
         sharing = self._sharings.get(key_id)
         if new is None:
-            dkg_problem = sharing.why if sharing else None
+            dkg_problem = sharing.waiting_for if sharing else None
             return Obstacle(dkg_problem or GeneratingKey(), needs_operator=False)
         if new.activation.is_blocked:
             return Obstacle(NewKeyBlocked())
@@ -271,7 +271,7 @@ class KeyRotation:
         if members_digest(new.roster) != members_digest(keys.in_use.roster):
             return Obstacle(NewKeyHasOtherMembers())
         reporting = {member for member, report in self.exchange.reports(keys) if report.key_id == key_id}
-        late = [other.member for other in keys.members if exchanges_keys(other) and other.member not in reporting]
+        late = [other.member for other in keys.member_peers if exchanges_keys(other) and other.member not in reporting]
         return Obstacle(AwaitingKeyReports(tuple(late)), needs_operator=False) if late else None
 
     # -------------------------------------------------------------------------------------------------------- internals
@@ -280,17 +280,17 @@ class KeyRotation:
         current = keys.in_use
         key = None
         if not shares and current.sharing is None:
-            key = self._unstored.setdefault(key_id, generate_key(KEY_TYPES[current.consensus_key.type_name]))
+            key = self._unstored_keys.setdefault(key_id, generate_key(KEY_TYPES[current.consensus_key.type_name]))
         self.home.add(key_id, key, keys.new_entry())
         return self._reported_obstacle(keys) or Obstacle(StoringKey(), needs_operator=False)
 
     def _may_activate(self, keys: ValidatorKeys, new: OpenKey) -> bool:
         if new.is_active:
             return False
-        return _is_unknown_to_chain(new) and not self.exchange.missing(keys)
+        return _is_unknown_to_chain(new) and not self.exchange.missing_keys(keys)
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
-        if older := [other.member for other in keys.members if not exchanges_keys(other)]:
+        if older := [other.member for other in keys.member_peers if not exchanges_keys(other)]:
             return Obstacle(MembersOutdated(tuple(older)))
         if obstacle := self._absence_obstacle(keys) or _why_degraded(keys.in_use):
             return obstacle
@@ -300,18 +300,20 @@ class KeyRotation:
         return None
 
     def _absence_obstacle(self, keys: ValidatorKeys) -> Obstacle | None:
+        """Return an obstacle unless this replica is a member, and all other members are connected."""
         roster = keys.in_use.roster
-        present = {self._others.me, *(other.member for other in keys.members)}
+        present = {self._others.me, *(other.member for other in keys.member_peers)}
         if roster is None or keys.in_use.is_left_out:
             return Obstacle(NotAMember())
         absent = tuple(member.id for member in roster.members if member.id not in present)
         return Obstacle(MembersNeedKey(absent)) if absent else None
 
     def _reported_obstacle(self, keys: ValidatorKeys) -> Obstacle | None:
+        """Return an obstacle if this replica or another member reports that it could not switch to a new key."""
         problems: list[Problem] = []
         if local := self.exchange.local_problem(keys):
             problems.append(AtReplica(self._others.me, local))
-        for other in keys.members:
+        for other in keys.member_peers:
             text = other.key_table(keys.chain).problem
             if text:
                 problems.append(AtReplica(other.member, Verbatim(text)))
@@ -329,7 +331,8 @@ def _majority_has_key(key: OpenKey) -> bool:
 
 
 def _confirms_key(other: OtherReplica, key: OpenKey) -> bool:
-    """Return True if a peer has this key, and signs with no later one. Its key tables precede its first status."""
+    """Return True if a peer has a guard for this key, and is not signing with a later key of the chain."""
+    # A peer sends its key tables before its first status, so without a status we cannot rule out a later key.
     if other.status is None or key.key_id not in other.guards:
         return False
     signing = [report.key_id for report in other.key_table(key.chain_id).keys if report.state is KeyState.SIGNING]

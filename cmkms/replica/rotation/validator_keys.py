@@ -27,7 +27,7 @@ class ValidatorKeys:
 
     Attributes:
         served: The keys that this replica has loaded, oldest first.
-        heights: The `last_vote` of each served key.
+        last_vote_heights: The `last_vote` of each served key.
         states: The state of every key that this replica has had for the chain, oldest first.
         in_use: The current signing key.
         stale: Pending keys that a membership change has invalidated, but that are not yet stored as discarded.
@@ -37,29 +37,29 @@ class ValidatorKeys:
         self._stored = stored
         self.chain: Final = served[0].chain_id
         self.served: Final = {key.key_id: key for key in served}
-        self.heights: Final = {key_id: last_vote(key) for key_id, key in self.served.items()}
-        self.states: Final = key_states(self.chain, self.heights, stored)
-        self.in_use: Final = self.served[key_in_use(self.heights, self.states)]
-        self.stale: Final = [key_id for key_id in self.having(KeyState.PENDING) if self._has_other_members(key_id)]
+        self.last_vote_heights: Final = {key_id: last_vote(key) for key_id, key in self.served.items()}
+        self.states: Final = key_states(self.chain, self.last_vote_heights, stored)
+        self.in_use: Final = self.served[key_in_use(self.last_vote_heights, self.states)]
+        self.stale: Final = [key_id for key_id in self.in_state(KeyState.PENDING) if self._has_other_members(key_id)]
         self.states.update(dict.fromkeys(self.stale, KeyState.DISCARDED))
 
     def entry(self, key_id: KeyId) -> RotatedKey:
         return self._stored.get(key_id, RotatedKey())
 
-    def having(self, *states: KeyState) -> list[KeyId]:
+    def in_state(self, *states: KeyState) -> list[KeyId]:
         """Return the keys in any of the given states, oldest first."""
         return [key_id for key_id, state in self.states.items() if state in states]
 
     @property
     def pending(self) -> KeyId | None:
-        return next(reversed(self.having(KeyState.PENDING)), None)
+        return next(reversed(self.in_state(KeyState.PENDING)), None)
 
     @property
     def newest(self) -> KeyId:
         return next(reversed(self.states))
 
     @property
-    def members(self) -> list[OtherReplica]:
+    def member_peers(self) -> list[OtherReplica]:
         """The connected peers that are members for the current key."""
         roster = self.in_use.roster
         identities = {} if roster is None else {member.id: member.identity for member in roster.members}
@@ -73,12 +73,12 @@ class ValidatorKeys:
         return len(peers) // 2 + 1
 
     @property
-    def has_room(self) -> bool:
-        return len(self.having(KeyState.PENDING, KeyState.SIGNING, KeyState.DISCARDED)) < MAX_LIVE_KEYS
+    def has_room_for_key(self) -> bool:
+        return len(self.in_state(KeyState.PENDING, KeyState.SIGNING, KeyState.DISCARDED)) < MAX_LIVE_KEYS
 
     def last_height(self, key_id: KeyId) -> int:
         """Return the last height that a key may have signed before the current key replaced it."""
-        return min(watermark_height(self.served[key_id]), self.heights[self.in_use.key_id] - 1)
+        return min(watermark_height(self.served[key_id]), self.last_vote_heights[self.in_use.key_id] - 1)
 
     def is_in_shares(self, key_id: KeyId) -> bool:
         key = self.served.get(key_id)

@@ -279,7 +279,7 @@ class _Routes:
         """Return the responses for the current share, or raise `ProofError` if this server has none."""
         master = self._server.master
         if (answers := master.answers) is None:
-            reason = master.loss or master.why or "it should receive one shortly"
+            reason = master.loss or master.waiting_for or "it should receive one shortly"
             raise _NoShareError(
                 f"key server {self._server.id} has no share of the master key yet: {reason}", rsa_digest
             )

@@ -77,7 +77,7 @@ class FileList(SavedPeers):
         super().__init__(me, dict.fromkeys(operators, b""), store)
         self._override = threshold_override
 
-    def threshold(self, count: int) -> int:
+    def threshold_for(self, count: int) -> int:
         """Return the threshold for `count` servers. An override applies only if there are that many."""
         return self._override if 0 < self._override <= count else usual_threshold(count)
 
@@ -87,17 +87,17 @@ class FileList(SavedPeers):
         We keep the normal threshold as long as it still tolerates one failure, so that nobody can lower the threshold
         by keeping a server offline.
         """
-        normal = self.threshold(len(self.members))
+        normal = self.threshold_for(len(self.members))
         if normal == self._override:
             return normal  # An override is never adjusted.
         tolerating_one_failure = min(normal, count - 1)
         return max(tolerating_one_failure, usual_threshold(count))
 
-    def unfit(self, members: tuple[str, ...]) -> Problem | None:  # noqa: ARG002
+    def why_ineligible(self, members: tuple[str, ...]) -> Problem | None:  # noqa: ARG002
         """Return None, because every key server is authenticated by its key in the configuration file."""
         return None
 
-    def takers(self, there: Iterable[str]) -> tuple[str, ...]:
+    def recipients(self, there: Iterable[str]) -> tuple[str, ...]:
         """Return the servers that receive shares. We report and wait for any whose file differs."""
         connected = tuple(member for member in self.members if member in {*there})
         tolerates_failure = len(connected) > self.threshold_among(len(connected))
@@ -105,7 +105,7 @@ class FileList(SavedPeers):
 
     def agrees(self, member: str) -> bool:
         """Return False if `member` lists different servers. `MasterKey.objection` compares the thresholds."""
-        return member not in self.lists or self.lists[member].keys() == {*self.members}
+        return member not in self.reported_lists or self.reported_lists[member].keys() == {*self.members}
 
     def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:  # noqa: ARG002
         """Object only to unlisted servers. `MasterKey._takers` decides which listed servers may be omitted."""
@@ -114,7 +114,7 @@ class FileList(SavedPeers):
         return LocalFileDiffers(self.me, self.members)
 
     def disagreement(self, members: tuple[str, ...]) -> Problem | None:
-        lists = tuple(ServerLists(name, tuple(self.lists[name])) for name in members if not self.agrees(name))
+        lists = tuple(ServerLists(name, tuple(self.reported_lists[name])) for name in members if not self.agrees(name))
         return FilesDiffer(lists) if lists else None
 
 
@@ -182,7 +182,7 @@ class MasterKey(Sharing):
         """Set the recovery key. A new one protects the current share at once, not only after the next resharing."""
         if recovery_key != self.recovery_key:
             self.recovery_key = recovery_key
-            self._send_sealed(self._connected)
+            self._send_share_backup(self._connected)
 
     @property
     def how_to_join(self) -> Problem:
@@ -204,7 +204,7 @@ class MasterKey(Sharing):
         If a key server fails during a resharing, some of the others may have switched to the new shares while the rest
         have not.
         """
-        used = [epoch for epoch in reversed(self._store.epochs) if self._holdings.is_used(epoch)]
+        used = [epoch for epoch in reversed(self._store.epochs) if self._holdings.was_complete(epoch)]
         for epoch in (self.current, *used):
             if epoch and self._count_users(epoch) >= epoch.threshold:
                 return epoch
@@ -213,8 +213,8 @@ class MasterKey(Sharing):
     def _count_users(self, epoch: Epoch) -> int:
         """Return the number of servers that are using their share from `epoch`, including the local server."""
         count = 0
-        for member in self._holdings.having(epoch):
-            in_use = [stored.id for stored in self._holdings.of(member) if not stored.staged]
+        for member in self._holdings.connected_holders(epoch):
+            in_use = [stored.id for stored in self._holdings.epochs_of(member) if not stored.staged]
             if member == self._me or epoch.id in in_use:
                 count += 1
         return count
@@ -223,14 +223,14 @@ class MasterKey(Sharing):
     def others(self) -> set[str]:
         """The servers to connect to: those that are listed, plus any that still hold shares."""
         holders = {holder for epoch in self._store.epochs for holder in epoch.holders}
-        if self._me not in self.listed.members and not holders:
+        if self._me not in self.peer_list.members and not holders:
             return set()
-        return {*self.listed.members, *holders} - {self._me}
+        return {*self.peer_list.members, *holders} - {self._me}
 
     def status(self) -> MasterKeyStatus:
-        holders = () if self.current is None else self._holdings.having(self.current)
+        holders = () if self.current is None else self._holdings.connected_holders(self.current)
         states = dict[str, str]()
-        for server in sorted({*self.listed.members, *self.others}):
+        for server in sorted({*self.peer_list.members, *self.others}):
             if server in holders:
                 states[server] = ShareState.PRESENT
             elif server in self._holdings.connected:
@@ -239,8 +239,8 @@ class MasterKey(Sharing):
                 states[server] = ShareState.OFFLINE
         needed = 0
         if self.current is not None:
-            without_share = [server for server in self.listed.members if states[server] == ShareState.MISSING]
-            needed = max(self.current.threshold, needed_answers(len(self.listed.members), len(without_share)))
+            without_share = [server for server in self.peer_list.members if states[server] == ShareState.MISSING]
+            needed = max(self.current.threshold, needed_answers(len(self.peer_list.members), len(without_share)))
         status = replace(super().status(), holders=states)
         return MasterKeyStatus(**asdict(status), needed=needed)
 
@@ -248,18 +248,18 @@ class MasterKey(Sharing):
     def loss(self) -> Problem | None:
         """The problem to report if it is certain that too few shares of the key remain."""
         connected = self._holdings.connected
-        members = self.listed.members
-        key_exists = bool(self.key) or any(self._keys.values())
+        members = self.peer_list.members
+        key_exists = bool(self.key) or any(self._peer_pub_keys.values())
         if not key_exists or self._me not in members:
             return None
         if {*members, *self.others} - {*connected}:
             return None  # An offline server may still have shares.
-        if not any(self._holdings.of(server) for server in connected):
+        if not any(self._holdings.epochs_of(server) for server in connected):
             return AllSharesLost()
         if not self._store.epochs:
             return self.reported_loss
-        holders = {epoch.number: self._holdings.having(epoch) for epoch in self._store.epochs}
-        reported_epochs = {stored.number for server in connected for stored in self._holdings.of(server)}
+        holders = {epoch.number: self._holdings.connected_holders(epoch) for epoch in self._store.epochs}
+        reported_epochs = {stored.number for server in connected for stored in self._holdings.epochs_of(server)}
         if reported_epochs - holders.keys():
             return None  # We cannot assess an epoch in which we have no share.
         if any(len(holders[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
@@ -270,12 +270,12 @@ class MasterKey(Sharing):
 
     def objection(self, plan: DealingPlan) -> Problem | None:
         members = tuple(member.id for member in plan.members)
-        if problem := self.listed.objection_to(members, plan.threshold):
+        if problem := self.peer_list.objection_to(members, plan.threshold):
             return problem
         threshold = self._file.threshold_among(len(members))
         if plan.threshold != threshold:
             return OverrideDiffers(threshold, plan.threshold)
-        if self._is_full(members):
+        if self._is_at_epoch_limit(members):
             return ShareLimitReached()
         return super().objection(plan)
 
@@ -290,7 +290,7 @@ class MasterKey(Sharing):
 
     def plan_first_shares(self) -> DealingPlan | Problem | None:
         """Plan the DKG, once all servers are connected and `make_at` has passed."""
-        if any(self._keys.values()):
+        if any(self._peer_pub_keys.values()):
             return KeyExistsElsewhere(self.how_to_join)
         plan = super().plan_first_shares()
         if isinstance(plan, Problem):
@@ -299,22 +299,22 @@ class MasterKey(Sharing):
             return plan
         return KeyScheduled(self._make_at)
 
-    def _takers(self) -> tuple[str, ...]:
+    def _recipients(self) -> tuple[str, ...]:
         """Return the servers that receive shares in the next resharing.
 
         Adding a key server need not wait for an offline server, as long as one more failure can still be tolerated. A
         routine resharing needs all servers, because otherwise every failure would leave fewer shares.
         """
-        source = self._holdings.source
+        source = self._holdings.resharing_source
         has_newcomer = source is None or any(
-            member in self.listed.members and not self._holdings.has(member, source)
+            member in self.peer_list.members and not self._holdings.has_share(member, source)
             for member in self._holdings.connected
         )
-        return self.listed.takers(self._holdings.connected) if has_newcomer else self.listed.members
+        return self.peer_list.recipients(self._holdings.connected) if has_newcomer else self.peer_list.members
 
     def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:  # noqa: ARG002
         """Plan a resharing. `members` is ignored, because key servers may leave out one that is offline."""
-        recipients = self._takers()
+        recipients = self._recipients()
         plan = super()._plan_next(recipients)
         if isinstance(plan, Problem):
             return plan
@@ -325,11 +325,11 @@ class MasterKey(Sharing):
 
         `operators` lists the intended holders, and `interval` is the time between resharings in seconds.
         """
-        if {*operators} != {*self.listed.members}:
+        if {*operators} != {*self.peer_list.members}:
             with suppress(OperatorError):  # The failure is logged, and the next tick retries.
-                self.hand_to(dict.fromkeys(operators, b""), self.listed.threshold(len(operators)))
+                self.set_holders(dict.fromkeys(operators, b""), self.peer_list.threshold_for(len(operators)))
         self.renew_seconds = interval
-        self.run_periodic(self.listed.members)
+        self.run_periodic(self.peer_list.members)
         if self._answers is not None and self._answers.epoch is not self._serving_epoch:
             self._answers = None  # Also drops our reference to the old share.
         if self.current is not None:
@@ -341,7 +341,9 @@ class MasterKey(Sharing):
         needed = f"{current.threshold} of {len(current.holders)}"
         if current.threshold == self._override and marker.threshold != self._override:
             self._log.warning("--threshold-override is now in effect", needed=needed)
-            self._write(lambda: self._store.mark(replace(marker, threshold=self._override, why="--threshold-override")))
+            self._try_write(
+                lambda: self._store.mark(replace(marker, threshold=self._override, why="--threshold-override"))
+            )
         elif marker.threshold and marker.threshold != current.threshold:
             self._log.warning("--threshold-override is no longer in effect", needed=needed)
-            self._write(lambda: self._store.mark(replace(marker, threshold=0, why="")))
+            self._try_write(lambda: self._store.mark(replace(marker, threshold=0, why="")))

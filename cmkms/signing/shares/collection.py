@@ -32,7 +32,7 @@ class CommitmentStock:
         """Add commitments from a replica."""
         self._by_member.setdefault(member, deque(maxlen=DEALT)).extend(commitments)
 
-    def check(self) -> None:
+    def validate_ahead(self) -> None:
         """Validate the commitments ahead of time, to keep that work off the signing path."""
         for member, commitments in self._by_member.items():
             if member != self._me:
@@ -43,7 +43,7 @@ class CommitmentStock:
         """Discard a replica's commitments because it no longer has their nonces."""
         self._by_member.pop(member, None)
 
-    def end(self, member: str) -> None:
+    def end_session(self, member: str) -> None:
         """Discard all state for a replica whose session has ended."""
         self.forget(member)
         self.liars.discard(member)
@@ -99,37 +99,40 @@ class ShareCollection:
         self._stock = stock
         self._verify = verify
         self._roster = roster
-        self._late: set[str] = set()
-        self._latest: Attempt | None = None
+        self._late_members: set[str] = set()
+        self._latest_attempt: Attempt | None = None
         self.signatures: tuple[bytes, ...] = ()
         """One signature per message, once enough shares have arrived."""
 
-    def ask(self, members: Iterable[str]) -> Attempt | None:
+    def start_attempt(self, members: Iterable[str]) -> Attempt | None:
         """Start an attempt with the fastest of `members`, or return None if too few members have commitments.
 
         While another attempt is in progress, this also returns None unless a silent replica can be replaced.
         """
-        latest = self._latest
+        latest = self._latest_attempt
         holders = self.epoch.holders
         threshold = self.epoch.threshold
         silent: set[str] = set() if latest is None else latest.silent
-        self._late |= silent
+        self._late_members |= silent
         eligible = [member for member in members if member in holders and self._stock.has(member, len(self.messages))]
         # The sort is stable, so the fastest still come first among those that have neither lied nor been late.
-        chosen = sorted(eligible, key=lambda member: (member in self._stock.liars, member in self._late))[:threshold]
+        chosen = sorted(eligible, key=lambda member: (member in self._stock.liars, member in self._late_members))[
+            :threshold
+        ]
         if len(chosen) < threshold:
             return None
         is_in_progress = latest is not None and not latest.failed
-        if is_in_progress and len(self._late.intersection(chosen)) >= len(silent):
+        # A new attempt helps only if it depends on fewer late replicas than the current one is waiting for.
+        if is_in_progress and len(self._late_members.intersection(chosen)) >= len(silent):
             return None
         in_order = sorted((holders[member], member) for member in chosen)
         signatories = tuple(
             tuple(Signatory(index, self._stock.take(member)) for index, member in in_order) for _ in self.messages
         )
-        self._latest = Attempt(tuple(chosen), signatories, self.messages, self.epoch.group_key, self._roster)
-        return self._latest
+        self._latest_attempt = Attempt(tuple(chosen), signatories, self.messages, self.epoch.group_key, self._roster)
+        return self._latest_attempt
 
-    def take(self, attempt: Attempt, member: str, shares: tuple[bytes, ...]) -> tuple[str, ...]:
+    def add_shares(self, attempt: Attempt, member: str, shares: tuple[bytes, ...]) -> tuple[str, ...]:
         """Add a replica's shares, which may be empty. Return the replicas whose shares or commitments were invalid."""
         if member not in attempt.silent or attempt.failed:
             return ()

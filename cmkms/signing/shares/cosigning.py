@@ -119,19 +119,19 @@ class CosigningGuard:
         self._epochs = epochs
         self._verify = verify
         self._timer = timer
-        self._objection = objection
+        self._refuses_raw_bytes = objection
         self._is_draw_scheduled = False
         self._cosigner = Cosigner()
 
-    def answer(self, leader: str, question: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned:
+    def answer(self, leader: str, request: Accept | Peek | Cosign) -> Answered | Peeked | Cosigned:
         """Respond to a leader. Any acceptance is already durable. Raises `SignBytesError` for invalid sign-bytes."""
-        match question:
+        match request:
             case Accept():
-                return self._share.accept(question)
+                return self._share.accept(request)
             case Peek():
-                return self._service.peek(question)
+                return self._service.peek(request)
             case Cosign():
-                return self._cosign(leader, question)
+                return self._cosign(leader, request)
 
     def peer_down(self, leader: str) -> None:
         """Discard the nonces reserved for a leader whose session has ended."""
@@ -142,37 +142,37 @@ class CosigningGuard:
         if (epoch := self._epochs.for_signing) is not None:
             self._cosigner.draw_ahead(epoch)
 
-    def _cosign(self, leader: str, question: Cosign) -> Cosigned:
-        answer, messages = self._decide(question)
-        epoch = self._epochs.get(question.epoch)
+    def _cosign(self, leader: str, cosign: Cosign) -> Cosigned:
+        answer, messages = self._decide(cosign)
+        epoch = self._epochs.get(cosign.epoch)
         key_id = self._epochs.key_id
         if epoch is None:
-            return Cosigned(question.attempt, key_id, shares=(), commitments=(), answer=answer)
+            return Cosigned(cosign.attempt, key_id, shares=(), commitments=(), answer=answer)
         shares: tuple[bytes, ...] = ()
-        if not question.signatories:
+        if not cosign.signatories:
             self._cosigner.forget(leader)  # It has run out of our commitments, so it gets a full new set.
-        elif len(messages) == len(question.signatories):
-            shares = self._share.sign(messages, epoch.threshold, (leader, epoch, question.signatories))
+        elif len(messages) == len(cosign.signatories):
+            shares = self._share.sign(messages, epoch.threshold, (leader, epoch, cosign.signatories))
         commitments = self._cosigner.deal(leader, epoch)
         if commitments and not self._is_draw_scheduled:
             self._is_draw_scheduled = True
             self._timer(_DRAW_AFTER_SECONDS, self._draw_ahead)
-        return Cosigned(question.attempt, key_id, shares, commitments, answer)
+        return Cosigned(cosign.attempt, key_id, shares, commitments, answer)
 
-    def _decide(self, question: Cosign) -> tuple[Answered | Peeked | None, tuple[bytes, ...]]:
+    def _decide(self, cosign: Cosign) -> tuple[Answered | Peeked | None, tuple[bytes, ...]]:
         """Return the guard's response, if it was consulted, and the messages to sign."""
-        match question.about:
+        match cosign.about:
             case Accept() as accept:
                 answer = self._share.accept(accept)
                 if not isinstance(answer.decision, Accepted):
                     return answer, ()
-                return answer, (accept.sign_bytes, *_extension(accept.sign_bytes, question.extension))
+                return answer, (accept.sign_bytes, *_extension(accept.sign_bytes, cosign.extension))
             case SignedPrecommit(sign_bytes=sign_bytes, signature=signature):
                 if not self._verify(sign_bytes, signature):
                     return None, ()
-                return None, _extension(sign_bytes, question.extension)
+                return None, _extension(sign_bytes, cosign.extension)
             case SignRawBytesRequest() as request:
-                if self._objection(request):
+                if self._refuses_raw_bytes(request):
                     return None, ()
                 return None, (raw_sign_bytes(request),)
             case Peek() as peek:

@@ -95,28 +95,29 @@ class SharingPorts(Struct, frozen=True):
 class DealingPolicy:
     """The rules above for one key. `Sharing` applies them."""
 
-    def __init__(self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts) -> None:
+    def __init__(self, key_id: KeyId, peer_list: SavedPeers, store: ShareStore, ports: SharingPorts) -> None:
         self.key_id: Final = key_id
         self.chain_id: Final = chain_of(key_id)
-        self.listed: Final = listed
+        self.peer_list: Final = peer_list
         """The local peer list."""
-        self._me = listed.me
+        self._me = peer_list.me
         self._ports = ports
         self._log = ports.log
         self._store = store
-        self._holdings: Final = Holdings(listed.me, store, listed.members)
-        self._keys: dict[str, bytes] = {}
+        self._holdings: Final = Holdings(peer_list.me, store, peer_list.members)
+        self._peer_pub_keys: dict[str, bytes] = {}
         """The public key that each connected replica reports, or empty if it has none."""
-        self._counted_from = 0
+        self._limit_base_epoch = 0
         """Only epochs above this number count toward `MAX_INCOMPLETE_EPOCHS`."""
         self._reset_epoch_limit()
-        self._sessions_joined = Allowance(burst=16, per_second=1)
-        """Limits the sessions that other replicas start, by their recipients and by whether anyone else deals.
+        self._session_allowance = Allowance(burst=16, per_second=1)
+        """Rate-limits the sessions that other replicas start.
 
-        Every party repeats a plan to the others, so its sender may not be its author. But a peer cannot use up the
-        allowance for a session that it is not a party to, such as the one that removes it.
+        Every party repeats a plan to the others, so we cannot charge a session to its sender. Instead, there is one
+        allowance for each set of recipients, and another for that set with outside dealers. A peer therefore cannot
+        block a session that it is not a party to, such as the one that removes it.
         """
-        self.leaves_whole_key = False
+        self.is_split_requested = False
         """Whether an operator has told this replica to split the whole key since the process started."""
 
     @property
@@ -129,17 +130,17 @@ class DealingPolicy:
         """The public key, or empty until it has been generated."""
         return self._store.marker.key
 
-    def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
+    def set_holders(self, machines: Mapping[str, bytes], needed: int) -> None:
         """Make these replicas, given by ID and identity, the intended holders, with a threshold of `needed`.
 
         Only a command run on this host may call this. Raises `OperatorError` on failure.
         """
         self._ports.save_peers(tuple(sorted(machines)))
-        if self.listed.threshold(len(machines)) != needed:
+        if self.peer_list.threshold_for(len(machines)) != needed:
             marker = replace(self._store.marker, threshold=needed, why="")
-            if failure := self._write(lambda: self._store.mark(marker)):
+            if failure := self._try_write(lambda: self._store.mark(marker)):
                 raise OperatorError(failure)
-        self.listed.change(machines)
+        self.peer_list.change(machines)
 
     # ------------------------------------------------------------------------------------------------------------ plans
 
@@ -147,42 +148,47 @@ class DealingPolicy:
         """Return the DKG plan for a new key, the problem that prevents it, or None if another replica plans it."""
         if problem := self._absent_founders():
             return problem
-        if any(self._keys.values()) or any(self._holdings.reported.values()):
+        if any(self._peer_pub_keys.values()) or any(self._holdings.peer_epochs.values()):
             return KeyExistsElsewhere(self.how_to_join)
-        if self._me != self.listed.members[0]:
+        if self._me != self.peer_list.members[0]:
             return None
-        threshold = self.listed.needed
-        if problem := self.listed.objection_to(self.listed.members, threshold):
+        threshold = self.peer_list.own_threshold
+        if problem := self.peer_list.objection_to(self.peer_list.members, threshold):
             return problem
-        return plan_first(self._ports.random(32), int(self._ports.wall()), self.listed.members, threshold)
+        return plan_first(self._ports.random(32), int(self._ports.wall()), self.peer_list.members, threshold)
 
     def _absent_founders(self) -> Problem | None:
-        missing = self._offline(self.listed.members)
+        missing = self._offline(self.peer_list.members)
         return FoundersOffline(missing) if missing else None
 
     def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:
         """Return the plan for resharing to these replicas, or the problem that prevents it."""
-        if problem := self._absent(members) or self.listed.disagreement(members) or self.listed.unfit(members):
+        if (
+            problem := self._absent_recipients(members)
+            or self.peer_list.disagreement(members)
+            or self.peer_list.why_ineligible(members)
+        ):
             return problem
-        if (source := self._holdings.source) is None:
+        if (source := self._holdings.resharing_source) is None:
             return NoLocalShare()
         dealers = self._dealers(source)
         if isinstance(dealers, Problem):
             return dealers
         if self._me not in {*dealers, *members}:
             return NotAParty()
-        if problem := self._write(self._store.check_disk):
+        if problem := self._try_write(self._store.check_disk):
             return problem
         newest = self._store.epochs[-1].number
-        highest = self._highest_number
-        reported = (stored.number for others in self._holdings.reported.values() for stored in others)
+        highest = self._max_epoch_number
+        reported = (stored.number for others in self._holdings.peer_epochs.values() for stored in others)
         plausible = [number for number in reported if number <= highest]
+        # Exceed every epoch number in use, except for those so high that a peer must have made them up.
         number = 1 + max([newest, *plausible])
         now = int(self._ports.wall())
-        threshold = self.listed.needed
+        threshold = self.peer_list.own_threshold
         return plan_next(self._ports.random(32), now, source, number, dealers, members, threshold)
 
-    def _absent(self, members: tuple[str, ...]) -> Problem | None:
+    def _absent_recipients(self, members: tuple[str, ...]) -> Problem | None:
         missing = self._offline(members)
         return RecipientsOffline(missing) if missing else None
 
@@ -190,34 +196,34 @@ class DealingPolicy:
         return tuple(member for member in members if member not in self._holdings.connected)
 
     @property
-    def _highest_number(self) -> int:
+    def _max_epoch_number(self) -> int:
         """The highest acceptable number for the latest epoch, assuming that at most one peer lies about its own."""
         newest = self._store.epochs[-1]
         age_seconds = max(0, int(self._ports.wall()) - newest.since)
         local_limit = newest.number + MAX_EPOCH_INCREMENT + age_seconds
         reported = sorted(
-            max((stored.number for stored in epochs), default=0) for epochs in self._holdings.reported.values()
+            max((stored.number for stored in epochs), default=0) for epochs in self._holdings.peer_epochs.values()
         )
         second_highest = reported[-2] if len(reported) > 1 else 0
         return max(local_limit, second_highest)
 
-    def _takers(self) -> tuple[str, ...]:
+    def _recipients(self) -> tuple[str, ...]:
         """Return the replicas that will receive a share at the next resharing."""
-        if self._holdings.are_signing(self.listed.typed, self.listed.needed):
-            return self.listed.members
-        return self.listed.takers(self._holdings.connected)
+        if self._holdings.are_current_signers(self.peer_list.identities, self.peer_list.own_threshold):
+            return self.peer_list.members
+        return self.peer_list.recipients(self._holdings.connected)
 
     def _dealers(self, source: Epoch) -> list[str] | Problem:
         """Return the dealers, or a problem if there are too few."""
-        holders = self._holdings.having(source)
+        holders = self._holdings.connected_holders(source)
         if len(holders) < source.threshold:
             return TooFewDealers(source.threshold, tuple(holders), tuple(source.holders))
-        willing = [member for member in holders if self.listed.agrees(member)]
-        staying = [member for member in willing if member in self.listed.members]
+        willing = [member for member in holders if self.peer_list.agrees(member)]
+        staying = [member for member in willing if member in self.peer_list.members]
         if len(staying) >= source.threshold:
             return staying
         # If none of them disagrees, then all are willing, and there are enough of them.
-        disagreement = self.listed.disagreement(tuple(holders))
+        disagreement = self.peer_list.disagreement(tuple(holders))
         return disagreement if disagreement and len(willing) < source.threshold else willing
 
     # ------------------------------------------------------------------------------------------------------- objections
@@ -228,9 +234,9 @@ class DealingPolicy:
             return problem
         members = frozenset(member.id for member in plan.members)
         has_only_recipients = members.issuperset(plan.parties)
-        if not self._sessions_joined.take((members, has_only_recipients), self._ports.clock()):
+        if not self._session_allowance.take((members, has_only_recipients), self._ports.clock()):
             return Verbatim(BUSY)
-        return self._write(self._store.check_disk)
+        return self._try_write(self._store.check_disk)
 
     def _objection_to_plan(self, plan: DealingPlan) -> Problem | None:
         """Validate a plan against the state in memory."""
@@ -242,26 +248,27 @@ class DealingPolicy:
         staged_key = epochs[0].group_key if epochs else b""  # `key` is set only once an epoch is in use.
         if problem := self._objection_to_key(plan, self.key or staged_key):
             return problem
-        if problem := self.listed.objection_to(members, plan.threshold):
+        if problem := self.peer_list.objection_to(members, plan.threshold):
             return problem
-        if left_out := tuple(member for member in self._takers() if member not in members):
+        if left_out := tuple(member for member in self._recipients() if member not in members):
             return RecipientsLeftOut(left_out)
         if epochs:
             is_whole = epochs[-1].number == 0
-            if is_whole and not self.leaves_whole_key:
+            if is_whole and not self.is_split_requested:
                 return SplitNotOrdered()
             if plan.number <= epochs[-1].number:
                 return SharesAreNewer()
-            if self._is_full(members):
+            if self._is_at_epoch_limit(members):
                 return TooManyUnconfirmed()
         return self._objection_to_deal(plan, members, dealers)
 
     def _reset_epoch_limit(self) -> None:
-        self._counted_from = max((epoch.number for epoch in self._store.epochs), default=0)
+        """Stop counting the epochs that are already stored toward `MAX_INCOMPLETE_EPOCHS`."""
+        self._limit_base_epoch = max((epoch.number for epoch in self._store.epochs), default=0)
 
-    def _is_full(self, members: tuple[str, ...]) -> bool:
+    def _is_at_epoch_limit(self, members: tuple[str, ...]) -> bool:
         """Return True if the limit on incomplete epochs with these holders has been reached."""
-        counted = [epoch for epoch in self._store.epochs if epoch.number > self._counted_from]
+        counted = [epoch for epoch in self._store.epochs if epoch.number > self._limit_base_epoch]
         with_same_holders = [epoch for epoch in counted if {*epoch.holders} == {*members}]
         return len(with_same_holders) >= MAX_INCOMPLETE_EPOCHS
 
@@ -274,30 +281,32 @@ class DealingPolicy:
     def _objection_to_deal(
         self, plan: DealingPlan, members: tuple[str, ...], dealers: tuple[str, ...]
     ) -> Problem | None:
-        source = self._dealt_from(plan)
+        """Return the reason, if any, to reject the plan's dealers or its parameters, which we recompute to compare."""
+        source = self._source_epoch_of(plan)
         # The sender chooses the source, so also consult ours. Otherwise a leaving holder could keep this replica in
         # sessions for shares that only it claims to have.
-        for epoch in filter(None, (source, self._holdings.source)):
+        for epoch in filter(None, (source, self._holdings.resharing_source)):
             our_dealers = self._dealers(epoch)
             if isinstance(our_dealers, list) and {*dealers} - {*members, *our_dealers}:
                 return LeavingDealers()
+        # This reshares an epoch that we do not have, so we can receive a share but cannot deal one.
         if source is None and plan.group_key:
             return SourceSharesMissing() if self._me in dealers else None
         try:
             if source is None:
-                expected = plan_first(plan.context, plan.since, self.listed.members, plan.threshold)
+                expected = plan_first(plan.context, plan.since, self.peer_list.members, plan.threshold)
                 is_in_sequence = not self._store.epochs
             else:
                 expected = plan_next(plan.context, plan.since, source, plan.number, dealers, members, plan.threshold)
-                is_in_sequence = plan.number <= self._highest_number + 1
+                is_in_sequence = plan.number <= self._max_epoch_number + 1
         except ValueError as error:
             return Verbatim(str(error))
         return None if is_in_sequence and plan == expected else UnexpectedPlan()
 
-    def _dealt_from(self, plan: DealingPlan) -> Epoch | None:
+    def _source_epoch_of(self, plan: DealingPlan) -> Epoch | None:
         return next((epoch for epoch in self._store.epochs if epoch.id == plan.source), None)
 
-    def _write(self, work: Callable[[], None]) -> Problem | None:
+    def _try_write(self, work: Callable[[], None]) -> Problem | None:
         """Perform a disk write, and return the problem if it fails. A later attempt may still succeed."""
         try:
             work()

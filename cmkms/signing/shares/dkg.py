@@ -234,29 +234,29 @@ class DealingSession:
         """Whether this replica has dealt shares."""
         self._group = group
         self._me = me
-        self._index = {member.id: member.index for member in plan.members}
+        self._member_indices = {member.id: member.index for member in plan.members}
         self._dealers = [dealer.id for dealer in plan.dealers]
         self._parties = plan.parties
         self._boxes: dict[str, _Box] = {}
         self._deals: dict[str, _Deal] = {}
-        self._dealt: dict[str, _Dealt] = {}
-        self._box: PrivateKey | None = PrivateKey.generate()
-        self._box_key = bytes(self._box.public_key)
+        self._confirmations: dict[str, _Dealt] = {}
+        self._decryption_key: PrivateKey | None = PrivateKey.generate()
+        self._encryption_key = bytes(self._decryption_key.public_key)
         self._coefficients: list[Scalar] = []
         if me in self._dealers:
             secret = group.random_scalar() if old is None else old.secret_share
             self._coefficients = polynomial(group, secret, plan.threshold)
         self._epoch: Epoch | None = None
         """The new epoch, from step 3 until the session ends."""
-        if me in self._index:
-            self._send(self._dealers, _Box(self._box_key))
+        if me in self._member_indices:
+            self._send(self._dealers, _Box(self._encryption_key))
 
     @property
-    def missing(self) -> list[str]:
+    def awaited_parties(self) -> list[str]:
         """The parties whose messages have not arrived, in the first step that is incomplete."""
-        boxes = {*self._index} - {*self._boxes} if self._coefficients else set[str]()
-        deals = {*self._dealers} - {*self._deals} if self._me in self._index else set[str]()
-        return sorted(boxes or deals or {*self._index} - {*self._dealt})
+        boxes = {*self._member_indices} - {*self._boxes} if self._coefficients else set[str]()
+        deals = {*self._dealers} - {*self._deals} if self._me in self._member_indices else set[str]()
+        return sorted(boxes or deals or {*self._member_indices} - {*self._confirmations})
 
     def receive(self, sender: str, data: bytes) -> None:
         if sender not in self._parties or self.result is not None:
@@ -266,7 +266,7 @@ class DealingSession:
         except PeerProtocolError as error:
             self._blame(sender, str(error))
             return
-        allowed_senders = self._dealers if isinstance(message, _Deal) else self._index
+        allowed_senders = self._dealers if isinstance(message, _Deal) else self._member_indices
         if sender in allowed_senders or isinstance(message, _Blame):
             self._handle(sender, message)
         else:
@@ -277,16 +277,18 @@ class DealingSession:
             return
         match message:
             case _Box():
-                if self._record(self._boxes, sender, message) and {*self._boxes} >= {*self._index}:
+                if self._record(self._boxes, sender, message) and {*self._boxes} >= {*self._member_indices}:
                     self._deal()
-            case _Deal(box=box) if box != self._box_key:
+            case _Deal(box=box) if box != self._encryption_key:
                 self._blame(self._me, f"it was restarted: {sender} used a different encryption key for it")
-            case _Deal() if self._me in self._index:
+            case _Deal() if self._me in self._member_indices:
                 if self._record(self._deals, sender, message) and {*self._deals} >= {*self._dealers}:
-                    self._add_up()
+                    self._combine_deals()
             case _Dealt():
-                if self._record(self._dealt, sender, message) and {*self._dealt} >= {*self._index}:
-                    self._compare()
+                if self._record(self._confirmations, sender, message) and {*self._confirmations} >= {
+                    *self._member_indices
+                }:
+                    self._compare_digests()
             case _Blame(who=culprit, why=reason):
                 self._end(Failed(culprit, reason, sender))
 
@@ -299,6 +301,7 @@ class DealingSession:
     # -------------------------------------------------------------------------------------------------- the three steps
 
     def _deal(self) -> None:
+        """Step 2: send each member its encrypted share. Only a dealer has coefficients, so the others do nothing."""
         group = self._group
         coefficients = self._coefficients
         if not coefficients:
@@ -306,7 +309,7 @@ class DealingSession:
         self.has_dealt = True
         commitments = tuple(group.base(coefficient) for coefficient in coefficients)
         proof = self._prove(coefficients[0], commitments[0], b"dealer")
-        for member, index in self._index.items():
+        for member, index in self._member_indices.items():
             share = value_at(group, coefficients, index)
             box = self._boxes[member].key
             try:
@@ -316,19 +319,19 @@ class DealingSession:
                 return
             self._send([member], _Deal(commitments, proof, box, sealed))
 
-    def _add_up(self) -> None:
+    def _combine_deals(self) -> None:
         """Verify each dealer's message, then compute the local share and all public shares."""
         group = self._group
         plan = self.plan
-        local_index = self._index[self._me]
+        local_index = self._member_indices[self._me]
         dealer_indices = [dealer.index for dealer in plan.dealers]
         shares = []
         publics = []
         for dealer in plan.dealers:
             deal = self._deals[dealer.id]
             try:
-                share, commitments = self._open(dealer, deal)
-                public = {index: commitment_at(group, commitments, index) for index in self._index.values()}
+                share, commitments = self._open_deal(dealer, deal)
+                public = {index: commitment_at(group, commitments, index) for index in self._member_indices.values()}
                 if group.base(share) != public[local_index]:
                     raise ValueError("the share that it sent does not match its commitments")  # noqa: TRY301
             except ValueError as error:
@@ -356,7 +359,7 @@ class DealingSession:
             since=plan.since,
             threshold=plan.threshold,
             group_key=key,
-            holders=self._index,
+            holders=self._member_indices,
             public_shares=public,
             last_index=plan.last_index,
             index=local_index,
@@ -365,7 +368,7 @@ class DealingSession:
         digests = tuple(hashlib.sha256(b"".join(self._deals[dealer].commitments)).digest() for dealer in self._dealers)
         self._send(self._parties, _Dealt(digests, self._prove(epoch.secret_share, public[local_index], b"member")))
 
-    def _open(self, dealer: Dealer, deal: _Deal) -> tuple[Scalar, list[Element]]:
+    def _open_deal(self, dealer: Dealer, deal: _Deal) -> tuple[Scalar, list[Element]]:
         """Return a dealer's decrypted share and its commitments. Raises `ValueError` if its message is invalid."""
         group = self._group
         threshold = self.plan.threshold
@@ -374,21 +377,25 @@ class DealingSession:
         commitments = [group.decode_element(commitment) for commitment in deal.commitments]
         if dealer.public_share and commitments[0] != dealer.public_share:
             raise ValueError("it did not use its current share")
-        self._check(deal.proof, commitments[0], dealer.id, b"dealer")
+        self._check_proof(deal.proof, commitments[0], dealer.id, b"dealer")
         try:
-            share = SealedBox(self._box).decrypt(deal.sealed) if self._box is not None else b""
+            share = SealedBox(self._decryption_key).decrypt(deal.sealed) if self._decryption_key is not None else b""
         except CryptoError:
             raise ValueError("the share that it sent cannot be decrypted") from None
         return group.decode_scalar(share), commitments
 
-    def _compare(self) -> None:
+    def _compare_digests(self) -> None:
         """Compare the members' digests, and complete the session if they all match."""
-        first = min(self._index)
-        if others := [member for member, dealt in self._dealt.items() if len(dealt.digests) != len(self._dealers)]:
+        first = min(self._member_indices)
+        if others := [
+            member for member, dealt in self._confirmations.items() if len(dealt.digests) != len(self._dealers)
+        ]:
             self._blame(others[0], "it reported a different set of dealers")
             return
-        for member, dealt in self._dealt.items():
-            for dealer, digest, expected in zip(self._dealers, dealt.digests, self._dealt[first].digests, strict=True):
+        for member, dealt in self._confirmations.items():
+            for dealer, digest, expected in zip(
+                self._dealers, dealt.digests, self._confirmations[first].digests, strict=True
+            ):
                 if digest != expected:
                     self._blame(dealer, f"{member} and {first} received different messages from it")
                     return
@@ -396,9 +403,9 @@ class DealingSession:
         if epoch is None:  # This replica only dealt.
             self._end(Made(None))
             return
-        for member, dealt in self._dealt.items():
+        for member, dealt in self._confirmations.items():
             try:
-                self._check(dealt.proof, epoch.public_shares[self._index[member]], member, b"member")
+                self._check_proof(dealt.proof, epoch.public_shares[self._member_indices[member]], member, b"member")
             except ValueError as error:
                 self._blame(member, str(error))
                 return
@@ -421,7 +428,7 @@ class DealingSession:
         self.result = result
         self._coefficients = []
         self._epoch = None
-        self._box = None
+        self._decryption_key = None
 
     def _prove(self, secret: Scalar, public: Element, role: bytes) -> _Proof:
         group = self._group
@@ -430,7 +437,7 @@ class DealingSession:
         challenge = self._challenge(public, commitment, self._me, role)
         return _Proof(commitment, group.add(nonce, group.multiply(challenge, secret)))
 
-    def _check(self, proof: _Proof, public: Element, prover: str, role: bytes) -> None:
+    def _check_proof(self, proof: _Proof, public: Element, prover: str, role: bytes) -> None:
         group = self._group
         commitment = group.decode_element(proof.commitment)
         response = group.decode_scalar(proof.response)

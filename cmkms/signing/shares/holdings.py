@@ -55,7 +55,7 @@ class _SigningRank(NamedTuple):
 
 
 class Holdings:
-    """The epochs of all replicas. `guards` are the roster's members, and `reported` has the connected peers' epochs."""
+    """The epochs of all replicas. `guards` are the roster's members, and `peer_epochs` covers connected peers."""
 
     def __init__(self, me: str, store: ShareStore, guards: tuple[str, ...]) -> None:
         self._me = me
@@ -63,22 +63,23 @@ class Holdings:
         self.guards = guards
         self._roster: Roster | None = None
         """The current roster, if known."""
-        self._needed = 0
+        self._threshold = 0
         """The roster's signing threshold, or 0 until it is known."""
-        self.reported: dict[str, tuple[StoredEpoch, ...]] = {}
-        self._doubted: frozenset[int] = frozenset()
+        self.peer_epochs: dict[str, tuple[StoredEpoch, ...]] = {}
+        self._avoided_numbers: frozenset[int] = frozenset()
         self.keeps_a_spare = True
         """Whether rule 4 applies, and a former holder keeps its share if the remaining guards could all be lying."""
 
-    def serve(self, roster: Roster, members: tuple[str, ...], needed: int) -> None:
-        """Switch to this roster, whose `members` sign with a threshold of `needed`."""
+    def serve(self, roster: Roster, members: tuple[str, ...], threshold: int) -> None:
+        """Switch to this roster, whose `members` sign with a threshold of `threshold`."""
         self._roster = roster
         self.guards = members
-        self._needed = needed
+        self._threshold = threshold
 
-    def are_signing(self, machines: Mapping[str, bytes], needed: int) -> bool:
+    def are_current_signers(self, machines: Mapping[str, bytes], threshold: int) -> bool:
         """Return True if the current signers are exactly these replicas (by ID and identity), with this threshold."""
-        if machines.keys() != {*self.guards} or self._needed not in {0, needed}:
+        # Our threshold is 0 while the roster is unknown, in which case any threshold matches.
+        if machines.keys() != {*self.guards} or self._threshold not in {0, threshold}:
             return False
         members = () if self._roster is None else self._roster.members
         # An empty identity means that none is listed, so it matches any.
@@ -86,53 +87,57 @@ class Holdings:
 
     @property
     def connected(self) -> list[str]:
-        return sorted({self._me, *self.reported})
+        return sorted({self._me, *self.peer_epochs})
 
-    def of(self, member: str) -> tuple[StoredEpoch, ...]:
+    def epochs_of(self, member: str) -> tuple[StoredEpoch, ...]:
         """Return a replica's epochs, or an empty tuple if it is not connected."""
-        return self._summarize(self._store.epochs) if member == self._me else self.reported.get(member, ())
+        return self._summarize(self._store.epochs) if member == self._me else self.peer_epochs.get(member, ())
 
-    def has(self, member: str, epoch: Epoch) -> bool:
+    def has_share(self, member: str, epoch: Epoch) -> bool:
         """Return True if a replica has its share of this epoch. A report from a non-holder is disregarded."""
-        return member in epoch.holders and any(stored.id == epoch.id for stored in self.of(member))
+        return member in epoch.holders and any(stored.id == epoch.id for stored in self.epochs_of(member))
 
-    def having(self, epoch: Epoch) -> list[str]:
-        return [member for member in self.connected if self.has(member, epoch)]
+    def connected_holders(self, epoch: Epoch) -> list[str]:
+        return [member for member in self.connected if self.has_share(member, epoch)]
 
     def is_complete(self, epoch: Epoch) -> bool:
         """Return True if all of an epoch's holders are connected and have stored it."""
-        return all(self.has(holder, epoch) for holder in epoch.holders)
+        return all(self.has_share(holder, epoch) for holder in epoch.holders)
 
-    def is_used(self, epoch: Epoch) -> bool:
+    def was_complete(self, epoch: Epoch) -> bool:
         """Return True if the epoch has been complete at some point."""
         return epoch.id not in self._store.staged
 
-    def dealt_to(self, members: Iterable[str], needed: int, takers: Iterable[str]) -> bytes:
+    def dealt_to(self, members: Iterable[str], threshold: int, recipients: Iterable[str]) -> bytes:
         """Return the ID of the newest epoch dealt to these replicas with this threshold, or empty bytes.
 
-        `takers` are the replicas that are receiving their shares now.
+        `recipients` are the replicas that are receiving their shares now.
         """
         wanted = {*members}
         if self._me not in wanted:
-            return self._dealt_to_others(wanted, {*takers})
-        connected_takers = {*takers} & {*self.connected}
-        if len(connected_takers) < needed:
+            return self._dealt_to_others(wanted, {*recipients})
+        connected_recipients = {*recipients} & {*self.connected}
+        if len(connected_recipients) < threshold:
             return b""
-        matching = [epoch for epoch in self._store.epochs if _covers(epoch, wanted) and epoch.threshold == needed]
+        matching = [epoch for epoch in self._store.epochs if _covers(epoch, wanted) and epoch.threshold == threshold]
         # A host that replaces a lost one has no share yet.
-        delivered = [epoch for epoch in matching if self.is_used(epoch) and connected_takers <= {*self.having(epoch)}]
+        delivered = [
+            epoch
+            for epoch in matching
+            if self.was_complete(epoch) and connected_recipients <= {*self.connected_holders(epoch)}
+        ]
         return max(delivered, key=lambda epoch: epoch.number).id if delivered else b""
 
-    def _dealt_to_others(self, wanted: set[str], takers: set[str]) -> bytes:
+    def _dealt_to_others(self, wanted: set[str], recipients: set[str]) -> bytes:
         """Answer `dealt_to` from the peers' reports, because this replica was only a dealer."""
         newest = max((epoch.number for epoch in self._store.epochs), default=0)
         users: dict[bytes, set[str]] = {}
-        for member, reported in self.reported.items():
+        for member, reported in self.peer_epochs.items():
             for stored in reported:
                 if stored.number > newest and not stored.staged:
                     users.setdefault(stored.id, set()).add(member)
         for epoch_id, holders in users.items():
-            if takers <= holders <= wanted:
+            if recipients <= holders <= wanted:
                 return epoch_id
         return b""
 
@@ -141,16 +146,16 @@ class Holdings:
         return [
             stored.threshold
             for stored in self._store.epochs
-            if self.is_used(stored) and {*stored.holders} == {*members}
+            if self.was_complete(stored) and {*stored.holders} == {*members}
         ]
 
     def doubt(self, number: int) -> None:
         """Avoid this epoch for now, because the replicas that report it are not signing with it."""
-        self._doubted |= {number}
-        if all(epoch.number in self._doubted for epoch in self._store.epochs if self._has_enough_shares(epoch)):
-            self._doubted = frozenset()  # No alternative is left, so try them all again.
+        self._avoided_numbers |= {number}
+        if all(epoch.number in self._avoided_numbers for epoch in self._store.epochs if self._has_enough_shares(epoch)):
+            self._avoided_numbers = frozenset()  # No alternative is left, so try them all again.
 
-    def serves(self, epoch: Epoch) -> bool:
+    def may_sign_with(self, epoch: Epoch) -> bool:
         """Return True if a share of this epoch may sign for the current roster.
 
         Without this check, a smaller or different set of replicas could sign without a majority of the guards.
@@ -162,14 +167,14 @@ class Holdings:
         members = {member.id for member in roster.members}
         if roster.epoch in {b"", IN_SHARES}:
             # Some holders may have been excluded from the first roster.
-            return epoch.threshold >= self._needed and holders >= members
+            return epoch.threshold >= self._threshold and holders >= members
         # Any number qualifies if the epoch that the roster names is not stored here.
         min_number = next((stored.number for stored in self._store.epochs if stored.id == roster.epoch), 0)
-        return epoch.number >= min_number and epoch.threshold >= self._needed and holders <= members
+        return epoch.number >= min_number and epoch.threshold >= self._threshold and holders <= members
 
-    def _fits(self, epoch: Epoch) -> bool:
+    def _fits_roster(self, epoch: Epoch) -> bool:
         """Return True if this epoch is for the current roster rather than a planned one."""
-        return self._needed in {0, epoch.threshold} and _covers(epoch, {*self.guards})
+        return self._threshold in {0, epoch.threshold} and _covers(epoch, {*self.guards})
 
     @property
     def current(self) -> Epoch | None:
@@ -179,7 +184,7 @@ class Holdings:
     @property
     def for_signing(self) -> Epoch | None:
         """The current epoch, or a fallback if a request for its signature shares has timed out."""
-        return self._best(avoiding=self._doubted)
+        return self._best(avoiding=self._avoided_numbers)
 
     def _best(self, avoiding: frozenset[int]) -> Epoch | None:
         """Return the most suitable epoch. Those with a number in `avoiding` count as unable to sign now."""
@@ -187,52 +192,52 @@ class Holdings:
         return max(usable, key=lambda epoch: self._rank(epoch, avoiding), default=None)
 
     def _is_usable(self, epoch: Epoch) -> bool:
-        if self.is_used(epoch):
+        if self.was_complete(epoch):
             return True
         # Until the key is established, only a complete epoch may be used.
         return bool(self._store.marker.key) and self._has_enough_shares(epoch)
 
     def _rank(self, epoch: Epoch, avoiding: frozenset[int]) -> _SigningRank:
         return _SigningRank(
-            serves_roster=self.serves(epoch),
+            serves_roster=self.may_sign_with(epoch),
             can_sign_now=self._has_enough_shares(epoch) and epoch.number not in avoiding,
-            was_complete=self.is_used(epoch),
-            fits_roster=self._fits(epoch),
+            was_complete=self.was_complete(epoch),
+            fits_roster=self._fits_roster(epoch),
             can_sign_later=len({*self.guards} & {*epoch.holders}) >= epoch.threshold,
             number=epoch.number,
         )
 
     def _has_enough_shares(self, epoch: Epoch) -> bool:
-        return len({*self.guards} & {*self.having(epoch)}) >= epoch.threshold
+        return len({*self.guards} & {*self.connected_holders(epoch)}) >= epoch.threshold
 
     @property
-    def source(self) -> Epoch | None:
+    def resharing_source(self) -> Epoch | None:
         """The epoch to reshare from: the one used for signing, or else the newest with enough shares."""
         signing = self.for_signing
 
         def rank(epoch: Epoch) -> tuple[bool, bool, int]:
             # Resharing needs a threshold of holders. Beyond that, prefer the signing epoch, whose holders are known to
             # have their shares.
-            return len(self.having(epoch)) >= epoch.threshold, epoch is signing, epoch.number
+            return len(self.connected_holders(epoch)) >= epoch.threshold, epoch is signing, epoch.number
 
         return max(self._store.epochs, key=rank, default=None)
 
     @property
-    def replaced(self) -> tuple[Epoch, ...]:
+    def replaced_epochs(self) -> tuple[Epoch, ...]:
         """The epochs that precede the newest complete one that fits the roster."""
         epochs = self._store.epochs
         done = (
             stored.number
             for stored in epochs
-            if self._fits(stored) and self.is_used(stored) and self.is_complete(stored)
+            if self._fits_roster(stored) and self.was_complete(stored) and self.is_complete(stored)
         )
         newest = max(done, default=0)
         return tuple(epoch for epoch in epochs if epoch.number < newest)
 
     @property
-    def kept(self) -> Epoch | None:
+    def retained_epoch(self) -> Epoch | None:
         """The old epoch that is retained under rule 4."""
-        older = self.replaced
+        older = self.replaced_epochs
         if not older or not self.keeps_a_spare:
             return None
         successor = next((epoch for epoch in self._store.epochs if epoch.number > older[-1].number), None)
@@ -241,20 +246,20 @@ class Holdings:
         return next((epoch for epoch in reversed(older) if has_a_spare(epoch)), None)
 
     @property
-    def outdated(self) -> tuple[Epoch, ...]:
+    def epochs_to_delete(self) -> tuple[Epoch, ...]:
         """The epochs to delete under rules 3 and 4."""
         epochs = self._store.epochs
         guards = {*self.guards}
         if self._me in guards:
-            return tuple(epoch for epoch in self.replaced if epoch is not self.kept)
+            return tuple(epoch for epoch in self.replaced_epochs if epoch is not self.retained_epoch)
         # We rely on the guards' reports of a newer epoch. Assume that as many of them may lie as shares may be lost,
         # and at least one.
         liars = max([1, *(len(epoch.holders) - epoch.threshold for epoch in epochs)])
         newest = max((epoch.number for epoch in epochs), default=0)
         all_have_newer = all(
-            any(stored.number > newest and not stored.staged for stored in self.of(guard)) for guard in guards
+            any(stored.number > newest and not stored.staged for stored in self.epochs_of(guard)) for guard in guards
         )
-        too_few = max(liars, self._needed) if self.keeps_a_spare else 0
+        too_few = max(liars, self._threshold) if self.keeps_a_spare else 0
         return epochs if all_have_newer and len(guards) > too_few else ()
 
     def to_announce(self, current: Epoch | None) -> tuple[StoredEpoch, ...]:
@@ -265,7 +270,7 @@ class Holdings:
         return self._summarize((*others[-room:], *used))
 
     def _summarize(self, epochs: Iterable[Epoch]) -> tuple[StoredEpoch, ...]:
-        return tuple(StoredEpoch(epoch.id, epoch.number, not self.is_used(epoch)) for epoch in epochs)
+        return tuple(StoredEpoch(epoch.id, epoch.number, not self.was_complete(epoch)) for epoch in epochs)
 
 
 def has_a_spare(epoch: Epoch) -> bool:

@@ -16,7 +16,7 @@ _ID: Final = exactly(32)
 _Session = Annotated[bytes, _ID]
 
 
-class State(Struct, frozen=True):
+class EpochsAnnouncement(Struct, frozen=True):
     """The sender's epochs and the public key, which is empty if unknown."""
 
     key: Annotated[bytes, Sized[bytes]("B", 96)]
@@ -25,7 +25,7 @@ class State(Struct, frozen=True):
     ]
 
 
-class Open(Struct, frozen=True):
+class OpenSession(Struct, frozen=True):
     """The plan for a session, which is always its first message."""
 
     plan: Annotated[DealingPlan, PLAN]
@@ -50,17 +50,17 @@ class SessionRefused(Struct, frozen=True):
     why: Annotated[str, sentence(300)]
 
 
-class Line(Struct, frozen=True):
+class PeerListEntry(Struct, frozen=True):
     """A peer list entry. `identity` is the SHA-256 of its fingerprint, or empty if it has none."""
 
     id: Annotated[str, plain(64)]
     identity: Annotated[bytes, Sized[bytes]("B", 32)]
 
 
-class Listed(Struct, frozen=True):
+class PeerListAnnouncement(Struct, frozen=True):
     """The sender's peer list. Optional."""
 
-    members: Annotated[tuple[Line, ...], Many("B", 64, Record(Line))]
+    members: Annotated[tuple[PeerListEntry, ...], Many("B", 64, Record(PeerListEntry))]
 
 
 class ThresholdAnnouncement(Struct, frozen=True):
@@ -69,7 +69,7 @@ class ThresholdAnnouncement(Struct, frozen=True):
     number: Annotated[int, U8]
 
 
-class Asked(Struct, frozen=True):
+class SessionOrigin(Struct, frozen=True):
     """Announces that the sender started this session, and why. Optional."""
 
     session: _Session
@@ -83,16 +83,25 @@ class EncryptedShare(Struct, frozen=True):
     data: Annotated[bytes, Rest(32 * 1024)]
 
 
-Message = State | Open | SessionMessage | SessionRefused | EncryptedShare | Listed | ThresholdAnnouncement | Asked
+Message = (
+    EpochsAnnouncement
+    | OpenSession
+    | SessionMessage
+    | SessionRefused
+    | EncryptedShare
+    | PeerListAnnouncement
+    | ThresholdAnnouncement
+    | SessionOrigin
+)
 MESSAGES: Final = OneOf[Message | None](
     {
-        1: Record(State),
-        2: Record(Open),
+        1: Record(EpochsAnnouncement),
+        2: Record(OpenSession),
         3: Record(SessionMessage),
         4: Record(SessionRefused),
         5: Record(EncryptedShare),
-        130: Record(Asked),
-        131: Record(Listed),
+        130: Record(SessionOrigin),
+        131: Record(PeerListAnnouncement),
         132: Record(ThresholdAnnouncement),
     },
     optional_from=128,
@@ -100,12 +109,15 @@ MESSAGES: Final = OneOf[Message | None](
 
 
 class LatestReports:
-    """One peer's latest `State`, `Listed` and `ThresholdAnnouncement` for each key, still encoded.
+    """One peer's latest announcements of its epochs, peer list and threshold for each key, still encoded.
 
     A peer sends them only when it connects or they change, and this replica may open the key later.
     """
 
-    _TAGS: Final = frozenset(MESSAGES.write(one)[:1] for one in (State(b"", ()), Listed(()), ThresholdAnnouncement(0)))
+    _TAGS: Final = frozenset(
+        MESSAGES.write(one)[:1]
+        for one in (EpochsAnnouncement(b"", ()), PeerListAnnouncement(()), ThresholdAnnouncement(0))
+    )
     _MAX_BYTES: Final = 4096
 
     def __init__(self) -> None:

@@ -27,77 +27,77 @@ MIN_HOLDERS: Final = 2
 class SavedPeers:
     """This host's peer list."""
 
-    def __init__(self, me: str, typed: Mapping[str, bytes], store: ShareStore) -> None:
-        """Create the list. `typed` maps each ID to its identity hash, if any; the threshold comes from `store`."""
+    def __init__(self, me: str, identities: Mapping[str, bytes], store: ShareStore) -> None:
+        """Create the list. `identities` maps each ID to its identity hash, if any; the threshold comes from `store`."""
         self.me: Final = me
-        self.typed = typed
-        self.members = tuple(sorted(typed))
-        self.proven: Final[dict[str, bytes]] = {}
+        self.identities = identities
+        self.members = tuple(sorted(identities))
+        self.authenticated: Final[dict[str, bytes]] = {}
         """The last authenticated identity of each replica."""
-        self.lists: Final[dict[str, dict[str, bytes]]] = {}
-        """The peers' lists, in the same form as `typed`."""
-        self.numbers: Final[dict[str, int]] = {}
+        self.reported_lists: Final[dict[str, dict[str, bytes]]] = {}
+        """The peers' lists, in the same form as `identities`."""
+        self.peer_thresholds: Final[dict[str, int]] = {}
         """The peers' thresholds."""
         self._store = store
 
-    def change(self, typed: Mapping[str, bytes]) -> None:
-        self.typed = typed
-        self.members = tuple(sorted(typed))
+    def change(self, identities: Mapping[str, bytes]) -> None:
+        self.identities = identities
+        self.members = tuple(sorted(identities))
 
     @property
-    def needed(self) -> int:
+    def own_threshold(self) -> int:
         """The threshold for this list."""
-        return self.threshold(len(self.members))
+        return self.threshold_for(len(self.members))
 
     def identity_of(self, member: str) -> bytes:
         """Return the listed identity of a replica, or empty bytes if it has none."""
-        return self.typed.get(member, b"")
+        return self.identities.get(member, b"")
 
-    def threshold(self, count: int) -> int:
+    def threshold_for(self, count: int) -> int:
         """Return the operator's threshold if it is a possible majority of `count` holders, or else the default."""
         wanted = self._store.marker.threshold
         return wanted if count // 2 < wanted <= count else usual_threshold(count)
 
-    def is_typed(self, machines: Mapping[str, bytes], needed: int) -> bool:
+    def matches(self, machines: Mapping[str, bytes], threshold: int) -> bool:
         """Return True if the list already consists of these replicas, with this threshold."""
-        return {**self.typed} == {**machines} and self.threshold(len(machines)) == needed
+        return {**self.identities} == {**machines} and self.threshold_for(len(machines)) == threshold
 
-    def unfit(self, members: tuple[str, ...]) -> Problem | None:
+    def why_ineligible(self, members: tuple[str, ...]) -> Problem | None:
         """Return the reason these replicas cannot receive shares, or None if they can."""
         others = [member for member in members if member != self.me]
-        if unknown := tuple(other for other in others if not self.typed.get(other)):
+        if unknown := tuple(other for other in others if not self.identities.get(other)):
             return FingerprintMissing(unknown, self.me)
-        authenticated = [other for other in others if other in self.proven]
-        if strangers := tuple(other for other in authenticated if self.proven[other] != self.typed[other]):
+        authenticated = [other for other in others if other in self.authenticated]
+        if strangers := tuple(other for other in authenticated if self.authenticated[other] != self.identities[other]):
             return IdentityMismatch(strangers, self.me)
         return SingleHolder() if len(members) < MIN_HOLDERS else None
 
-    def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:
+    def objection_to(self, members: tuple[str, ...], threshold: int) -> Problem | None:
         """Return the reason this replica refuses to reshare to these members with this threshold, if any."""
         if {*members} - {*self.members}:
             return RecipientsNotListed(self.members, members)
-        if needed != self.needed:
-            return ThresholdDiffers(self.needed, needed)
-        return self.unfit(members)
+        if threshold != self.own_threshold:
+            return ThresholdDiffers(self.own_threshold, threshold)
+        return self.why_ineligible(members)
 
     def agrees(self, member: str) -> bool:
         """Return True unless a replica has reported a list or threshold that differs from ours."""
-        if member == self.me or member not in self.lists:
+        if member == self.me or member not in self.reported_lists:
             return True
-        reported = self.lists[member]
+        reported = self.reported_lists[member]
         if reported.keys() != {*self.members}:
             return False
         third_parties = reported.keys() - {member, self.me}
-        if any(reported[name] != self.typed[name] for name in third_parties):
+        if any(reported[name] != self.identities[name] for name in third_parties):
             return False
-        return member not in self.numbers or self.numbers[member] == self.needed
+        return member not in self.peer_thresholds or self.peer_thresholds[member] == self.own_threshold
 
-    def takers(self, connected: Iterable[str]) -> tuple[str, ...]:
+    def recipients(self, connected: Iterable[str]) -> tuple[str, ...]:
         """Return the share recipients: the agreeing replicas if they exceed the threshold, or else the whole list."""
         willing = tuple(member for member in self.members if member in {*connected} and self.agrees(member))
-        return willing if len(willing) > self.needed else self.members
+        return willing if len(willing) > self.own_threshold else self.members
 
     def disagreement(self, members: tuple[str, ...]) -> Problem | None:
         """Return a problem if any of these replicas has a list that differs from the local one."""
         others = tuple(member for member in members if not self.agrees(member))
-        return OtherListsDiffer(others, self.members, self.needed) if others else None
+        return OtherListsDiffer(others, self.members, self.own_threshold) if others else None

@@ -56,11 +56,11 @@ class _SigningSession:
     extension: bytes | None
     messages: tuple[bytes, ...]
     collection: ShareCollection | None = None
-    question: Cosign | None = None
+    request: Cosign | None = None
     """The current request to `members`."""
     members: tuple[str, ...] = ()
     tries: int = 0
-    waited: float = 0.0
+    retry_seconds: float = 0.0
     """The growing interval in seconds between requests for shares over raw bytes."""
     timer: Handle | None = None
     """The timer after which other replicas are asked."""
@@ -96,13 +96,13 @@ class SharedKey(SigningKey):
         self._stock = CommitmentStock(me)
         self._check_scheduled = False
         self._connected = {me}
-        self._restocking: set[str] = set()
+        self._asked_for_commitments: set[str] = set()
         self._expected_extensions: dict[HRS, bytes] = {}
         self._extension_signatures: dict[bytes, bytes] = {}
         self._sessions: dict[bytes, _SigningSession] = {}
         self._attempts: dict[int, tuple[_SigningSession, ShareCollection, Attempt]] = {}
         self._attempt_number = 0
-        self._others_after = OTHERS_AFTER_SECONDS
+        self._retry_after_seconds = OTHERS_AFTER_SECONDS
 
     # --------------------------------------------------------------------------------------------- called by the signer
 
@@ -151,23 +151,23 @@ class SharedKey(SigningKey):
 
     # -------------------------------------------------------------------------------- between the quorum and the guards
 
-    def question(self, member: str, message: Accept | Peek) -> Accept | Peek | Cosign:
+    def with_share_request(self, member: str, message: Accept | Peek) -> Accept | Peek | Cosign:
         """Return the message to send to a guard for a quorum request, adding a request for shares if needed."""
         epoch = self._epochs.for_signing
         if isinstance(message, Accept):
             session = self._sessions.get(message.sign_bytes) or self._begin(self._session_for(message))
-            if session.question is None:
+            if session.request is None:
                 self._start_attempt(session)
-            if session.question is not None and member in session.members:
-                return replace(session.question, about=message)
+            if session.request is not None and member in session.members:
+                return replace(session.request, about=message)
         if epoch is not None and self._needs_commitments(member, epoch):
-            self._restocking.add(member)
+            self._asked_for_commitments.add(member)
             return Cosign(_NO_ATTEMPT, epoch.number, signatories=(), extension=None, about=message)
         return message
 
     def handle_response(self, member: str, answer: Cosigned) -> Answered | Peeked | None:
         """Process a guard's shares and commitments, and return the response that is meant for the quorum."""
-        self._restocking.discard(member)
+        self._asked_for_commitments.discard(member)
         self._stock.add(member, answer.commitments)
         if answer.commitments and not self._check_scheduled:
             self._check_scheduled = True
@@ -175,7 +175,7 @@ class SharedKey(SigningKey):
         if answer.attempt in self._attempts:
             self._add_shares(member, answer)
         elif answer.commitments:
-            for waiting in [session for session in self._sessions.values() if session.question is None]:
+            for waiting in [session for session in self._sessions.values() if session.request is None]:
                 self._request_shares(waiting)
         guard_response = answer.answer
         if guard_response is None or guard_response.rpc == _FOR_SHARES:
@@ -183,16 +183,17 @@ class SharedKey(SigningKey):
         return guard_response
 
     def _add_shares(self, member: str, answer: Cosigned) -> None:
+        """Add a replica's shares to their attempt, and then retry or deliver the signatures as needed."""
         session, collection, attempt = self._attempts[answer.attempt]
         guard_response = answer.answer
         is_accepted = isinstance(guard_response, Answered) and isinstance(guard_response.decision, Accepted)
         guard_allows = guard_response is None or is_accepted
-        # A replica's configuration may forbid raw bytes.
+        # A replica's configuration may forbid raw bytes, so a response without shares is normal for them.
         expects_shares = guard_allows and not isinstance(session.about, SignRawBytesRequest)
         if expects_shares and not answer.shares:
             # The replica has lost the nonces for its commitments.
             self._stock.forget(member)
-        for liar in collection.take(attempt, member, answer.shares):
+        for liar in collection.add_shares(attempt, member, answer.shares):
             self._blame(liar)
         if collection.signatures and not session.signatures:
             session.signatures = collection.signatures
@@ -203,15 +204,15 @@ class SharedKey(SigningKey):
 
     def peer_up(self, member: str) -> None:
         self._connected.add(member)
-        self._restocking.discard(member)
+        self._asked_for_commitments.discard(member)
         for session in [session for session in self._sessions.values() if not session.signatures]:
             self._request_shares(session)
 
     def peer_down(self, member: str) -> None:
         """Discard a disconnected replica's commitments, and ask other replicas in its place."""
         self._connected.discard(member)
-        self._stock.end(member)
-        self._restocking.discard(member)
+        self._stock.end_session(member)
+        self._asked_for_commitments.discard(member)
         for session, _, attempt in tuple(self._attempts.values()):
             if member in attempt.silent and not attempt.failed:
                 attempt.failed = True
@@ -221,7 +222,7 @@ class SharedKey(SigningKey):
 
     def _check_stock(self) -> None:
         self._check_scheduled = False
-        self._stock.check()
+        self._stock.validate_ahead()
 
     def _session_for(self, accept: Accept) -> _SigningSession:
         _, hrs = chain_and_hrs_of(accept.sign_bytes)
@@ -261,7 +262,7 @@ class SharedKey(SigningKey):
             on_signature(session.signatures[0])
 
     def _start_attempt(self, session: _SigningSession) -> bool:
-        """Start an attempt unless one is already running and no other replica would be faster."""
+        """Start an attempt and return True, unless too few replicas are ready or a running one would be no slower."""
         epoch = self._epochs.for_signing
         if epoch is None:
             return False
@@ -269,14 +270,14 @@ class SharedKey(SigningKey):
             session.collection = ShareCollection(
                 epoch, session.messages, self._stock, self._verify, self._epochs.roster
             )
-        attempt = session.collection.ask(self._order())
+        attempt = session.collection.start_attempt(self._order())
         if attempt is None:
             return False
         self._attempt_number += 1
         self._attempts[self._attempt_number] = session, session.collection, attempt
         session.members = attempt.members
         kind = CosignRawBytes if isinstance(session.about, SignRawBytesRequest) else Cosign
-        session.question = kind(
+        session.request = kind(
             self._attempt_number, epoch.number, attempt.signatories, session.extension, session.about
         )
         return True
@@ -289,9 +290,9 @@ class SharedKey(SigningKey):
         if session.tries == _MAX_IMMEDIATE_ATTEMPTS:
             return
         session.tries += 1
-        if self._start_attempt(session) and session.question is not None:
+        if self._start_attempt(session) and session.request is not None:
             for member in session.members:
-                self._ask(member, session.question)
+                self._ask(member, session.request)
             return
         if (epoch := self._epochs.for_signing) is not None:
             self._request_commitments(session, epoch)
@@ -305,17 +306,19 @@ class SharedKey(SigningKey):
         request = request_type(_NO_ATTEMPT, epoch.number, signatories=(), extension=None, about=about)
         lacking = [member for member in self._order() if self._needs_commitments(member, epoch)]
         asked = {member for member in lacking if self._ask(member, request)}
-        self._restocking |= asked
+        self._asked_for_commitments |= asked
 
     def _needs_commitments(self, member: str, epoch: Epoch) -> bool:
         """Return True if we need to ask this replica for new commitments."""
         if member not in self._connected or member not in epoch.holders:
             return False
-        return member not in self._restocking and not self._stock.has(member, _PER_PRECOMMIT)
+        return member not in self._asked_for_commitments and not self._stock.has(member, _PER_PRECOMMIT)
 
     def _start_timer(self, session: _SigningSession) -> None:
         if session.timer is None:
-            session.timer = self._timer(max(self._others_after, session.waited), partial(self._replace_silent, session))
+            session.timer = self._timer(
+                max(self._retry_after_seconds, session.retry_seconds), partial(self._replace_silent, session)
+            )
 
     def _replace_silent(self, session: _SigningSession) -> None:
         """Ask other replicas in place of the silent ones."""
@@ -323,18 +326,19 @@ class SharedKey(SigningKey):
         session.tries = 0
         if isinstance(session.about, SignRawBytesRequest):
             # Other replicas may not allow or support raw bytes. That must not disrupt votes, so keep the epoch.
-            session.waited += max(self._others_after, session.waited)
-            if session.waited >= _RAW_BYTES_SECONDS:
+            session.retry_seconds += max(self._retry_after_seconds, session.retry_seconds)
+            if session.retry_seconds >= _RAW_BYTES_SECONDS:
                 self._end(session)
             else:
                 self._request_shares(session)
             return
         epoch = self._epochs.for_signing
-        if epoch is not None and session.question is not None and session.question.epoch == epoch.number:
+        if epoch is not None and session.request is not None and session.request.epoch == epoch.number:
             self._epochs.doubt(epoch.number)
         self._request_shares(session)
 
     def _adapt_timeout(self, session: _SigningSession, attempt: int) -> None:
         """Wait longer next time if the silent replicas were merely slow."""
-        if session.question is not None and session.question.attempt != attempt:
-            self._others_after = min(2 * self._others_after, _MAX_WAIT_SECONDS)
+        # An earlier attempt has completed before the latest one, so we gave up on its replicas too soon.
+        if session.request is not None and session.request.attempt != attempt:
+            self._retry_after_seconds = min(2 * self._retry_after_seconds, _MAX_WAIT_SECONDS)

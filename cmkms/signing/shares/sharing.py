@@ -43,15 +43,15 @@ from cmkms.signing.shares.messages import (
     BUSY,
     FINISHED,
     MESSAGES,
-    Asked,
     EncryptedShare,
-    Line,
-    Listed,
+    EpochsAnnouncement,
     Message,
-    Open,
+    OpenSession,
+    PeerListAnnouncement,
+    PeerListEntry,
     SessionMessage,
+    SessionOrigin,
     SessionRefused,
-    State,
     ThresholdAnnouncement,
 )
 from cmkms.signing.shares.saved_peers import SavedPeers
@@ -90,31 +90,31 @@ class Sharing(DealingPolicy):
     change_seconds = CHANGE_SECONDS
 
     def __init__(
-        self, key_id: KeyId, listed: SavedPeers, store: ShareStore, ports: SharingPorts, renew_seconds: float
+        self, key_id: KeyId, peer_list: SavedPeers, store: ShareStore, ports: SharingPorts, renew_seconds: float
     ) -> None:
         """Load the shares. A `renew_seconds` of 0 disables scheduled resharing."""
         for epoch in store.epochs:
-            if epoch.number and not epoch.is_of(store.group, listed.me):
+            if epoch.number and not epoch.is_of(store.group, peer_list.me):
                 store.disown(epoch)
         for damage in store.damage:
             ports.log.error("a key share is lost; the next renewal will replace it", chain=key_id, reason=damage)
-        super().__init__(key_id, listed, store, ports)
+        super().__init__(key_id, peer_list, store, ports)
         self.renew_seconds = renew_seconds
         self.recovery_key = b""
         """The public key to which each share is encrypted for backup on the peers, or empty for no backup."""
         self._session: DealingSession | None = None
         self._connected: dict[str, None] = {}
         """The connected replicas, in the order in which they connected."""
-        self._sent: dict[str, int] = {}
+        self._sent_counts: dict[str, int] = {}
         """How many messages each other party has been sent, counting the plan as the first."""
         self._times_out_at = 0.0
         """The session's deadline, or 0 once its result has been handled."""
-        self._next_try = 0.0
+        self._next_try_at = 0.0
         self._settled_at = ports.clock()
         """The last time at which no guard had a staged epoch."""
-        self._made_at = ports.clock() - RETRY_SECONDS
+        self._succeeded_at = ports.clock() - RETRY_SECONDS
         """When the last session succeeded. Sessions from before this process started are not known."""
-        self._staged_here = b""
+        self._last_staged_id = b""
         """The ID of the last epoch that this process stored at the end of a session."""
         self._refused_at = -RETRY_SECONDS
         self._refusal: Problem | None = None
@@ -122,11 +122,11 @@ class Sharing(DealingPolicy):
         self._backoff = RETRY_SECONDS
         self._finished_sessions = deque[bytes](maxlen=64)
         self._wipes_at: float | None = None
-        self._warned: Problem | None = None
+        self._logged_problem: Problem | None = None
         self._origin = _Origin(replica="", session=b"", reason="")
         """The origin of the latest session."""
-        self._backups = Allowance(burst=8, per_second=1)
-        self._dealings = RepeatFilter()
+        self._backup_allowance = Allowance(burst=8, per_second=1)
+        self._dealing_log_limit = RepeatFilter()
         self._dealt_at = 0.0
         self.current: Epoch | None = self._holdings.current
         """The current epoch, on which all status reports and decisions are based."""
@@ -134,7 +134,7 @@ class Sharing(DealingPolicy):
         """See `Holdings.for_signing`."""
         self.roster = b""
         """See `Epochs.roster`."""
-        self.why: Problem | None = None
+        self.waiting_for: Problem | None = None
         """The problem that is delaying the next epoch."""
 
     # ----------------------------------------------------------------------------------------------------------- status
@@ -150,27 +150,31 @@ class Sharing(DealingPolicy):
 
     @property
     def is_whole(self) -> bool:
+        """Whether the key has not been split yet. Epoch 0 stands for the whole key."""
         return self.current is not None and self.current.number == 0
 
     def get(self, number: int) -> Epoch | None:
+        """Return the epoch with this number, or None if it is not stored or may not sign for the current roster."""
         return next(
-            (epoch for epoch in self._store.epochs if epoch.number == number and self._holdings.serves(epoch)), None
+            (epoch for epoch in self._store.epochs if epoch.number == number and self._holdings.may_sign_with(epoch)),
+            None,
         )
 
     def serve(self, roster: Roster) -> None:
         """Sign for this roster from now on. The roster does not determine who receives shares."""
         self.roster = b"" if roster.begins is None else roster.id.hash
         members = tuple(sorted(member.id for member in roster.members))
-        needed = roster.needed if roster.epoch else self.needed_at_first(members)
+        needed = roster.needed if roster.epoch else self.initial_threshold(members)
         self._holdings.serve(roster, members, needed)
         self._choose_epoch()
 
-    def needed_at_first(self, members: tuple[str, ...]) -> int:
+    def initial_threshold(self, members: tuple[str, ...]) -> int:
         """Return the threshold for these members under a roster that names no epoch."""
         dealt = self._holdings.thresholds(members)
-        return dealt[0] if dealt else self.listed.threshold(len(members))
+        return dealt[0] if dealt else self.peer_list.threshold_for(len(members))
 
     def doubt(self, number: int) -> None:
+        """Sign with another epoch if possible, because the peers have not provided shares for this one."""
         self._holdings.doubt(number)
         self._choose_epoch()
 
@@ -178,16 +182,18 @@ class Sharing(DealingPolicy):
     def under_way(self) -> bool:
         return self._session is not None and self._session.result is None
 
-    def lacks(self, member: str) -> bool:
+    def lacks_share(self, member: str) -> bool:
         """Return True if a replica has no share of the current epoch."""
         if self.current is None or member not in self._holdings.connected:
             return member == self._me  # Nothing is known about the others.
-        return not self._holdings.has(member, self.current)
+        return not self._holdings.has_share(member, self.current)
 
     def holders_outside(self, guards: Iterable[str]) -> list[str]:
         """Return the replicas outside `guards` that still hold a share. They should run until it has been deleted."""
         members = {*guards}
-        return [member for member in self._holdings.connected if member not in members and self._holdings.of(member)]
+        return [
+            member for member in self._holdings.connected if member not in members and self._holdings.epochs_of(member)
+        ]
 
     def status(self) -> SharesStatus:
         current = self.current
@@ -196,10 +202,10 @@ class Sharing(DealingPolicy):
         holders = {} if current is None else current.holders
         since = 0 if current is None else current.since
         overdue = self._due_since(since) if holders and not self.is_whole else 0
-        delay = self.why
+        delay = self.waiting_for
         if not delay and overdue:
             # Only the replica that starts the next session knows the reason.
-            delay = self._absent(guards)
+            delay = self._absent_recipients(guards)
         return SharesStatus(
             key_id=self.key_id,
             pub_key=self.key.hex() if current is None else current.group_key.hex(),
@@ -209,22 +215,22 @@ class Sharing(DealingPolicy):
             overdue_since=overdue,
             threshold=0 if current is None else current.threshold,
             share_count=len(holders),
-            next_threshold=self.listed.threshold(len(guards)),
+            next_threshold=self.peer_list.threshold_for(len(guards)),
             threshold_reason=marker.why if marker.threshold else "",
             renew_seconds=self.renew_seconds,
-            keeps_old=self._holdings.kept is not None,
-            is_splitting=self.leaves_whole_key and self.is_whole,
+            keeps_old=self._holdings.retained_epoch is not None,
+            is_splitting=self.is_split_requested and self.is_whole,
             is_under_way=self.under_way or bool(self._store.staged),
             waiting_for=str(delay or ""),
             holders={
-                member: self._describe_holder(member) for member in sorted({*guards, *holders, *self.listed.members})
+                member: self._describe_holder(member) for member in sorted({*guards, *holders, *self.peer_list.members})
             },
         )
 
     def _describe_holder(self, member: str) -> str:
         if member not in self._holdings.connected:
             return "away"
-        stored = sorted(self._holdings.of(member), key=lambda epoch: epoch.number)
+        stored = sorted(self._holdings.epochs_of(member), key=lambda epoch: epoch.number)
         numbers = [
             (f"{epoch.number} (not all holders have it yet)") if epoch.staged else f"{epoch.number}" for epoch in stored
         ]
@@ -234,58 +240,65 @@ class Sharing(DealingPolicy):
 
     def peer_up(self, member: str, identity: bytes = b"") -> None:
         """Send our state and the current session's messages to a newly connected replica with this identity hash."""
-        expected = self.listed.proven.get(member) or self.listed.typed.get(member) or identity
-        is_party = self.under_way and member in self._sent
+        expected = self.peer_list.authenticated.get(member) or self.peer_list.identities.get(member) or identity
+        is_party = self.under_way and member in self._sent_counts
         if is_party and expected != identity:
             self._abandon(PartyReplaced(member))
-        self.listed.proven[member] = identity
+        self.peer_list.authenticated[member] = identity
         self._connected[member] = None
-        self._send(member, self._state())
+        self._send(member, self._epochs_announcement())
         self._send_list([member])
-        self._send_sealed([member])
-        if self._session is not None and member in self._sent:
-            self._sent[member] = 0
-            self._flush()
+        self._send_share_backup([member])
+        if self._session is not None and member in self._sent_counts:
+            self._sent_counts[member] = 0
+            self._flush_session()
 
     def peer_down(self, member: str) -> None:
         self._connected.pop(member, None)
-        for reports in (self._holdings.reported, self._keys, self.listed.lists, self.listed.numbers):
+        for reports in (
+            self._holdings.peer_epochs,
+            self._peer_pub_keys,
+            self.peer_list.reported_lists,
+            self.peer_list.peer_thresholds,
+        ):
             reports.pop(member, None)
         self._choose_epoch()
 
     def received(self, member: str, data: bytes) -> None:
-        """Handle a message. Raises `PeerProtocolError` if it is invalid."""
+        """Handle a peer's announcement, session message or share backup. Raises `PeerProtocolError` if invalid."""
         match MESSAGES.unpack(data):
-            case State(key=key, stored=stored):
-                self._keys[member] = key
-                self._holdings.reported[member] = stored
-                self._use_complete()
+            case EpochsAnnouncement(key=pub_key, stored=epochs):
+                self._peer_pub_keys[member] = pub_key
+                self._holdings.peer_epochs[member] = epochs
+                self._use_complete_epochs()
                 self._choose_epoch()
-            case Listed(members=lines):
-                self.listed.lists[member] = {line.id: line.identity for line in lines}
+            case PeerListAnnouncement(members=lines):
+                self.peer_list.reported_lists[member] = {line.id: line.identity for line in lines}
             case ThresholdAnnouncement(number=threshold):
-                self.listed.numbers[member] = threshold
-            case Asked(session=session_id, why=reason) if not self.under_way or session_id == self._origin.session:
-                self._origin = _Origin(member, session_id, reason)
-            case Open(plan=plan):
-                self._join(member, plan)
+                self.peer_list.peer_thresholds[member] = threshold
+            case SessionOrigin(session=session_id, why=reason):
+                is_busy_with_another = self.under_way and session_id != self._origin.session
+                if not is_busy_with_another:
+                    self._origin = _Origin(member, session_id, reason)
+            case OpenSession(plan=plan):
+                self._join_session(member, plan)
             case SessionMessage(session=session_id, data=payload) if self._session and self._session.id == session_id:
                 self._session.receive(member, payload)
-                self._flush()
+                self._flush_session()
             case SessionRefused(session=session_id, why=reason) if self._session and self._session.id == session_id:
                 self._handle_refusal(member, reason)
             case EncryptedShare(number=number, data=sealed) if self._admit_backup(member, number):
-                self._write(lambda: self._store.keep_sealed(member, number, sealed))
+                self._try_write(lambda: self._store.keep_sealed(member, number, sealed))
             case _:
-                pass  # possibly from a newer release
+                pass  # It is for another session, is a backup that we declined, or comes from a newer release.
 
     def _admit_backup(self, member: str, number: int) -> bool:
         """Accept backups only from the holders of a known epoch, which bounds their disk space, and limit rewrites."""
         is_holder = any(epoch.number == number and member in epoch.holders for epoch in self._store.epochs)
-        return is_holder and self._backups.take((member, number), self._ports.clock())
+        return is_holder and self._backup_allowance.take((member, number), self._ports.clock())
 
     def _handle_refusal(self, member: str, reason: str) -> None:
-        if not self.under_way or member not in self._sent:
+        if not self.under_way or member not in self._sent_counts:
             return
         problem = PartyRefused(member, quoted(reason))
         if reason in _TRANSIENT_REFUSALS:
@@ -302,30 +315,30 @@ class Sharing(DealingPolicy):
 
         `guards` lists the roster's members, if there is a roster. `changing` is True during a membership change.
         """
-        guards = tuple(sorted(guards)) or self.listed.members
+        guards = tuple(sorted(guards)) or self.peer_list.members
         if guards != self._holdings.guards:
             self._holdings.guards = guards
             self._choose_epoch()
         now = self._ports.clock()
         if self.under_way and now > self._times_out_at:
             self._time_out()
-        self._wipe(now)
-        if not any(stored.staged for guard in guards for stored in self._holdings.of(guard)):
+        self._wipe_outdated(now)
+        if not any(stored.staged for guard in guards for stored in self._holdings.epochs_of(guard)):
             self._settled_at = now
         is_idle = not self.under_way and not changing
-        if is_idle and now >= self._next_try:
+        if is_idle and now >= self._next_try_at:
             self._begin_if_due(now)
 
     def _begin_if_due(self, now: float) -> None:
         due = self._plan_due()
         if isinstance(due, DealingPlan):
-            self._begin(due, "on schedule")
+            self._start_session(due, "on schedule")
             return
-        self._next_try = now + LOOK_SECONDS
-        self.why = due
-        if isinstance(due, Problem) and due != self._warned:
+        self._next_try_at = now + LOOK_SECONDS
+        self.waiting_for = due
+        if isinstance(due, Problem) and due != self._logged_problem:
             self._log.warning("resharing is waiting", chain=self.key_id, reason=str(due))
-            self._warned = due
+            self._logged_problem = due
 
     # ------------------------------------------------------------------------------------------------ operator commands
 
@@ -334,31 +347,31 @@ class Sharing(DealingPolicy):
         self._reset_epoch_limit()
         if self.under_way:
             raise OperatorError(DealingUnderWay())
-        plan = self._plan_next(self.listed.members)
+        plan = self._plan_next(self.peer_list.members)
         if isinstance(plan, Problem):
             raise OperatorError(plan)
-        self._begin(plan, "with `cmkms shares renew`")
+        self._start_session(plan, "with `cmkms shares renew`")
 
-    def put_into_shares(self) -> None:
+    def split_whole_key(self) -> None:
         """Split the whole key that every replica holds into shares. The command must be run on each host.
 
         Raises:
             OperatorError: If the session cannot start yet. The request remains in effect and is retried periodically.
         """
-        self.leaves_whole_key = True
+        self.is_split_requested = True
         self._backoff = RETRY_SECONDS
         self.renew()
 
-    def hand_to(self, machines: Mapping[str, bytes], needed: int) -> None:
-        """Change the intended holders as `DealingPolicy.hand_to` does, and send the new list to the peers."""
-        before = self.listed.typed, self.listed.needed
-        super().hand_to(machines, needed)
-        if (self.listed.typed, self.listed.needed) != before:
+    def set_holders(self, machines: Mapping[str, bytes], needed: int) -> None:
+        """Change the intended holders as `DealingPolicy.set_holders` does, and send the new list to the peers."""
+        before = self.peer_list.identities, self.peer_list.own_threshold
+        super().set_holders(machines, needed)
+        if (self.peer_list.identities, self.peer_list.own_threshold) != before:
             self._list_changed()
 
-    def set_list(self, typed: Mapping[str, bytes]) -> None:
+    def set_list(self, identities: Mapping[str, bytes]) -> None:
         """Follow a peer list that a command on this host has already saved."""
-        self.listed.change(typed)
+        self.peer_list.change(identities)
         self._list_changed()
 
     def _list_changed(self) -> None:
@@ -368,56 +381,59 @@ class Sharing(DealingPolicy):
 
     def set_threshold(self, threshold: int, why: str) -> None:
         """Set the threshold for future epochs, or 0 for the default. Raises `OperatorError` on failure."""
-        count = len(self.listed.members)
+        count = len(self.peer_list.members)
         if threshold and not majority(count) <= threshold <= count:
             raise OperatorError(
                 f"expected {majority(count)} to {count}: the threshold must be at least a majority of the {count} "
                 "replicas"
             )
-        failure = self._write(lambda: self._store.mark(replace(self._store.marker, threshold=threshold, why=why)))
+        failure = self._try_write(lambda: self._store.mark(replace(self._store.marker, threshold=threshold, why=why)))
         self._send_list(self._connected)
         if failure:
             raise OperatorError(failure)
 
     def delete_old(self) -> None:
         """Delete the old epoch that rule 4 in `holdings.py` retains. Raises `OperatorError` on failure."""
-        kept = self._holdings.kept
+        kept = self._holdings.retained_epoch
         if kept is None:
             raise OperatorError("this replica has no old shares to delete")
-        failure = self._write(lambda: self._store.wipe(kept.id))
+        failure = self._try_write(lambda: self._store.wipe(kept.id))
         self._choose_epoch()
-        self._announce()
+        self._announce_epochs()
         if failure:
             raise OperatorError(failure)
 
     def _send_list(self, members: Iterable[str]) -> None:
-        listed = Listed(tuple(Line(member, self.listed.typed[member]) for member in self.listed.members))
+        peer_list = PeerListAnnouncement(
+            tuple(PeerListEntry(member, self.peer_list.identities[member]) for member in self.peer_list.members)
+        )
         for member in members:
-            self._send(member, listed)
-            self._send(member, ThresholdAnnouncement(self.listed.needed))
+            self._send(member, peer_list)
+            self._send(member, ThresholdAnnouncement(self.peer_list.own_threshold))
 
     def dealt_to(self, members: tuple[str, ...], needed: int) -> bytes:
         """Return the ID of the newest stored epoch that was dealt to these replicas, or empty bytes."""
-        takers = self._takers() if members == self.listed.members else members
-        return self._holdings.dealt_to(members, needed, takers)
+        recipients = self._recipients() if members == self.peer_list.members else members
+        return self._holdings.dealt_to(members, needed, recipients)
 
     def deal_to_list(self) -> Problem | None:
         """Reshare to exactly the local peer list. Call this repeatedly until it returns None.
 
         Until then, it returns the problem that is blocking the resharing.
         """
-        takers = self._takers()
-        if self.dealt_to(self.listed.members, self.listed.needed):
+        recipients = self._recipients()
+        if self.dealt_to(self.peer_list.members, self.peer_list.own_threshold):
             return None
-        if self.under_way or self._ports.clock() < self._made_at + RETRY_SECONDS:
-            return self._refusal or DealingUnderWay()  # or the last shares are not confirmed yet
-        plan = self._plan_next(takers)
+        # A session that has just succeeded still needs its holders' confirmations, so it counts as under way.
+        if self.under_way or self._ports.clock() < self._succeeded_at + RETRY_SECONDS:
+            return self._refusal or DealingUnderWay()
+        plan = self._plan_next(recipients)
         if isinstance(plan, Problem):
             return plan
         may_retry = self._ports.clock() >= self._refused_at + RETRY_SECONDS
         # Several replicas run the same command, so randomize which one starts.
-        if may_retry and self._ports.random(1)[0] % len(takers) == 0:
-            self._begin(plan, "with `cmkms cluster change`")
+        if may_retry and self._ports.random(1)[0] % len(recipients) == 0:
+            self._start_session(plan, "with `cmkms cluster change`")
         return self._refusal or DealingUnderWay()
 
     # --------------------------------------------------------------------------------------------------------- schedule
@@ -427,25 +443,25 @@ class Sharing(DealingPolicy):
         if self.is_whole:
             # Normally the last replica to get the command starts the split. If two got it at once, the first replica in
             # the list retries.
-            should_start = self.leaves_whole_key and self._me == self.listed.members[0]
-            return self._plan_next(self.listed.members) if should_start else None
+            should_start = self.is_split_requested and self._me == self.peer_list.members[0]
+            return self._plan_next(self.peer_list.members) if should_start else None
         if not self.key and not self._store.epochs:
             return self._plan_first()
-        if not self.key and not any(self._keys.values()):
+        if not self.key and not any(self._peer_pub_keys.values()):
             return self._forget_unused_key()
-        source = self._holdings.source
+        source = self._holdings.resharing_source
         guards = self._holdings.guards
-        holders = [] if source is None else self._holdings.having(source)
+        holders = [] if source is None else self._holdings.connected_holders(source)
         if source is None or len(holders) < source.threshold:
             all_holders = {holder for epoch in self._store.epochs for holder in epoch.holders}
             missing = self._offline(tuple(sorted(all_holders)))
             return HoldersOffline(missing) if missing else None
         if self._has_shares_for_change(source):
             return None
-        if guards != self.listed.members:
-            return self._differs_from(guards)
+        if guards != self.peer_list.members:
+            return self._list_mismatch(guards)
         # One of the remaining holders starts the session, and all replicas pick the same one.
-        willing = [holder for holder in holders if self.listed.agrees(holder)]
+        willing = [holder for holder in holders if self.peer_list.agrees(holder)]
         starter = min(willing or holders, key=lambda member: (member not in guards, member))
         if self._me != starter:
             return None
@@ -461,18 +477,18 @@ class Sharing(DealingPolicy):
         """Return True if shares newer than `source` were just dealt for a membership change that is about to start."""
         now = self._ports.wall()
         for epoch in self._store.epochs:
-            if epoch.number > source.number and self._holdings.is_used(epoch):
+            if epoch.number > source.number and self._holdings.was_complete(epoch):
                 is_recent = 0 <= now - epoch.since <= self.change_seconds
                 if is_recent and {*epoch.holders} != {*self._holdings.guards}:
                     return True
         return False
 
-    def _differs_from(self, guards: tuple[str, ...]) -> Problem:
+    def _list_mismatch(self, guards: tuple[str, ...]) -> Problem:
         """Describe how the local peer list differs from the roster's members."""
         differences: list[Problem] = []
-        if added := sorted({*guards} - {*self.listed.members}):
+        if added := sorted({*guards} - {*self.peer_list.members}):
             differences.append(MembersNotListed(tuple(added), self._me))
-        if removed := sorted({*self.listed.members} - {*guards}):
+        if removed := sorted({*self.peer_list.members} - {*guards}):
             differences.append(FormerMembersListed(tuple(removed), self._me))
         return ListOutdated(tuple(differences))
 
@@ -492,7 +508,7 @@ class Sharing(DealingPolicy):
         """Adopt a public key that an operator has entered since startup, or else plan a DKG."""
         if not self._store.look_for_key():
             return self.plan_first_shares()
-        self._announce()
+        self._announce_epochs()
         self._ports.on_key(False)  # noqa: FBT003 - a `Callable` has no parameter names
         return None
 
@@ -500,15 +516,16 @@ class Sharing(DealingPolicy):
         """Delete a newly generated key that not all holders have stored, so that the DKG can run again."""
         if problem := self._absent_founders():
             return problem
-        if self._ports.clock() >= self._made_at + SETTLE_SECONDS:
+        if self._ports.clock() >= self._succeeded_at + SETTLE_SECONDS:
             for epoch in self._store.epochs:
-                self._write(partial(self._store.wipe, epoch.id))
-            self._announce()
+                self._try_write(partial(self._store.wipe, epoch.id))
+            self._announce_epochs()
         return None
 
     # ------------------------------------------------------------------------------------------------------ the session
 
-    def _join(self, member: str, plan: DealingPlan) -> None:
+    def _join_session(self, member: str, plan: DealingPlan) -> None:
+        """Join the session that a peer has opened, or tell that peer why we refuse. A repeated plan is ignored."""
         session_id = plan.session
         if member not in plan.parties:
             return
@@ -526,22 +543,22 @@ class Sharing(DealingPolicy):
         if self._origin.session != session_id:
             # We do not know who started it: that replica runs an older release, or chose not to tell us.
             self._origin = _Origin("somebody", session_id, f"according to {member}")
-        self._open(plan)
+        self._open_session(plan)
 
-    def _begin(self, plan: DealingPlan, reason: str) -> None:
+    def _start_session(self, plan: DealingPlan, reason: str) -> None:
         self._origin = _Origin(self._me, plan.session, reason)
         for member in plan.parties:
             if member != self._me:
-                self._send(member, Asked(plan.session, reason))
-        self._open(plan)
+                self._send(member, SessionOrigin(plan.session, reason))
+        self._open_session(plan)
 
-    def _open(self, plan: DealingPlan) -> None:
-        self._session = DealingSession(self._store.group, plan, self._me, self._dealt_from(plan))
+    def _open_session(self, plan: DealingPlan) -> None:
+        self._session = DealingSession(self._store.group, plan, self._me, self._source_epoch_of(plan))
         self._times_out_at = self._ports.clock() + self.session_seconds
-        self._sent = dict.fromkeys([party for party in plan.parties if party != self._me], 0)
-        self._flush()
+        self._sent_counts = dict.fromkeys([party for party in plan.parties if party != self._me], 0)
+        self._flush_session()
 
-    def _flush(self) -> None:
+    def _flush_session(self) -> None:
         """Send the session's unsent messages, and handle its result once it has one."""
         session = self._session
         if session is None:
@@ -549,14 +566,14 @@ class Sharing(DealingPolicy):
         if session.has_dealt:
             session.has_dealt = False  # Report it only once.
             self._report_dealing(session.plan)
-        for member, sent in self._sent.items():
+        for member, sent in self._sent_counts.items():
             outbox = session.outbox.get(member, [])
             if not sent:
-                self._send(member, Open(session.plan))
+                self._send(member, OpenSession(session.plan))
             sent_from_outbox = max(0, sent - 1)  # The plan is not in the outbox.
             for data in outbox[sent_from_outbox:]:
                 self._send(member, SessionMessage(session.id, data))
-            self._sent[member] = 1 + len(outbox)
+            self._sent_counts[member] = 1 + len(outbox)
         if session.result is not None and self._times_out_at:
             self._times_out_at = 0.0
             self._finish(session.result)
@@ -567,10 +584,10 @@ class Sharing(DealingPolicy):
         holders = ", ".join(member.id for member in plan.members)
         now = self._ports.clock()
         if now > self._dealt_at + REPEAT_SECONDS:
-            self._dealings.resolve()
+            self._dealing_log_limit.resolve()
         self._dealt_at = now
         # Rate limit this, so that a replica that keeps requesting sessions cannot fill the disk.
-        if self._dealings.should_log((starter, holders, plan.threshold), now):
+        if self._dealing_log_limit.should_log((starter, holders, plan.threshold), now):
             needed = f"{plan.threshold} of {len(plan.members)}"
             self._log.info("renewing the key shares", chain=self.key_id, holders=holders, needed=needed, asked=asked)
             self._ports.on_dealt(
@@ -584,31 +601,31 @@ class Sharing(DealingPolicy):
             self._fail(Verbatim(reason) if result.by == self._me else PartyReportsFailure(result.by, quoted(reason)))
             return
         self._backoff = RETRY_SECONDS
-        self.why = None
-        self._warned = None
+        self.waiting_for = None
+        self._logged_problem = None
         self._refusal = None
-        self._made_at = self._ports.clock()
-        self._next_try = self._made_at + RETRY_SECONDS  # allow time for confirmations
+        self._succeeded_at = self._ports.clock()
+        self._next_try_at = self._succeeded_at + RETRY_SECONDS  # allow time for confirmations
         if result.epoch is None:
             return
         # Date the epoch by the local clock, which determines when the next resharing is due.
         new = dataclasses.replace(result.epoch, since=int(self._ports.wall()))
-        if failure := self._write(lambda: self._store.stage(new)):
+        if failure := self._try_write(lambda: self._store.stage(new)):
             self._fail(failure)
             return
-        self._staged_here = new.id
-        self._announce()
-        self._use_complete()
+        self._last_staged_id = new.id
+        self._announce_epochs()
+        self._use_complete_epochs()
 
     def _time_out(self) -> None:
         if self._session is not None:
-            problem = PartiesTimedOut(tuple(self._session.missing))
+            problem = PartiesTimedOut(tuple(self._session.awaited_parties))
             self._abandon(problem, notice=str(problem))
 
     def _abandon(self, problem: Problem, notice: str = FINISHED) -> None:
         """Leave the session and notify the other parties, which would otherwise stay busy until it times out."""
         if self._session is not None:
-            for member in self._sent:
+            for member in self._sent_counts:
                 self._send(member, SessionRefused(self._session.id, notice))
         self._fail(problem)
 
@@ -617,8 +634,8 @@ class Sharing(DealingPolicy):
             # Other parties may still be running the session, and must not be able to reopen it here.
             self._finished_sessions.append(self._session.id)
         self._session = None
-        self.why = problem
-        self._next_try = self._ports.clock() + self._backoff
+        self.waiting_for = problem
+        self._next_try_at = self._ports.clock() + self._backoff
         self._backoff = min(2 * self._backoff, MAX_BACKOFF_SECONDS)
         self._log.warning("resharing failed", chain=self.key_id, reason=str(problem))
 
@@ -628,14 +645,15 @@ class Sharing(DealingPolicy):
         self.current = self._holdings.current
         self.for_signing = self._holdings.for_signing
 
-    def _use_complete(self) -> None:
+    def _use_complete_epochs(self) -> None:
         for epoch in self._store.epochs:
-            if not self._holdings.is_used(epoch) and self._holdings.is_complete(epoch):
-                self._use(epoch)
+            if not self._holdings.was_complete(epoch) and self._holdings.is_complete(epoch):
+                self._use_epoch(epoch)
 
-    def _use(self, epoch: Epoch) -> None:
+    def _use_epoch(self, epoch: Epoch) -> None:
+        """Put an epoch into use, now that all of its holders have stored it."""
         is_first = not self.key
-        failure = self._write(lambda: self._store.use(epoch.id))
+        failure = self._try_write(lambda: self._store.use(epoch.id))
         if failure:
             return
         self._log.info(
@@ -648,13 +666,13 @@ class Sharing(DealingPolicy):
         if not self.under_way:
             self._session = None
         self._choose_epoch()
-        self._announce()
-        self._send_sealed(self._connected)
+        self._announce_epochs()
+        self._send_share_backup(self._connected)
         if is_first:
             # Shares that were found on disk may come from a snapshot, and the key may have signed since.
-            self._ports.on_key(self.is_new and epoch.id == self._staged_here)
+            self._ports.on_key(self.is_new and epoch.id == self._last_staged_id)
 
-    def _send_sealed(self, members: Iterable[str]) -> None:
+    def _send_share_backup(self, members: Iterable[str]) -> None:
         """Send this replica's share, encrypted to the recovery key, for the peers to store."""
         current = self.current
         if self.recovery_key and current is not None and not self.is_whole:
@@ -662,9 +680,9 @@ class Sharing(DealingPolicy):
             for member in members:
                 self._send(member, EncryptedShare(current.number, sealed))
 
-    def _wipe(self, now: float) -> None:
+    def _wipe_outdated(self, now: float) -> None:
         """Delete outdated epochs after a grace period."""
-        outdated = self._holdings.outdated
+        outdated = self._holdings.epochs_to_delete
         if not outdated:
             self._wipes_at = None
             return
@@ -674,21 +692,21 @@ class Sharing(DealingPolicy):
         if now >= self._wipes_at or self._me not in self._holdings.guards:
             self._wipes_at = None
             for epoch in outdated:
-                self._write(partial(self._store.wipe, epoch.id))
+                self._try_write(partial(self._store.wipe, epoch.id))
             if not self._store.epochs:
                 self._log.info("no longer a share holder; the local share was wiped", chain=self.key_id)
-            self._write(lambda: self._store.drop_sealed(outdated[-1].number + 1))
+            self._try_write(lambda: self._store.drop_sealed(outdated[-1].number + 1))
             self._choose_epoch()
-            self._announce()
+            self._announce_epochs()
 
     # ---------------------------------------------------------------------------------------------------------- sending
 
-    def _state(self) -> State:
-        return State(self.key, self._holdings.to_announce(self.for_signing))
+    def _epochs_announcement(self) -> EpochsAnnouncement:
+        return EpochsAnnouncement(self.key, self._holdings.to_announce(self.for_signing))
 
-    def _announce(self) -> None:
+    def _announce_epochs(self) -> None:
         for member in self._connected:
-            self._send(member, self._state())
+            self._send(member, self._epochs_announcement())
 
     def _send(self, member: str, message: Message) -> None:
         self._ports.send(member, MESSAGES.write(message))

@@ -98,7 +98,7 @@ class ShareStore:
         """
         self._home = home
         self._key_id = key_id
-        self._folder = home.chain_dir(key_id)
+        self._directory = home.chain_dir(key_id)
         self.group: Final = group
         self.marker = marker
         self._sealer = sealer
@@ -110,9 +110,9 @@ class ShareStore:
         """Human-readable descriptions of the files that could not be read."""
         self._paths: dict[bytes, Path] = {}
         if is_owner:
-            for unfinished in self._folder.glob(".share-*"):
+            for unfinished in self._directory.glob(".share-*"):
                 overwrite(unfinished)  # left by a process that was killed while writing a share
-        for path in sorted(self._folder.glob("share-*")):
+        for path in sorted(self._directory.glob("share-*")):
             try:
                 content = read_secret(path, _MAX_FILE_BYTES)
             except (OperatorError, DiskError) as error:
@@ -142,18 +142,18 @@ class ShareStore:
 
     def check_disk(self) -> None:
         """Raise `DiskError` if there would be no room to store a new epoch."""
-        make_private_dir(self._folder)
-        probe = self._folder / ".share-probe"
+        make_private_dir(self._directory)
+        probe = self._directory / ".share-probe"
         write_durably(probe, bytes(_PROBE_BYTES))
         remove_durably(probe)
 
     def stage(self, epoch: Epoch) -> None:
-        make_private_dir(self._folder)
-        path = self._folder / f"share-{epoch.number}{_STAGED}"
+        make_private_dir(self._directory)
+        path = self._directory / f"share-{epoch.number}{_STAGED}"
         content = encode_epoch(epoch)
         write_durably(path, content if self._sealer is None else self._sealer.seal(content, epoch.group_key))
         self._add(epoch, path, staged=True)
-        for damaged in {*self._folder.glob("share-*")} - {*self._paths.values()}:
+        for damaged in {*self._directory.glob("share-*")} - {*self._paths.values()}:
             with suppress(DiskError):  # the next startup reports it
                 overwrite(damaged)
 
@@ -197,8 +197,8 @@ class ShareStore:
                 self.stage(epoch)
             if epoch.id in self.staged - other.staged:
                 self.use(epoch.id)
-        for path in other._folder.glob(f"{_SEALED}*"):
-            write_durably(self._folder / path.name, read_secret(path, _MAX_FILE_BYTES))
+        for path in other._directory.glob(f"{_SEALED}*"):
+            write_durably(self._directory / path.name, read_secret(path, _MAX_FILE_BYTES))
             remove_durably(path)
         for epoch in other.epochs:
             other.wipe(epoch.id)
@@ -206,18 +206,18 @@ class ShareStore:
 
     def keep_sealed(self, member: str, number: int, sealed: bytes) -> None:
         """Store another replica's share, which is encrypted to the recovery key."""
-        make_private_dir(self._folder)
-        write_durably(self._folder / f"{_SEALED}{number}-{member}", sealed)
+        make_private_dir(self._directory)
+        write_durably(self._directory / f"{_SEALED}{number}-{member}", sealed)
 
     def drop_sealed(self, before: int) -> None:
         """Delete the stored shares of other replicas for epochs numbered below `before`."""
-        for path in self._folder.glob(f"{_SEALED}*"):
+        for path in self._directory.glob(f"{_SEALED}*"):
             number, _, _member = path.name.removeprefix(_SEALED).partition("-")
             if int(number) < before:
                 remove_durably(path)
 
     def sealed(self) -> list[bytes]:
-        return [read_secret(path, _MAX_FILE_BYTES) for path in sorted(self._folder.glob(f"{_SEALED}*"))]
+        return [read_secret(path, _MAX_FILE_BYTES) for path in sorted(self._directory.glob(f"{_SEALED}*"))]
 
     def look_for_key(self) -> bool:
         """Pick up a public key that an operator may have entered since startup, and return True if one is known."""

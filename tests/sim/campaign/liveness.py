@@ -110,7 +110,7 @@ class LivenessChecker:
             lately = now - asked.answered_at + TOLD_SECONDS
             is_lonelier = any(
                 others.get(other.member) is None and others.clock() - other.heard < lately
-                for other in asked.of.open_key.availability._seen.values()
+                for other in asked.of.open_key.availability._last_reports.values()
             )
             if asked.signed and not says and not asked.answer.replayed and not is_lonelier:
                 judge.condemn(f"{name} signs, and says that it cannot: {health.waiting_for}")

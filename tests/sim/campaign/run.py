@@ -188,9 +188,9 @@ def _left(process):
     ballots = (
         (0, 0)
         if key.transport.quorum is None
-        else (len(key.transport.quorum._votes), len(key.transport.quorum._by_rpc))
+        else (len(key.transport.quorum._votes), len(key.transport.quorum._votes_by_request_id))
     )
-    return (key.signer.waiting, key.signer.serving, key.signer.signing, *ballots)
+    return (key.signer.node_request_count, key.signer.peer_request_count, key.signer.pending_vote_count, *ballots)
 
 
 def _seen(cluster):

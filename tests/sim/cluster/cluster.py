@@ -124,7 +124,7 @@ class Cluster:
         replica = process.replica
 
         def finish():
-            self._when(process, lambda: not process.open_key.signer.waiting, FINISH_SECONDS, say_goodbye)
+            self._when(process, lambda: not process.open_key.signer.node_request_count, FINISH_SECONDS, say_goodbye)
 
         def hand_over():
             heard = replica.resign()
@@ -137,7 +137,7 @@ class Cluster:
 
         def begin():
             replica.stop_accepting()
-            self._when(process, lambda: not replica.busy, FINISH_SECONDS, hand_over)
+            self._when(process, lambda: not replica.has_pending_requests, FINISH_SECONDS, hand_over)
 
         process.run(begin)
 

@@ -56,12 +56,18 @@ TABLE = {
     "RosterMessage/BallotResponse": ROSTER,
     "RosterMessage/BallotRejected": NOTHING,
     "RosterMessage/Install": ROSTER,
-    "Shares/State": SHARES,
-    "Shares/Open": NOTHING,
+    "Shares/EpochsAnnouncement": SHARES,
+    "Shares/OpenSession": NOTHING,
     "Shares/SessionMessage": SHARES,
     "Shares/EncryptedShare": frozenset({"share of another kept"}),
     **dict.fromkeys(
-        ("Shares/SessionRefused", "Shares/Listed", "Shares/ThresholdAnnouncement", "Shares/Asked"), NOTHING
+        (
+            "Shares/SessionRefused",
+            "Shares/PeerListAnnouncement",
+            "Shares/ThresholdAnnouncement",
+            "Shares/SessionOrigin",
+        ),
+        NOTHING,
     ),
     **dict.fromkeys(("Answered", "Peek", "Peeked", "Cosigned", "CosignRawBytes", "Forwarded"), NOTHING),
     **dict.fromkeys(("DisableGuard", "GiveUpGuard", "Contacts", "Report", "DelayReport"), NOTHING),
@@ -183,6 +189,6 @@ class EffectChecker:
         for key in self._process.replica.keys.values():
             shares = self._process.replica.sharings.get(key.key_id)
             guard = key.guard
-            typed = None if shares is None else (dict(shares.listed.typed), shares.listed.needed)
+            typed = None if shares is None else (dict(shares.peer_list.identities), shares.peer_list.own_threshold)
             found.append((typed, guard.record, guard.disabled))
         return found

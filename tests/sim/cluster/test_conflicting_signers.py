@@ -27,7 +27,7 @@ def test_one_of_two_standalone_replicas_with_same_key_stops_permanently(tmp_path
     cluster.run(PATIENCE_SECONDS + 2)
     [stopped] = [process for process in cluster.running if process.open_key.custody.problem == KeyTaken()]
     [rival] = [process.host.name for process in cluster.running if process is not stopped]
-    assert stopped.open_key.rivals.names == (rival,)
+    assert stopped.open_key.conflicting_cluster.foreign_peers == (rival,)
     machines.cluster.kill(rival)
     cluster.sentries[0].connect(stopped.host.name)
     asked = cluster.sentries[0].ask(prevote(101))

@@ -107,7 +107,7 @@ class TestExport:
         stop_node(cluster)
         last = cluster.running[-1]
         send(cluster, FIRST, ExportKey(chain=CHAIN))
-        assert cluster.run(1, until=lambda: last.open_key.custody.stopped)
+        assert cluster.run(1, until=lambda: last.open_key.custody.stopped_count)
         assert last.open_key.custody.own.is_ours
 
         reclaim(cluster, last.host.name)
@@ -294,7 +294,7 @@ class TestHighThreshold:
         for _ in range(2):
             assert export(cluster).stopped == size
             assert reclaim(cluster, SECOND).needs_second_replica
-            assert cluster.process(FIRST).open_key.custody.stopped == size - 1
+            assert cluster.process(FIRST).open_key.custody.stopped_count == size - 1
             assert not reclaim(cluster, THIRD).needs_second_replica
         assert custodies(cluster) == {Custody(4)}
         assert are_signed(cluster, 11, 12) == [False, True]

@@ -67,5 +67,5 @@ def test_only_a_members_confirmation_counts(cluster):
     before = process.open_key.guard.verifier.trust
     process.network.handlers.received(OUTSIDER, UnsignedHeight(CHAIN, 102, by_operator=True))
     assert process.open_key.guard.verifier.trust == before
-    process.open_key.skipped_heights.open(102)
+    process.open_key.skipped_heights.confirm_unsigned(102)
     assert process.open_key.guard.verifier.trust != before

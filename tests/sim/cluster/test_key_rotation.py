@@ -212,9 +212,9 @@ def test_replica_serves_no_node_until_it_has_fetched_signing_key(prepared):
     keyring.problem = "full disk"
     prepared.cluster.start(name)
     rotation = prepared.cluster.process(name).replica.key_rotation
-    assert prepared.cluster.run(3, until=lambda: CHAIN in rotation.ineligible)
+    assert prepared.cluster.run(3, until=lambda: CHAIN in rotation.ineligible_chains)
     keyring.problem = ""
-    assert prepared.cluster.run(5, until=lambda: CHAIN not in rotation.ineligible)
+    assert prepared.cluster.run(5, until=lambda: CHAIN not in rotation.ineligible_chains)
     assert prepared.states(NEXT) == {KeyState.SIGNING}
     assert prepared.sign(NEXT, 42, 43, 44) == 3
 
@@ -234,7 +234,7 @@ def restore_after_rotation(site):
 
 def test_restored_replica_serves_no_node_if_the_chain_says_that_its_key_is_retired(prepared):
     rotation = restore_after_rotation(prepared).key_rotation
-    assert not prepared.cluster.run(6, until=lambda: CHAIN not in rotation.unconfirmed)
+    assert not prepared.cluster.run(6, until=lambda: CHAIN not in rotation.unconfirmed_chains)
 
 
 @pytest.mark.parametrize("peers", [1, 2])
@@ -248,7 +248,7 @@ def test_restored_replica_never_offers_a_key_that_its_peers_have_retired(prepare
     links.unblock(way for peer in prepared.names[:peers] for way in links.ways(peer, prepared.names[2]))
 
     def serves():
-        return CHAIN not in rotation.unconfirmed | rotation.ineligible
+        return CHAIN not in rotation.unconfirmed_chains | rotation.ineligible_chains
 
     assert not prepared.cluster.run(6, until=lambda: serves() and not rotation.retirement.standing(old).is_replaced)
     assert serves() == (peers == 2)
@@ -258,16 +258,16 @@ def test_lone_replica_lets_its_node_start_if_nothing_contradicts_its_key(site):
     site.cluster.kill(*site.names)
     site.cluster.start(site.names[0])
     rotation = site.cluster.running[0].replica.key_rotation
-    assert rotation.unconfirmed == {CHAIN}
-    assert site.cluster.run(2.5, until=lambda: not rotation.unconfirmed)
+    assert rotation.unconfirmed_chains == {CHAIN}
+    assert site.cluster.run(2.5, until=lambda: not rotation.unconfirmed_chains)
 
 
 def test_invented_key_does_not_make_other_members_ineligible(site):
     invented = KeyReport(NEXT, KeyState.SIGNING, PLANTED.pub_key, is_active=True)
     site.send(site.names[2], KeyTable(CHAIN, (invented,)))
     site.cluster.run(2)
-    assert not any(process.replica.key_rotation.ineligible for process in site.cluster.running)
-    assert not any(process.replica.key_rotation.unconfirmed for process in site.cluster.running)
+    assert not any(process.replica.key_rotation.ineligible_chains for process in site.cluster.running)
+    assert not any(process.replica.key_rotation.unconfirmed_chains for process in site.cluster.running)
 
 
 @pytest.mark.parametrize("pub_key", [b"", bytes(33)])

@@ -138,7 +138,7 @@ def test_signing_continues_when_member_clocks_differ_by_days(tmp_path, days):
     cluster.run(10)
     assert cluster.ask(prevote(100)).signed
     roster_change = cluster.process("node-0").open_key.roster_change
-    assert roster_change.why == ClocksDiffer("node-1", "node-0")
+    assert roster_change.waiting_for == ClocksDiffer("node-1", "node-0")
     wrong.wall_jump = 0.0
     assert cluster.run(10, until=lambda: all(process.open_key.roster.number > 1 for process in cluster.running))
     assert [member.id for member in cluster.process("node-1").open_key.roster.members] == ["node-0", "node-1"]
@@ -148,6 +148,6 @@ def test_signing_continues_when_member_clocks_differ_by_days(tmp_path, days):
 def test_withdrawn_change_no_longer_reports_missing_approvals(five):
     lower(five, "node-0")
     roster_change = five.process("node-0").open_key.roster_change
-    assert (type(roster_change.why), roster_change.why.missing) == (ApprovalsMissing, 4)
-    roster_change.take_back()
-    assert roster_change.why is None
+    assert (type(roster_change.waiting_for), roster_change.waiting_for.missing) == (ApprovalsMissing, 4)
+    roster_change.withdraw_approval()
+    assert roster_change.waiting_for is None

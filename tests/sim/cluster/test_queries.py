@@ -75,7 +75,7 @@ def with_unfollowed_export(folder):
     cluster = signed_up_to(folder, 10)
     stop_node(cluster)
     handle(cluster.process(SECOND).replica, ExportKey(chain=CHAIN))
-    assert cluster.run(1, until=lambda: cluster.process(FIRST).open_key.custody.stopped)
+    assert cluster.run(1, until=lambda: cluster.process(FIRST).open_key.custody.stopped_count)
     return cluster
 
 
@@ -97,7 +97,7 @@ def with_request_before_activation(folder):
     cluster.hosts[FIRST].never_signed = False
     cluster.start()
     cluster.sentries[0].ask(prevote(7))
-    assert cluster.run(1, until=lambda: cluster.process(FIRST).open_key.asked_now.height)
+    assert cluster.run(1, until=lambda: cluster.process(FIRST).open_key.requested_hrs.height)
     return cluster
 
 

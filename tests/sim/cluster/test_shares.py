@@ -4,7 +4,7 @@ import pytest
 
 from cmkms.privval.messages import SignRawBytesRequest, raw_sign_bytes
 from cmkms.signing.shares.holdings import StoredEpoch
-from cmkms.signing.shares.messages import State
+from cmkms.signing.shares.messages import EpochsAnnouncement
 from tests.sim.cluster.cluster import Cluster
 from tests.support.votes import CHAIN, is_signature, precommit, prevote
 
@@ -65,8 +65,8 @@ def test_false_share_reports_from_one_replica_do_not_prevent_signing(cluster):
 
     def lie(member, message):
         """Tell the leader that only the old share is stored, and tell the other replica the truth."""
-        if isinstance(message, State) and member == first:
-            message = State(message.key, (StoredEpoch(old.id, old.number, staged=False),))
+        if isinstance(message, EpochsAnnouncement) and member == first:
+            message = EpochsAnnouncement(message.key, (StoredEpoch(old.id, old.number, staged=False),))
         send(member, message)
 
     liar._send = lie
@@ -80,7 +80,7 @@ def test_raw_bytes_allowed_by_only_one_replica_time_out_without_blocking_votes(c
     key = next(process.open_key for process in cluster.running if process.holds)
     key.transport.raw_bytes.ids = {"only here"}
     key.transport.raw_bytes.sign(SignRawBytesRequest(CHAIN, b"content", "only here"), pytest.fail)
-    assert key.transport._shared._sessions
+    assert key.transport._shared_key._sessions
     for height in range(1, 4):
         assert cluster.ask(prevote(height), within=0.2).signed
-    assert cluster.run(6.0, until=lambda: not key.transport._shared._sessions)
+    assert cluster.run(6.0, until=lambda: not key.transport._shared_key._sessions)

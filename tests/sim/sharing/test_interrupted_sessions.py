@@ -87,11 +87,11 @@ def test_all_replicas_report_overdue_renewal_and_its_cause(tmp_path):
 
 def test_resharing_needs_enough_old_shares_and_fingerprints_at_every_dealer(tmp_path):
     cluster = SharingCluster(tmp_path, ["a", "b", "c", "d", "e"]).up()
-    cluster.live["b"].listed.typed["d"] = b""
+    cluster.live["b"].peer_list.identities["d"] = b""
     cluster.live["a"].renew()
     cluster.run(1)
     assert ("b declined to take part: \"d cannot receive a share without a fingerprint in b's peer list") in str(
-        cluster.live["a"].why
+        cluster.live["a"].waiting_for
     )
     cluster.write_list("abc", "abc")
     cluster.kill("d")
@@ -137,7 +137,7 @@ def test_only_restarted_dealer_is_blamed_and_session_is_retried(tmp_path, messag
             cluster.start("c")
 
     cluster.run(1, restart)
-    assert not [why for sharing in cluster.live.values() if (why := str(sharing.why)).startswith(("a:", "b:"))]
+    assert not [why for sharing in cluster.live.values() if (why := str(sharing.waiting_for)).startswith(("a:", "b:"))]
     cluster.until(cluster.settled)
 
 
@@ -174,7 +174,7 @@ def test_renewal_waits_for_replica_with_full_disk(tmp_path):
     folder.rename(tmp_path / "away")
     folder.touch()
     cluster.run(100)
-    assert "c declined to take part" in str(cluster.live["a"].why)
+    assert "c declined to take part" in str(cluster.live["a"].waiting_for)
     assert len(cluster.live["a"]._store.epochs) == 1
     folder.unlink()
     (tmp_path / "away").rename(folder)

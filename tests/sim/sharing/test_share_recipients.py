@@ -15,7 +15,7 @@ from cmkms.problems.shares import (
 from cmkms.signing.shares.dealing_policy import MAX_EPOCH_INCREMENT
 from cmkms.signing.shares.dkg import plan_next
 from cmkms.signing.shares.holdings import StoredEpoch
-from cmkms.signing.shares.messages import Asked
+from cmkms.signing.shares.messages import SessionOrigin
 from tests.support.dealing import run
 from tests.support.sharing_cluster import START, SharingCluster
 
@@ -33,7 +33,7 @@ def sharing(folder, ids, members, **options):
 def type_list(cluster, replicas, members, needed):
     """Run `cmkms cluster change` on these replicas."""
     for name in replicas:
-        cluster.live[name].hand_to({member: member.encode() for member in members}, needed)
+        cluster.live[name].set_holders({member: member.encode() for member in members}, needed)
 
 
 @pytest.mark.parametrize(
@@ -177,7 +177,7 @@ def test_relayed_request_names_relaying_replica(tmp_path):
     cluster.run(0.1)
     hiding._send = send
     for message in late:
-        if not isinstance(message, Asked):
+        if not isinstance(message, SessionOrigin):
             send("a", message)
     cluster.run(1)
     assert reported == [
@@ -236,7 +236,7 @@ def test_share_with_unapproved_threshold_is_rejected(tmp_path):
         cluster.live[name].set_threshold(3, "a test says so")
     cluster.run(100)
     assert {epoch.threshold for name in "abc" for epoch in cluster.stored(name)} == {2}
-    assert "run the same command on c" in str(cluster.live["a"].why)
+    assert "run the same command on c" in str(cluster.live["a"].waiting_for)
     cluster.live["c"].set_threshold(3, "a test says so")
     cluster.until(lambda: all(sharing.current.threshold == 3 for sharing in cluster.live.values()), 700)
 
@@ -244,7 +244,7 @@ def test_share_with_unapproved_threshold_is_rejected(tmp_path):
 def plan(cluster, by, members, dealers, more=1, since=0):
     """Return a plan that the malicious replica `by` could propose from its current epoch."""
     old = cluster.live[by].current
-    needed = cluster.live["b"].listed.needed
+    needed = cluster.live["b"].peer_list.own_threshold
     return plan_next(cluster.random.randbytes(32), since, old, old.number + more, dealers, members, needed)
 
 
@@ -299,13 +299,13 @@ def test_lagging_replica_needs_two_peers_to_confirm_distant_epoch(tmp_path):
     far = plan(cluster, "a", "abc", "abc", more=50_000)
     reported = (StoredEpoch(bytes(32), far.number - 1, staged=False),)
     for names, why in (("a", UnexpectedPlan()), ("ab", None)):
-        behind._holdings.reported |= {name: reported + behind._holdings.reported[name] for name in names}
+        behind._holdings.peer_epochs |= {name: reported + behind._holdings.peer_epochs[name] for name in names}
         assert behind.objection(far) == why
 
 
 def test_new_shares_are_dated_by_local_clock(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
-    cluster.live["c"]._begin(plan(cluster, "c", "abc", "abc", since=2**62), "to be renewed never again")
+    cluster.live["c"]._start_session(plan(cluster, "c", "abc", "abc", since=2**62), "to be renewed never again")
     cluster.run(1)
     assert {int(START + cluster.now) - sharing.current.since for sharing in cluster.live.values()} <= {0, 1}
 

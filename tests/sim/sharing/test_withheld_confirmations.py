@@ -1,7 +1,7 @@
 """A holder that confirms new shares selectively leaves the others unsure whether they can deal without it."""
 
 from cmkms.signing.shares.holdings import MAX_ANNOUNCED, StoredEpoch
-from cmkms.signing.shares.messages import MESSAGES, State
+from cmkms.signing.shares.messages import MESSAGES, EpochsAnnouncement
 from tests.sim.sharing.hostile import CompromisedCluster
 
 
@@ -11,11 +11,11 @@ class Withholding(CompromisedCluster):
     confirmed = ()
 
     def _send(self, name, to, data):
-        if name == "c" and isinstance(state := MESSAGES.unpack(data), State):
+        if name == "c" and isinstance(state := MESSAGES.unpack(data), EpochsAnnouncement):
             second = (StoredEpoch(stored.id, 2, staged=False) for stored in state.stored if stored.number == 2)
             self.confirmed = self.confirmed or tuple(second)
             if self.confirmed:
-                data = MESSAGES.write(State(state.key, () if to == "b" else self.confirmed))
+                data = MESSAGES.write(EpochsAnnouncement(state.key, () if to == "b" else self.confirmed))
         super()._send(name, to, data)
 
 

@@ -25,13 +25,13 @@ from cmkms.signing.shares.dkg import plan_next
 from cmkms.signing.shares.messages import (
     FINISHED,
     MESSAGES,
-    Asked,
     EncryptedShare,
-    Listed,
-    Open,
+    EpochsAnnouncement,
+    OpenSession,
+    PeerListAnnouncement,
     SessionMessage,
+    SessionOrigin,
     SessionRefused,
-    State,
     ThresholdAnnouncement,
 )
 from tests.sim.cluster.cluster import Cluster
@@ -163,13 +163,13 @@ def one_of_each(siege):
         RosterMessage(CHAIN, msgpack.encode(Ready(2, agrees=True))),
         *outdated_plans(siege, 0),
         *_shares(
-            State(KEY.pub_key, ()),
+            EpochsAnnouncement(KEY.pub_key, ()),
             SessionMessage(session, b"\0"),
             SessionRefused(session, FINISHED),
             EncryptedShare(0, b"share"),
-            Listed(()),
+            PeerListAnnouncement(()),
             ThresholdAnnouncement(3),
-            Asked(session, "on schedule"),
+            SessionOrigin(session, "on schedule"),
         ),
         *(forge(siege.attacker.open_key.guard.record) for forge in forger._kinds for _ in range(20)),
     ]
@@ -190,24 +190,24 @@ def _renewal(siege, number, members=(*HONEST, ATTACKER)):
 
 
 def _has_been_removed(siege):
-    return ATTACKER not in siege.cluster.process(HONEST[0]).open_key.sharing.listed.members
+    return ATTACKER not in siege.cluster.process(HONEST[0]).open_key.sharing.peer_list.members
 
 
 def outdated_plans(siege, number):
     """Plans that pass every check but one of the last."""
-    return _shares(Open(replace(_renewal(siege, number), number=0)))
+    return _shares(OpenSession(replace(_renewal(siege, number), number=0)))
 
 
 def abandoned_plans(siege, number):
     plan = _renewal(siege, number)
-    return _shares(Open(plan), SessionRefused(plan.session, FINISHED))
+    return _shares(OpenSession(plan), SessionRefused(plan.session, FINISHED))
 
 
 def plans_from_unknown_shares(siege, number):
     """Plans for the right recipients, in which the attacker alone deals from shares that nobody else knows."""
     plan = _renewal(siege, number, HONEST) if _has_been_removed(siege) else _renewal(siege, number)
     dealer = replace(plan.dealers[-1], id=ATTACKER)
-    return _shares(Open(replace(plan, source=b"?" * 32, dealers=(dealer,))))
+    return _shares(OpenSession(replace(plan, source=b"?" * 32, dealers=(dealer,))))
 
 
 def recovery_deposits(siege, number):

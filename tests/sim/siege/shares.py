@@ -137,7 +137,7 @@ def _begun(folder, name, size, threshold, random):
             cluster.start(replica)
             cluster.run(random.choice((0.1, 5, 2 * RENEW_SECONDS)))
             assert not cluster.is_lost(key), "the upgrade has lost the key"
-    if threshold != cluster.live["a"].listed.threshold(size):
+    if threshold != cluster.live["a"].peer_list.threshold_for(size):
         cluster.have_sign_together(threshold, HEALED_SECONDS)
     cluster.until(lambda: cluster.settled() and cluster.live["a"].current.threshold == threshold, HEALED_SECONDS)
     return cluster, key
@@ -148,7 +148,7 @@ def _replace(cluster, key, liar, threshold):
     wanted = tuple(sorted({*cluster.members, "x"} - {liar}))
     cluster.members = tuple(sorted({*cluster.members, "x"}))
     cluster.write_list(wanted, wanted)
-    if threshold != cluster.live["x"].listed.threshold(len(wanted)):
+    if threshold != cluster.live["x"].peer_list.threshold_for(len(wanted)):
         # The threshold must be set on every replica, including the new one.
         cluster.live["x"].run_periodic(wanted)
         cluster.live["x"].set_threshold(threshold, "a test says so")

@@ -145,7 +145,7 @@ CONFIRMATION = 2
 SESSION_FIELDS = {
     "constant term": (DEAL, invalid_points, lambda deal, _: deal.commitments[0], in_commitments(0)),
     "coefficient": (DEAL, invalid_points, lambda deal, _: deal.commitments[1], in_commitments(1)),
-    "share": (DEAL, invalid_scalars, lambda deal, to: SealedBox(to._box).decrypt(deal.sealed), in_box),
+    "share": (DEAL, invalid_scalars, lambda deal, to: SealedBox(to._decryption_key).decrypt(deal.sealed), in_box),
     "dealer's nonce": (DEAL, invalid_points, lambda deal, _: deal.proof.commitment, in_proof("commitment")),
     "dealer's response": (DEAL, invalid_scalars, lambda deal, _: deal.proof.response, in_proof("response")),
     "member's nonce": (CONFIRMATION, invalid_points, lambda said, _: said.proof.commitment, in_proof("commitment")),
@@ -213,10 +213,10 @@ class TestSigning:
         for number in range(len(invalid_scalars(ED25519, ED25519.scalar(1)))):
             holders = Holders(3, 2)
             collection = holders.collect(MESSAGE)
-            attempt = collection.ask("ab")
-            collection.take(attempt, "a", holders.shares(attempt, "a"))
+            attempt = collection.start_attempt("ab")
+            collection.add_shares(attempt, "a", holders.shares(attempt, "a"))
             (share,) = holders.shares(attempt, "b")
-            assert collection.take(attempt, "b", (invalid_scalars(ED25519, share)[number],)) == ("b",)
+            assert collection.add_shares(attempt, "b", (invalid_scalars(ED25519, share)[number],)) == ("b",)
             assert not collection.signatures
 
     @pytest.mark.parametrize("field", ["hiding", "binding"])
@@ -228,8 +228,8 @@ class TestSigning:
             holders.stock.add("b", [valid._replace(**{field: point})])
             holders.stock.add("a", holders.cosigners["a"].deal("a", holders.epoch))
             collection = holders.collect(MESSAGE)
-            attempt = collection.ask("ab")
-            assert collection.take(attempt, "a", holders.shares(attempt, "a")) == ("b",)
+            attempt = collection.start_attempt("ab")
+            assert collection.add_shares(attempt, "a", holders.shares(attempt, "a")) == ("b",)
 
     @pytest.mark.parametrize("field", ["hiding", "binding"])
     def test_invalid_commitment_from_a_leader_gets_no_share(self, field):

@@ -26,7 +26,7 @@ def listener(request, tmp_path):
 async def ask_for_a_vote_that_waits(seat, peer):
     seat.quorum.at_once = False
     await peer.ask(VOTE)
-    await eventually(lambda: seat.signer.signing == 1)
+    await eventually(lambda: seat.signer.pending_vote_count == 1)
 
 
 @pytest.mark.parametrize("reset", [False, True], ids=["in order", "by reset"])
@@ -35,14 +35,14 @@ async def test_pending_request_is_withdrawn_when_node_disconnects(seat, peer, *,
     peer.reset() if reset else peer.close()
     event = await seat.sign_event()
     assert (event.result, event.reason, event.height) == ("gone", "", 10)
-    assert seat.signer.signing == 0
+    assert seat.signer.pending_vote_count == 0
 
 
 async def test_late_reply_is_dropped_and_the_retry_is_answered(seat, listener, peer):
     await ask_for_a_vote_that_waits(seat, peer)
     peer.close()
     second = await listener.meet()
-    await eventually(lambda: seat.signer.signing == 0)
+    await eventually(lambda: seat.signer.pending_vote_count == 0)
     seat.quorum.decide()
     assert not await second.has_answer(0.2)
     await second.ask(VOTE)
@@ -94,7 +94,7 @@ async def test_bug_while_closing_a_connection_is_fatal(seat, listener, peer):
     await ask_for_a_vote_that_waits(seat, peer)
     peer.close()
     await eventually(lambda: seat.bugs)
-    assert seat.signer.signing == 0
+    assert seat.signer.pending_vote_count == 0
     await listener.meet()
     assert [type(bug) for bug in seat.bugs] == [ZeroDivisionError]
     seat.bugs.clear()

@@ -194,11 +194,11 @@ class TestPipelined:
     async def test_too_many_queued_requests_close_the_connection(self, seat, peer):
         seat.quorum.at_once = False
         await peer.ask(SignVoteRequest(CHAIN, vote()))
-        await eventually(lambda: seat.signer.signing == 1)
+        await eventually(lambda: seat.signer.pending_vote_count == 1)
         for _ in range(MAX_QUEUED_EVENTS + 1):
             await peer.ask(PingRequest())
             await asyncio.sleep(0.01)
         assert await peer.gone()
         await seat.trouble(ConnectionProblemKind.PROTOCOL)
-        assert seat.signer.signing == 0
+        assert seat.signer.pending_vote_count == 0
         assert [event.result for event in seat.signs] == ["gone"]

@@ -42,7 +42,7 @@ class ServedReplica(IsolatedReplica):
         config.home.activation_marker(CHAIN).unlink()
         config = dataclasses.replace(config, peers=config.peers[:1])
         super().__init__(config, partial(LivenessMarker, folder=folder))
-        self.replica.begin(CHAIN, NEVER_SIGNED, (config.id,))
+        self.replica.begin_activation(CHAIN, NEVER_SIGNED, (config.id,))
         self.open_key = self.replica.keys[CHAIN]
         self._stack = ExitStack()
         self._bugs = []
@@ -51,7 +51,7 @@ class ServedReplica(IsolatedReplica):
         identity = Identity.from_seed(bytes(32))
         log = self.log
         ports = self.ports
-        self.links = links = SharedLinks(live.started.id, identity, faults, live.chains_at)
+        self.links = links = SharedLinks(live.at_start.id, identity, faults, live.chains_at)
         services = NodeServices(identity, RequestLog(log, Metrics([CHAIN])), ports.recent, log, faults, links)
         assembly = Assembly(self.replica, None)
         self._served = ServedChains(live, assembly, ports, ports.nodes, LoadErrors(log), services, None)
@@ -75,7 +75,7 @@ class ServedReplica(IsolatedReplica):
         wanted = replace(self.open_key.config, **settings)
         plan = plan_reload(self._served.running((), ()), dataclasses.replace(self._live.current, chains=(wanted,)))
         loaded = replace(self.open_key.loaded, config=wanted)
-        load = Load(loaded, None, lacks_shares=False, began_at_startup=False, never_signed=False)
+        load = Load(loaded, None, share_store_failed=False, began_at_startup=False, never_signed=False)
         await self._served.apply(plan, {CHAIN: load})
         await asyncio.sleep(0)  # Another task updates the links.
 

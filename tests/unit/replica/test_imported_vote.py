@@ -61,7 +61,7 @@ def test_reclaim_is_needed_for_a_peer_that_has_not_learned_of_the_import(other, 
 
 def test_guard_that_becomes_unproven_without_an_import_reclaims_nothing():
     imported = ImportedVote(PROVEN)
-    assert (imported.is_open, needs_reclaim(imported, peer())) == (False, False)
+    assert (imported.is_pending, needs_reclaim(imported, peer())) == (False, False)
 
 
 def test_need_outlasts_the_peers_catch_up_but_not_the_doubt():

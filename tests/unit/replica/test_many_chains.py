@@ -173,7 +173,7 @@ def isolated_with(tmp_path, count):
 def test_activating_many_keys_sends_a_few_statuses(tmp_path):
     lone = isolated_with(tmp_path, 40)
     for key_id in lone.replica.keys:
-        lone.replica.begin(key_id, NEVER_SIGNED, IDS)
+        lone.replica.begin_activation(key_id, NEVER_SIGNED, IDS)
         lone.clock.advance(0.005)
     lone.clock.advance(0.1)
     statuses = [status for _, _, status in lone.of_kind(Status)]

@@ -42,7 +42,7 @@ def test_invented_guard_files_cannot_exhaust_memory(watch):
         file_id = number.to_bytes(16)
         watch.check("node-2", CHAIN, file_id, 2)
         watch.check("node-2", CHAIN, file_id, 1)
-    assert len(watch.rollbacks_of("node-2")) == len(watch._seen) - 1 == MAX_TRACKED_FILES
+    assert len(watch.rollbacks_of("node-2")) == len(watch._last_seen) - 1 == MAX_TRACKED_FILES
     assert not watch.trusts("node-2", CHAIN, file_id)
     assert watch.check("node-1", CHAIN, FILE_ID, 6) == Rollback(FILE_ID, 7, 6)
 

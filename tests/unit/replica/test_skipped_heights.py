@@ -46,9 +46,9 @@ class Guards:
 
 def test_operator_confirms_the_local_guard_at_once_and_counts_toward_the_others():
     guards = Guards()
-    guards.heights.open(8)
+    guards.heights.confirm_unsigned(8)
     assert (guards.events, guards.sent) == ([Confirmed(8)], [UnsignedHeight(CHAIN, 8, by_operator=True)])
-    assert guards.heights.needs_second_opening
+    assert guards.heights.needs_second_confirmation
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_inactive_key_ignores_confirmations():
 @pytest.mark.parametrize("is_sure", [True, False])
 def test_repeated_request_is_reported_only_if_a_guard_has_a_use_for_it(is_sure):
     guards = Guards(*[True, is_sure])
-    guards.heights.asked_again(7)
+    guards.heights.note_repeated_request(7)
     assert guards.events + guards.sent == ([] if is_sure else [("repeated", 7), UnsignedHeight(CHAIN, 8)])
 
 
@@ -105,11 +105,11 @@ def test_repeated_request_is_reported_only_if_a_guard_has_a_use_for_it(is_sure):
     ],
 )
 def test_confirmation_is_advised_only_if_it_would_restore_the_quorum(problems, height):
-    problem = Guards().heights.lost_quorum([Participant("", problem) for problem in problems], 2)
+    problem = Guards().heights.quorum_problem([Participant("", problem) for problem in problems], 2)
     assert (problem and problem.height) == height
 
 
 def test_no_confirmation_is_advised_while_a_new_block_is_expected():
     guards = Guards()
     guards.proof.needs_operator = False
-    assert guards.heights.lost_quorum([Participant("", GuardAwaitsProof(8))], 1) == QuorumAwaitsBlock()
+    assert guards.heights.quorum_problem([Participant("", GuardAwaitsProof(8))], 1) == QuorumAwaitsBlock()

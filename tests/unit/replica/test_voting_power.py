@@ -36,14 +36,14 @@ CASES = {
 @pytest.mark.parametrize(("results", "expected"), CASES.values(), ids=CASES)
 def test_only_the_validator_set_of_the_same_height_allows_a_refusal(results, expected):
     rpc = Endpoints(*results)
-    assert RpcVotingPower(rpc, lambda: 0.0).request_need(10) is expected
+    assert RpcVotingPower(rpc, lambda: 0.0).check_key_needed(10) is expected
     assert rpc.queried == ([10] if expected is Need.PENDING else [])
 
 
 def test_key_may_be_needed_if_there_is_no_endpoint():
     rpc = Endpoints()
     rpc.names = ()
-    assert RpcVotingPower(rpc, lambda: 0.0).request_need(10) is Need.POSSIBLE
+    assert RpcVotingPower(rpc, lambda: 0.0).check_key_needed(10) is Need.POSSIBLE
 
 
 @pytest.mark.parametrize(("is_needed", "queries"), [(False, 2), (None, 24)])

@@ -48,7 +48,7 @@ class DelayedQuorum:
         self._accepted = b""
 
     def propose(self, vote):
-        self.proposed.append(vote.asked)
+        self.proposed.append(vote.requested_bytes)
         self.pending.append(vote)
         if self.at_once:
             self.decide()
@@ -61,7 +61,7 @@ class DelayedQuorum:
         """Decide one pending vote against what was accepted earlier."""
         vote = self.pending.pop(index)
         outcome = self._outcome(vote)
-        vote.decided(vote, outcome)
+        vote.on_decided(vote, outcome)
         return outcome
 
     def accept(self, sign_bytes):
@@ -71,16 +71,16 @@ class DelayedQuorum:
         self._accepted = sign_bytes
 
     def _outcome(self, vote):
-        asked = parse_sign_bytes(vote.asked)
+        asked = parse_sign_bytes(vote.requested_bytes)
         hrs = HRS(asked.height, asked.round, Step.of(asked.type))
         if self._hrs is None or hrs > self._hrs:
             self._hrs = hrs
-            self._accepted = vote.asked
-            return granted(vote.asked)
+            self._accepted = vote.requested_bytes
+            return granted(vote.requested_bytes)
         if hrs < self._hrs:
             return Regression(self._hrs)
-        if self._accepted == vote.asked:
-            return granted(vote.asked)
+        if self._accepted == vote.requested_bytes:
+            return granted(vote.requested_bytes)
         held = parse_sign_bytes(self._accepted)
         if changed(held, timestamp=at(0)) != changed(asked, timestamp=at(0)):
             return Conflict(self._accepted)
@@ -182,10 +182,10 @@ ALONE = Routing(LocalRoutes(), lambda *_: False, lambda *_: False, lambda *_: Fa
 class FixedPower:
     """A `VotingPower` whose result the test sets."""
 
-    is_needed = False
+    chain_needs_key = False
 
-    def request_need(self, _height):
-        return {None: Need.PENDING, True: Need.POSSIBLE, False: Need.RULED_OUT}[self.is_needed]
+    def check_key_needed(self, _height):
+        return {None: Need.PENDING, True: Need.POSSIBLE, False: Need.RULED_OUT}[self.chain_needs_key]
 
 
 class SignerHarness:

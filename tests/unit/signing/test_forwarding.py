@@ -134,7 +134,7 @@ class TestRouteChanges:
         here.quorum.decide()
         assert asked.answers == []
         assert here.key.signed == []
-        assert here.signer.signing == 0
+        assert here.signer.pending_vote_count == 0
 
 
 class TestDetour:

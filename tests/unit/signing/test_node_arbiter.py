@@ -132,17 +132,17 @@ def test_node_whose_relay_has_a_new_id_is_not_restricted(locked, node_ids):
 
 
 def test_vote_that_the_chain_needs_is_signed_at_once(locked):
-    locked.power.is_needed = True
+    locked.power.chain_needs_key = True
     assert result(locked.ask(AGAINST_LOCK, "second")) == "signed"
 
 
 @pytest.mark.parametrize(("is_needed", "expected"), [(False, "other_node"), (True, "signed"), (None, "signed")])
 def test_prevote_waits_briefly_for_the_voting_power(locked, is_needed, expected):
-    locked.power.is_needed = None
+    locked.power.chain_needs_key = None
     asked = locked.ask(AGAINST_LOCK, "second")
     locked.clock.advance(WAIT_SECONDS - TICK)
     assert result(asked) == "waiting"
-    locked.power.is_needed = is_needed
+    locked.power.chain_needs_key = is_needed
     locked.clock.advance(2 * TICK)
     assert result(asked) == expected
 
@@ -164,9 +164,9 @@ def test_leader_of_a_later_term_knows_no_lock_even_after_replaying_the_precommit
 
 
 def test_forwarded_prevote_is_ruled_on_again_after_waiting(locked):
-    locked.power.is_needed = None
+    locked.power.chain_needs_key = None
     locked.signer.serve("node-1", forward(AGAINST_LOCK, "second"))
-    locked.power.is_needed = False
+    locked.power.chain_needs_key = False
     locked.clock.advance(TICK)
     assert [reply.answer for _, reply in locked.replies] == [BREAKS_LOCK]
 
@@ -203,7 +203,7 @@ def test_follower_leaves_a_second_nodes_replay_to_the_leader(follower):
 )
 def test_follower_passes_on_only_a_refusal_that_a_lock_could_explain(follower, wanted, node_ids, is_needed, expected):
     follower.node_ids = node_ids
-    follower.power.is_needed = is_needed
+    follower.power.chain_needs_key = is_needed
     asked = follower.ask(wanted, "second")
     follower.answer(BREAKS_LOCK)
     assert result(asked) == expected

@@ -69,7 +69,7 @@ def use_an_epoch_before_all_have_stored_it(product):
 def give_shares_of_an_earlier_roster(product):
     """A guard contributes signature shares from any epoch that it holds."""
 
-    product.setattr(Holdings, "serves", lambda _one, _epoch: True)
+    product.setattr(Holdings, "may_sign_with", lambda _one, _epoch: True)
     # The attacker has been removed by then, and gets this far only if it is still a member for another chain.
     product.setattr(OtherReplicas, "is_member", lambda _others, _other: True)
 
@@ -77,14 +77,14 @@ def give_shares_of_an_earlier_roster(product):
 @seeds("all replicas sum the contributions of the same dealers", SHARES)
 def leave_out_a_dealer(product):
     """One replica omits the last dealer's contribution from its share."""
-    add_up = DealingSession._add_up
+    add_up = DealingSession._combine_deals
 
     def add_up_the_others(session):
         if session._me == "node-1":
             session.plan = replace(session.plan, dealers=session.plan.dealers[:-1])
         add_up(session)
 
-    product.setattr(DealingSession, "_add_up", add_up_the_others)
+    product.setattr(DealingSession, "_combine_deals", add_up_the_others)
 
 
 @seeds("the local peer list decides who receives shares", THIEF)
@@ -93,12 +93,12 @@ def deal_to_whoever_is_named(product):
     objection = Sharing.objection
 
     def lenient(sharing, plan):
-        sharing._takers = tuple
-        sharing.listed.objection_to = lambda *_: None
+        sharing._recipients = tuple
+        sharing.peer_list.objection_to = lambda *_: None
         try:
             return objection(sharing, plan)
         finally:
-            del sharing._takers, sharing.listed.objection_to
+            del sharing._recipients, sharing.peer_list.objection_to
 
     product.setattr(Sharing, "objection", lenient)
 
@@ -109,11 +109,11 @@ def let_others_say_how_many_sign_together(product):
     objection = Sharing.objection
 
     def lenient(sharing, plan):
-        sharing.listed.threshold = lambda _: plan.threshold
+        sharing.peer_list.threshold_for = lambda _: plan.threshold
         try:
             return objection(sharing, plan)
         finally:
-            del sharing.listed.threshold
+            del sharing.peer_list.threshold_for
 
     product.setattr(Sharing, "objection", lenient)
 
@@ -122,4 +122,4 @@ def let_others_say_how_many_sign_together(product):
 def wipe_on_the_word_of_one(product):
     """An epoch is considered complete as soon as one peer claims to have it."""
 
-    product.setattr(Holdings, "is_complete", lambda holdings, epoch: len(holdings.having(epoch)) > 1)
+    product.setattr(Holdings, "is_complete", lambda holdings, epoch: len(holdings.connected_holders(epoch)) > 1)

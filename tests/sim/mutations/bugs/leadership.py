@@ -15,7 +15,7 @@ from tests.sim.mutations.simulations import faults
 )
 def activate_before_all_are_bound(product):
     """A guard becomes active as soon as it is bound, without waiting for the others."""
-    waits = _Claims.waits
+    waits = _Claims.why_waiting
 
     def for_nobody(look):
         return "" if look._local_guard.claim.phase is GuardPhase.BOUND else waits(look)
@@ -24,8 +24,8 @@ def activate_before_all_are_bound(product):
         guard._arm(members or guard.members)
 
     product.setattr(Guard, "activate", begin)
-    product.setattr(_Claims, "bound", _Claims.arm)
-    product.setattr(_Claims, "waits", for_nobody)
+    product.setattr(_Claims, "step_if_bound", _Claims.activation_step)
+    product.setattr(_Claims, "why_waiting", for_nobody)
 
 
 @seeds("a new leader writes nothing until it has read a majority of guards, including its own", faults("take-over"))
@@ -33,9 +33,9 @@ def do_not_peek(product):
     """A new leader proposes votes before checking what its predecessor left in the guards."""
 
     def nothing_seen(quorum, member, peeked):
-        quorum._peeks.pop(peeked.rpc, None)
+        quorum._pending_peeks.pop(peeked.rpc, None)
 
-    product.setattr(MajorityQuorum, "ready", property(lambda quorum: quorum.term is not None))
+    product.setattr(MajorityQuorum, "has_enough_watermarks", property(lambda quorum: quorum.term is not None))
     product.setattr(MajorityQuorum, "_handle_peek", nothing_seen)
 
 

@@ -22,7 +22,7 @@ def skip_a_guard(product):
     """The local guard is counted as ACCEPTED without being asked."""
 
     def take_its_word(guards, message):
-        answer = guards._own.peek(Peek(message.rpc, message.term, message.chain_id))
+        answer = guards._local_guard.peek(Peek(message.rpc, message.term, message.chain_id))
         if isinstance(message, Accept):
             hrs = AcceptRequest(message.key_hash, message.roster_id, message.sign_bytes).hrs
             answer = Answered(message.rpc, message.chain_id, message.roster_id, hrs, digest_of(message.sign_bytes),
@@ -39,7 +39,7 @@ def sign_before_the_quorum(product):
 
     def hasty(quorum, vote):
         propose(quorum, vote)
-        vote.decided(vote, Granted(vote.asked))
+        vote.on_decided(vote, Granted(vote.requested_bytes))
 
     product.setattr(MajorityQuorum, "propose", hasty)
 
@@ -51,7 +51,7 @@ def a_minority_is_enough(product):
 
     def with_less(quorum, *args, **kwargs):
         begin(quorum, *args, **kwargs)
-        quorum._quorum = len(quorum._members) // 2
+        quorum._quorum_size = len(quorum._members) // 2
 
     product.setattr(MajorityQuorum, "__init__", with_less)
 
@@ -143,8 +143,8 @@ def count_late_answers(product):
 
     def by_place(quorum, member, answer):
         vote = quorum._votes.get(answer.hrs)
-        if vote is not None and vote.question is not None:
-            answer = replace(answer, rpc=vote.question.rpc, digest=vote.digest)
+        if vote is not None and vote.accept_request is not None:
+            answer = replace(answer, rpc=vote.accept_request.rpc, digest=vote.digest)
         take(quorum, member, answer)
 
     product.setattr(MajorityQuorum, "_handle_answer", by_place)
@@ -165,7 +165,7 @@ def count_stale_acceptances(product):
         pass
 
     def open_anew(quorum, vote):
-        vote.begun = False
+        vote.is_proposed = False
 
     def onto_the_former(quorum, vote):
         former = quorum._votes.get(vote.hrs)

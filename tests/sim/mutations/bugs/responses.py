@@ -59,13 +59,13 @@ def sign_what_was_asked(product):
 @seeds("only a repeat of the same vote receives the last signature")
 def match_a_repeat_by_hrs_only(product):
     """Any request at the last signed HRS receives that HRS's signature."""
-    known = last_signature.Signatures.same_vote
+    known = last_signature.Signatures.signed_variant
 
     def by_place(signatures, hrs, sign_bytes):
         last = signatures.last
         return (last.sign_bytes or b"") if last is not None and last.hrs == hrs else known(signatures, hrs, sign_bytes)
 
-    product.setattr(last_signature.Signatures, "same_vote", by_place)
+    product.setattr(last_signature.Signatures, "signed_variant", by_place)
 
 
 @seeds("a proposal is repeated only if its bytes, including the timestamp, are identical")

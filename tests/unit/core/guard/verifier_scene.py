@@ -106,7 +106,7 @@ class Scene(OfflineHost):
     @property
     def silent(self):
         case = self.filters.case(self.record, self.filters.ruling.hrs)
-        return sorted(case.silent) if self.filters.height_of(Action.WAIT) else []
+        return sorted(case.silent_sentries) if self.filters.height_of(Action.WAIT) else []
 
     def peer(self, name, at, holds=None, *, is_sure=True, **more):
         initial = encode_verification(is_sure=is_sure)

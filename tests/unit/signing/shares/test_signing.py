@@ -60,11 +60,11 @@ def test_every_threshold_subset_of_holders_can_sign(count, threshold):
     holders = Holders(count, threshold)
     for members in itertools.combinations(holders.epochs, threshold):
         collection = holders.collect(MESSAGE)
-        assert collection.ask(members[1:]) is None
-        attempt = collection.ask(members)
+        assert collection.start_attempt(members[1:]) is None
+        attempt = collection.start_attempt(members)
         for member in members:
             assert not collection.signatures
-            assert collection.take(attempt, member, holders.shares(attempt, member)) == ()
+            assert collection.add_shares(attempt, member, holders.shares(attempt, member)) == ()
         (signature,) = collection.signatures
         VerifyKey(holders.epoch.group_key).verify(MESSAGE, signature)
 
@@ -81,13 +81,13 @@ def test_invalid_share_is_blamed_on_its_replica_and_others_sign():
     holders = Holders(3, 2)
     strange = Holders(3, 2)
     collection = holders.collect(MESSAGE)
-    attempt = collection.ask("abc")
-    collection.take(attempt, "a", holders.shares(attempt, "a"))
-    assert collection.take(attempt, "b", holders.shares(attempt, "b", strange.epochs)) == ("b",)
-    other = collection.ask("abc")
+    attempt = collection.start_attempt("abc")
+    collection.add_shares(attempt, "a", holders.shares(attempt, "a"))
+    assert collection.add_shares(attempt, "b", holders.shares(attempt, "b", strange.epochs)) == ("b",)
+    other = collection.start_attempt("abc")
     assert other.members == ("a", "c")
     for member in other.members:
-        collection.take(other, member, holders.shares(other, member))
+        collection.add_shares(other, member, holders.shares(other, member))
     assert collection.signatures
 
 
@@ -109,36 +109,36 @@ def test_commitment_not_of_prime_order_is_blamed_on_its_replica(hiding):
     holders.stock.forget("b")
     holders.stock.add("b", [Commitment(hiding, ED25519.base(ED25519.scalar(5)))])
     collection = holders.collect(MESSAGE)
-    attempt = collection.ask("abc")
+    attempt = collection.start_attempt("abc")
     assert holders.shares(attempt, "a") == ()
-    assert collection.take(attempt, "a", ()) == ("b",)
-    assert {*collection.ask("abc").members} == {"a", "c"}
+    assert collection.add_shares(attempt, "a", ()) == ("b",)
+    assert {*collection.start_attempt("abc").members} == {"a", "c"}
 
 
 def test_unresponsive_replica_is_replaced_by_another():
     holders = Holders(3, 2)
     collection = holders.collect(MESSAGE)
-    first = collection.ask("abc")
-    collection.take(first, "a", holders.shares(first, "a"))
-    second = collection.ask("abc")
+    first = collection.start_attempt("abc")
+    collection.add_shares(first, "a", holders.shares(first, "a"))
+    second = collection.start_attempt("abc")
     assert (first.members, second.members) == (("a", "b"), ("a", "c"))
-    assert collection.ask("abc") is None
+    assert collection.start_attempt("abc") is None
     # A late share still completes the attempt that it belongs to.
-    collection.take(first, "b", holders.shares(first, "b"))
+    collection.add_shares(first, "b", holders.shares(first, "b"))
     assert collection.signatures
 
 
 class TestNonces:
     def test_repeated_request_gets_the_same_shares(self):
         holders = Holders(3, 2)
-        attempt = holders.collect(MESSAGE, OTHER).ask("ab")
+        attempt = holders.collect(MESSAGE, OTHER).start_attempt("ab")
         first = holders.shares(attempt, "b")
         assert len(first) == 2
         assert holders.shares(attempt, "b") == first
 
     def test_nonce_pair_is_bound_to_one_message_and_signer_list(self):
         holders = Holders(3, 2)
-        attempt = holders.collect(MESSAGE).ask("ab")
+        attempt = holders.collect(MESSAGE).start_attempt("ab")
         assert holders.shares(attempt, "b")
         (signatories,) = attempt.signatories
         other_list = (Signatory(1, holders.stock.take("a")), signatories[1])
@@ -150,13 +150,13 @@ class TestNonces:
 
     def test_nonce_pair_cannot_sign_two_messages_in_one_request(self):
         holders = Holders(3, 2)
-        (signatories,) = holders.collect(MESSAGE).ask("ab").signatories
+        (signatories,) = holders.collect(MESSAGE).start_attempt("ab").signatories
         both = [Signing(holders.epoch.group_key, message, signatories) for message in (MESSAGE, OTHER)]
         assert holders.cosigners["b"].shares("a", holders.epochs["b"], both) == ()
 
     def test_nonces_are_bound_to_one_leader_and_session(self):
         holders = Holders(3, 2)
-        attempt = holders.collect(MESSAGE).ask("ab")
+        attempt = holders.collect(MESSAGE).start_attempt("ab")
         cosigner = holders.cosigners["b"]
         epoch = holders.epochs["b"]
         cosigner.deal("c", epoch)
@@ -178,7 +178,7 @@ class TestNonces:
         cosigner = holders.cosigners["b"]
         epoch = holders.epochs["b"]
         assert cosigner.deal("a", epoch) == ()
-        holders.shares(holders.collect(MESSAGE, OTHER).ask("ab"), "b")
+        holders.shares(holders.collect(MESSAGE, OTHER).start_attempt("ab"), "b")
         assert len(cosigner.deal("a", epoch)) == 2
         assert len(cosigner.deal("c", epoch)) == DEALT
 
