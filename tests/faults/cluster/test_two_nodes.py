@@ -87,6 +87,9 @@ class Site:
             await accepted_by(node, relay)
             await signed(node, prevote(HEIGHT))
             await eventually(lambda relay=relay: relay.ready() and len(relay.connected()) == 3, relay.logs, READY)
+        # On a busy host a replica may have reconnected meanwhile, after which only a new vote makes a node count.
+        for node in self.nodes:
+            await signed(node, prevote(HEIGHT))
 
     def list_nodes(self, *numbers):
         for member, home in self.cluster.homes.items():
