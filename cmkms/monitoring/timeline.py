@@ -109,6 +109,13 @@ class CompletedRequest(NamedTuple):
         return self.when + self.round_trip / 2
 
 
+def first_responses(requests: Iterable[CompletedRequest]) -> list[CompletedRequest]:
+    """Return the earliest response for each vote, newest vote first. Behind a relay, several replicas answer it."""
+    newest_first = sorted(requests, key=attrgetter("received_at"), reverse=True)
+    by_vote = {request.event.hrs: request for request in newest_first}  # An earlier response overwrites a later one.
+    return [*by_vote.values()]
+
+
 class Timeline(NamedTuple):
     """The seconds that each stage took, longest first, and the details of the stages that have any."""
 
@@ -156,12 +163,8 @@ class Evidence(NamedTuple):
 
     def without_quick_heights(self, limit: float) -> Evidence:
         """Keep only the stalls, and the heights at which the signer cost the node `limit` seconds or more in all."""
-        # Behind a relay several replicas answer the same request, and the node waits only for the first.
-        first_responses = {
-            request.event.hrs: request for request in sorted(self.requests, key=attrgetter("received_at"), reverse=True)
-        }
         cost = defaultdict[int, float](float)
-        for request in first_responses.values():
+        for request in first_responses(self.requests):
             cost[request.event.height] += request.received_at - request.began_at
         slow = [
             request

@@ -11,7 +11,7 @@ from cmkms.common.reports import SignEvent, Stage
 from cmkms.monitoring.miss_causes import CAUSES
 from cmkms.monitoring.missed_blocks import RECENT_BLOCKS, STREAK, MissedBlocks, Missing
 from cmkms.monitoring.on_chain import Block, OnChain, Presence
-from cmkms.monitoring.timeline import CompletedRequest, Evidence
+from cmkms.monitoring.timeline import CompletedRequest, Evidence, first_responses
 
 _TYPICAL_VOTES: Final = 7
 """The number of recent votes whose median is shown, so that an election does not look like a slow signer."""
@@ -27,10 +27,7 @@ _SHARED_STREAK: Final = 7
 def typical_timeline(evidence: Evidence) -> Mapping[Stage, float]:
     """Return the stages of the median recent vote, or none if there are too few votes."""
     signed = [request for request in evidence.requests if request.event.is_signed]
-    newest_first = sorted(signed, key=lambda vote: -vote.received_at)
-    # Behind a relay several replicas answer, and the node gets the first response, which here overwrites the others.
-    first_responses = {vote.event.hrs: vote for vote in newest_first}
-    recent = [*first_responses.values()][:_TYPICAL_VOTES]
+    recent = first_responses(signed)[:_TYPICAL_VOTES]
     if len(recent) < _TYPICAL_VOTES // 2:
         return {}
     recent.sort(key=lambda vote: vote.received_at - vote.asked_at)
