@@ -28,11 +28,11 @@ _LINK_SECONDS: Final = 1.0
 
 
 def validator_report(in_use: OpenKey, keys: Sequence[OpenKey], retirement: Retirement) -> OnChain | None:
-    """Return the validator's on-chain status, or None if no node has been polled yet."""
+    """Return the validator's on-chain status across all of its keys, or None if no node has been polled yet."""
     if (report := in_use.on_chain.monitored_report) is None:
         return None
-    others = _other_keys(in_use, keys, retirement)
-    return combine([report, *filter(None, (key.on_chain.monitored_report for key in others))])
+    other_reports = (key.on_chain.monitored_report for key in _other_keys(in_use, keys, retirement))
+    return combine([report, *filter(None, other_reports)])
 
 
 def _other_keys(in_use: OpenKey, keys: Sequence[OpenKey], retirement: Retirement) -> list[OpenKey]:
@@ -58,17 +58,17 @@ class ChainWatch:
         self._link_watch = LinkWatch(chain_id, recent)
         self._polls: object = None
         """The endpoints' reports at the last tick, which serve only to detect a change."""
-        self._signed: int | None = None
+        self._signed_height: int | None = None
         """The last signed height at the last tick, or None before the first tick."""
-        self._signed_at_start = 0
-        self._followed: str | None = None
+        self._signed_height_at_start = 0
+        self._followed_endpoint: str | None = None
         """The endpoint whose blocks were last recorded."""
         self._has_blocks = False
         self._measured_at = -math.inf
         self._was_unserved = False
-        self._is_waiting = False
+        self._is_node_idle = False
         """Whether a node accepts connections, but serves no replica."""
-        self._is_ignored = False
+        self._is_node_long_idle = False
         """Whether it has done so for a while, with every replica online."""
 
     def tick(
@@ -76,25 +76,21 @@ class ChainWatch:
     ) -> None:
         """Do whatever is due at the monotonic time `now`. The replica is watching `chains` chains in all."""
         report = validator_report(in_use, keys, self._retirement) if in_use.config.rpc else None
-        signed = max((key.signatures.last.hrs.height for key in keys if key.signatures.last), default=0)
-        if self._signed is None:
-            self._signed_at_start = signed
-        elif signed != self._signed:
-            self._blocks.advanced_at = now
-        # Nothing changes on most ticks, and there may be a hundred chains.
+        # Nothing changes on most ticks, and there may be a hundred chains, so skip what work we can.
+        has_signed = self._update_signed_height(now, keys)
         polls = None if report is None else (report, in_use.rpc.reports)
-        if polls is not None and polls != self._polls:
-            self._note_blocks([in_use, *_other_keys(in_use, keys, self._retirement)], chains)
-        has_changed = polls != self._polls or signed != self._signed
+        have_polls_changed = polls != self._polls
         self._polls = polls
-        self._signed = signed
+        if polls is not None and have_polls_changed:
+            self._note_blocks([in_use, *_other_keys(in_use, keys, self._retirement)], chains)
+        has_changed = has_signed or have_polls_changed
 
         self._note_stages(keys)
         if now >= self._measured_at + _LINK_SECONDS:
             self._measure_links(in_use, links)
             self._note_unserved(now, in_use)
         pulses = [pulse for link in links if link.connection and (pulse := link.connection.pulse)]
-        self._link_watch.tick(pulses, is_waiting=self._is_waiting, is_ignored=self._is_ignored)
+        self._link_watch.tick(pulses, is_waiting=self._is_node_idle, is_ignored=self._is_node_long_idle)
 
         has_recent_request = self._recent.requests.quiet_seconds(self._chain_id) < 2 * _LINK_SECONDS
         if has_changed or has_recent_request or not self._blocks.is_settled:
@@ -102,6 +98,17 @@ class ChainWatch:
         may_poll = has_changed or self._is_urgent(now) or now >= self._schedule.quiet_until
         if report is not None and may_poll:
             self._poll_if_due(now, in_use, keys, report, chains)
+
+    def _update_signed_height(self, now: float, keys: Sequence[OpenKey]) -> bool:
+        """Record the last height that any of the keys has signed, and return True if it has changed."""
+        height = max((key.signatures.last.hrs.height for key in keys if key.signatures.last), default=0)
+        previous = self._signed_height
+        self._signed_height = height
+        if previous is None:
+            self._signed_height_at_start = height
+        elif height != previous:
+            self._blocks.advanced_at = now
+        return height != previous
 
     def _is_urgent(self, now: float) -> bool:
         """Return True if a fresh miss may be the start of a streak, which should be reported quickly."""
@@ -117,7 +124,7 @@ class ChainWatch:
             in_use.address,
             is_active=in_use.is_active,
             is_served=in_use.is_served,
-            height=self._signed or 0,
+            height=self._signed_height or 0,
             missed=missed,
             is_urgent=self._is_urgent(now),
             read_by_peer=in_use.on_chain.read_by_peer,
@@ -127,32 +134,33 @@ class ChainWatch:
             in_use.rpc.poll(poll, activity.height)
         if Poll.STATISTICS in poll and len(keys) > 1:  # A rotation compares the keys' latest blocks.
             for key in keys:
-                key.rpc.ask(0)
+                key.rpc.ask(0)  # Height 0 asks for the latest blocks.
 
     def _note_stages(self, keys: Sequence[OpenKey]) -> None:
+        """Record the stages that the signers have timed, and what any held vote is waiting for."""
         recent = self._recent
         for key in keys:
             while key.signer.spans:
                 stage, start, end = key.signer.spans.popleft()
-                recent.record_span(self._chain_id, Stall(stage), end - start, key.guards.others.clock() - end)
+                age = key.guards.others.clock() - end
+                recent.record_span(self._chain_id, Stall(stage), end - start, age)
             if (held := key.signer.longest_held(STALL_SECONDS)) is not None:
                 pending, seconds = held
-                # The diagnosis is about the present, and the vote may have waited for something else before.
-                recent.record_span(
-                    self._chain_id, why_held(key, pending, recent.writes.failed_disks), min(seconds, _LINK_SECONDS)
-                )
+                stall = why_held(key, pending, recent.writes.failed_disks)
+                # Record only the last moments, because the vote may have waited for something else before.
+                recent.record_span(self._chain_id, stall, min(seconds, _LINK_SECONDS))
 
     def _measure_links(self, in_use: OpenKey, links: Sequence[NodeLink]) -> None:
+        """Record the round trip to each node, and a stall if a link has just become slow."""
         recent = self._recent
         chain_id = self._chain_id
         for report in filter(None, (link.measure(chain_id) for link in links)):
             before = recent.nodes.links[chain_id].get((in_use.guards.others.me, report.address))
             if before is not None and before.round_trip < STALL_SECONDS <= report.round_trip:
-                # The link was already slow during the requests that it took to measure that.
+                # The measurement rises only after several slow round trips, so the stall began that much earlier.
+                slow_seconds = (PAUSES + 1) * report.round_trip + _LINK_SECONDS
                 detail = f"a round trip to {report.address} takes {short_duration(report.round_trip)}"
-                recent.record_span(
-                    chain_id, Stall(Stage.NODE_LINK, detail), (PAUSES + 1) * report.round_trip + _LINK_SECONDS
-                )
+                recent.record_span(chain_id, Stall(Stage.NODE_LINK, detail), slow_seconds)
             recent.record_link(report)
 
     def _note_unserved(self, now: float, in_use: OpenKey) -> None:
@@ -161,13 +169,13 @@ class ChainWatch:
         chain_id = self._chain_id
         has_seen_activity = bool(self._blocks.shown) or recent.requests.quiet_seconds(chain_id) < math.inf
         stall = None
-        self._is_waiting = False
-        self._is_ignored = False
+        self._is_node_idle = False
+        self._is_node_long_idle = False
         if has_seen_activity and not in_use.is_served:
             stall = why_unserved(in_use, recent.writes.failed_disks, recent.nodes.links[chain_id].values())
-            self._is_waiting = stall is None
-        if self._is_waiting and not any(member.is_offline for member in in_use.availability.participants):
-            self._is_ignored = node_served_elsewhere(in_use.nodes) is not None
+            self._is_node_idle = stall is None  # It accepts connections, but sends nothing.
+        if self._is_node_idle and not any(member.is_offline for member in in_use.availability.participants):
+            self._is_node_long_idle = node_served_elsewhere(in_use.nodes) is not None
         if stall is not None:
             # A new outage began at some point since the last check, so assume the middle.
             seconds = now - self._measured_at if self._was_unserved else _LINK_SECONDS / 2
@@ -177,29 +185,31 @@ class ChainWatch:
 
     def _note_blocks(self, keys: Sequence[OpenKey], chains: int) -> None:
         """Record the blocks of each key's highest endpoint, unless another endpoint contradicts it."""
-        node_height = max(self._recent.nodes.heights[self._chain_id].values(), default=self._signed_at_start)
-        followed = []
+        node_height = max(self._recent.nodes.heights[self._chain_id].values(), default=self._signed_height_at_start)
+        blocks_by_key = []
         for key in keys:
             shown = key.rpc.blocks
             contradicted = find_contradicted(shown, node_height)
             key.on_chain.disregard(contradicted)
-            if self._followed in contradicted:
-                self._followed = None
+            if self._followed_endpoint in contradicted:
+                self._followed_endpoint = None
                 self._blocks.forget_blocks()
-            if tips := {name: max(blocks) for name, blocks in shown.items() if blocks and name not in contradicted}:
-                self._followed = max(tips, key=tips.__getitem__)
-                followed.append(shown[self._followed])
-        blocks = combine_blocks(followed)
+            tips = {name: max(blocks) for name, blocks in shown.items() if blocks and name not in contradicted}
+            if tips:
+                self._followed_endpoint = max(tips, key=tips.__getitem__)
+                blocks_by_key.append(shown[self._followed_endpoint])
+        blocks = combine_blocks(blocks_by_key)
         if blocks and not self._has_blocks:
-            # The key may have signed above the chain's height, and will then miss the blocks in between.
-            self._blocks.start_after(min(self._signed_at_start - 1, max(blocks)))
+            # Skip the heights that the previous process has accounted for. Stop at the chain's tip, though: if the key
+            # has signed above it, the blocks in between will be missed.
+            self._blocks.start_after(min(self._signed_height_at_start - 1, max(blocks)))
             self._has_blocks = True
         self._blocks.observe(blocks, self._recent.clock(), Pace(self._blocks.block_seconds, chains).max_age)
 
     def _note_misses(self, report: OnChain | None) -> None:
         blocks = self._blocks
         if report is not None and not report.trouble and report.is_outside:
-            blocks.skip_unseen()
+            blocks.skip_unseen()  # Outside the validator set, a height without a request is not a miss.
         blocks.infer(self._recent.clock(), is_blind=report is None or bool(report.trouble))
         if not blocks.is_settled:
             for miss in blocks.settle(self._recent.evidence(self._chain_id)):

@@ -7,7 +7,6 @@ depends on codes, numbers and states, and never on the wording of a message.
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
-from itertools import repeat
 from typing import Final, NamedTuple
 
 from cmkms.monitoring.chain_health import Code, ReplicaHealth
@@ -65,10 +64,11 @@ def gather_facts(status: NodeStatus) -> Iterator[Facts]:
 
 
 def _host_problems(status: NodeStatus) -> Iterator[Concern]:
-    problems = status.problems or repeat(ProblemStatus(Verbatim.code))  # Earlier releases report only the texts.
+    # `problems` has the details for each text in `troubles`. Earlier releases report only the texts.
+    problems = status.problems or [ProblemStatus(Verbatim.code)] * len(status.troubles)
     for text, problem in zip(status.troubles, problems, strict=False):
         yield Concern(problem.code, (problem.diagnosis or text,), problem.instruction)
-    if status.advice:
+    if status.advice:  # This field is used only for replicas that are too far apart.
         yield Concern(ReplicasTooFar.code, (status.advice,))
 
 
@@ -93,6 +93,7 @@ class Facts:
         """The code of what blocks the votes, or None if nothing does or `miss_cause` says more."""
 
     def _obstacle_code(self) -> str | None:
+        """Return the code of what blocks the votes, unless the cause of the missed blocks is more useful."""
         if not self.is_blocked:
             return None
         chain = self.chain
@@ -102,7 +103,8 @@ class Facts:
         if chain.code in _VAGUE or chain.code == Code.NODE_HANGS:
             return None
         has_own_remedy = bool(chain.instruction) or chain.code == Code.TOO_FEW
-        return code if has_own_remedy or CAUSES[self.miss_cause].is_general else None
+        is_miss_cause_vague = CAUSES[self.miss_cause].is_general
+        return code if has_own_remedy or is_miss_cause_vague else None
 
     # ----------------------------------------------------------------------------------------------------- this replica
 
@@ -159,7 +161,7 @@ class Facts:
 
     @property
     def lacking_unexplained(self) -> list[ReplicaHealth]:
-        """The same, without this replica if a relay's rejection already explains why it reaches no node."""
+        """`lacking`, without this replica if a relay's rejection already explains why it reaches no node."""
         if RelayRejects.code not in self.chain.warnings:
             return self.lacking
         return [member for member in self.lacking if member.trouble or member.replica != self.status.id]
@@ -175,6 +177,7 @@ class Facts:
 
     @property
     def are_offline_peers_signing(self) -> bool:
+        """Whether blocks have precommits that this replica never saw, so its unreachable peers must have signed."""
         if not self.is_quorum_offline or self.inclusion.state != "included":
             return False
         last_seen = max(self.chain.signed_height, self.chain.guard.height)
@@ -264,13 +267,14 @@ class Facts:
 
     @property
     def do_sentries_show_blocks(self) -> bool:
+        """Whether all endpoints work, and show the chain advancing with or without our votes."""
         if not self.chain.rpc or self.chain.failing_endpoints:
             return False
         return self.chain.missing is not None or not self.chain.is_unconfirmed
 
     @property
     def is_sentry_at_fault(self) -> bool:
-        """Whether an endpoint has a problem of its own. One that shows a halted chain only looks out of date."""
+        """Whether an endpoint has a problem of its own, rather than merely looking stale because the chain is."""
         are_all_up = bool(self.chain.rpc) and all(endpoint.is_up for endpoint in self.chain.rpc)
         is_explained_by_chain = are_all_up and bool(self.inclusion.code)
         return bool(self.chain.failing_endpoints) and not is_explained_by_chain

@@ -37,8 +37,8 @@ class HistoryWriter:
         self._recent = ports.recent
         self._log = ports.environment.log
         self._is_loaded = False
-        self._recorded: object = None
-        self._steady_until = 0.0
+        self._sampled_state: object = None
+        self._next_sample_at = 0.0
         self.problems: tuple[Problem, ...] = ()
         """The problem with the disk, if there is one."""
 
@@ -52,10 +52,10 @@ class HistoryWriter:
             history.note("note", f"{self._replica.others.me} started (cmkms {__version__})")
         while True:
             self.sample(time.monotonic())
-            full, error = await asyncio.to_thread(self._write)
+            disk_full, error = await asyncio.to_thread(self._write)
             if error is not None and reported.should_log(str(error), time.monotonic()):
                 self._log.warning("cannot write the history to disk", reason=str(error))
-            problem: Problem | None = full
+            problem: Problem | None = disk_full
             if problem is None and error is not None:
                 problem = DiskUnwritable(history.path.parent, str(error.strerror))
             self.problems = (problem,) if problem else ()
@@ -76,21 +76,25 @@ class HistoryWriter:
         """Pass the status to the history. Building it is expensive, so skip that while nothing is changing."""
         history = self._history
         replica = self._replica
-        for other in replica.others:
-            if other.node_info is not None:
-                history.maintain(other.node_info.maintenance)
-        if history.maintained_until:
-            for blocks in self._recent.blocks.values():
-                blocks.note_maintenance()
+        self._follow_maintenance()
         chains = [(key.on_chain.penalties, key.is_served) for key in replica.keys.values()]
-        changes = replica.change_count, chains
-        if changes != self._recorded or not history.is_written or now >= self._steady_until:
+        state = replica.change_count, chains  # A cheap summary, which serves only to detect a change.
+        if state != self._sampled_state or not history.is_written or now >= self._next_sample_at:
             status = self._status()
-            self._recorded = changes
+            self._sampled_state = state
             history.record_changes(status, self._recent.writes.sync_seconds)
-            self._steady_until = now + STEADY_HISTORY_SECONDS * replica.slowdown if history.is_steady else now
+            self._next_sample_at = now + STEADY_HISTORY_SECONDS * replica.slowdown if history.is_steady else now
         elif not all(is_served for _, is_served in chains):
             history.check_disks(self._recent.writes.sync_seconds)
+
+    def _follow_maintenance(self) -> None:
+        """Adopt the peers' maintenance windows, and mark the heights that fall within the current one."""
+        for other in self._replica.others:
+            if other.node_info is not None:
+                self._history.maintain(other.node_info.maintenance)
+        if self._history.maintained_until:
+            for blocks in self._recent.blocks.values():
+                blocks.note_maintenance()
 
     def finish(self) -> None:
         self._history.note("note", f"{self._replica.others.me} stopped")

@@ -23,14 +23,16 @@ def restart_obstacles(status: NodeStatus) -> list[str]:
 
 
 def _absent(status: NodeStatus) -> Iterator[str]:
-    """Describe the replicas that are not back. Even a cluster that could spare two restarts one at a time."""
+    """Describe the replicas that are not back yet. Replicas restart one at a time, even if two could be spared."""
     for replica in status.replicas:
         if not replica.connected:
             yield f"{replica.id}: {replica.absence}"
             continue
         states = {guard.chain_id: guard.state for guard in replica.guards}
-        states |= {chain_id: "unknown" for chain_id in status.chain_ids if chain_id not in states}
-        for state, chains in group_by_text((state, chain_id) for chain_id, state in states.items()).items():
+        for chain_id in status.chain_ids:
+            states.setdefault(chain_id, "unknown")
+        chains_by_state = group_by_text((state, chain_id) for chain_id, state in states.items())
+        for state, chains in chains_by_state.items():
             if state != "armed":
                 yield f"{replica.id}: guard for {name_some(chains)}: {describe_guard(state)}"
     for tasks in status.guard_tasks().values():
@@ -40,7 +42,7 @@ def _absent(status: NodeStatus) -> Iterator[str]:
 def _risks(status: NodeStatus, chain: ChainStatus) -> tuple[str, ...]:
     if chain.restart_risks is not None:
         return chain.restart_risks
-    # During an upgrade, the new command asks a replica of an earlier release.
+    # A replica of an earlier release reports no risks, so derive them from its other fields.
     if chain.spare == 0 and len(chain.participants) > chain.needed:
         return ("restarting a replica could stop signing; `cmkms status` shows why",)
     return (str(AwaitsFirstBlock(status.id)),) if chain.awaits_block else ()

@@ -45,11 +45,13 @@ def why_unserved(key: OpenKey, failed_disks: Container[str], links: Collection[L
         return Stall(Stage.PROCESSING, "this cluster was not the key's signer, so the node may have used another")
     view = key.situation
     nodes = key.nodes
-    if sum(member.is_offline for member in view.participants) >= view.needed:
+    is_quorum_offline = sum(member.is_offline for member in view.participants) >= view.needed
+    if is_quorum_offline:
         return _stall_of_cluster(view, failed_disks)  # The node may be connected to one of the others.
-    if complaint := max((link.complaint for link in links), default=""):
+    if complaint := max((link.complaint for link in links), default=""):  # The node asked for another chain.
         return Stall(Stage.CHAIN_ID, complaint)
-    if not any(node.state == "waits" for seen in nodes.values() for node in seen):
+    is_node_listening = any(node.state == "waits" for seen in nodes.values() for node in seen)
+    if not is_node_listening:
         return Stall(Stage.CONNECTION, f"no replica could reach {_addresses(nodes)}")
     lost = ", ".join(
         member.replica for member in view.participants if member.just_disconnected or isinstance(member.guard, Silent)
@@ -75,12 +77,13 @@ def _held_by_guards(key: OpenKey) -> Stall | None:
 
 
 def _stall_of_cluster(view: ClusterView, failed_disks: Container[str]) -> Stall | None:
-    online = [member for member in view.participants if not member.is_offline]
-    if not view.shared and all(member.key for member in online):
-        return Stall(Stage.KEY_STORE, text_of(next((member.key for member in online), None)))
+    """Return the stall for whatever keeps the cluster from signing, or None if it can sign."""
+    key_problems = [member.key for member in view.participants if not member.is_offline]
+    if not view.shared and all(key_problems):
+        return Stall(Stage.KEY_STORE, text_of(next(iter(key_problems), None)))
     if (obstacle := why_unable(view)) is None:
         return None
-    if view.key:
+    if view.key:  # The leader's key has a problem.
         return Stall(Stage.KEY_STORE, obstacle.diagnosis)
     if isinstance(view.precondition, QuorumAwaitsBlock):
         return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")

@@ -29,7 +29,7 @@ class SteadyPeriods:
 
     def observe(self, status: NodeStatus) -> NodeStatus:
         """Begin or end each chain's period, and return the status with `steady_since` filled in."""
-        # The main problem only chooses among the headlines that can sign, or among those that cannot.
+        # Whether the headline is "can sign" does not depend on the main problem, so there is no need to find that.
         steady = [
             facts for facts in gather_facts(status) if headline_row(facts, NO_PROBLEM).outcome is Outcome.CAN_SIGN
         ]

@@ -64,8 +64,10 @@ class Verdict(Struct, frozen=True):
 
     @property
     def explanation(self) -> str:
-        """That line, followed by the advice unless it is generic."""
-        return self.why if self.advice == remedy_for(Verbatim.code) else f"{self.why}. {self.advice[:-1]}"
+        """`why`, followed by the advice unless that is generic."""
+        if self.advice == remedy_for(Verbatim.code):
+            return self.why
+        return f"{self.why}. {self.advice.removesuffix('.')}"
 
 
 def verdicts(status: NodeStatus) -> list[tuple[ChainStatus, Verdict]]:
@@ -75,6 +77,7 @@ def verdicts(status: NodeStatus) -> list[tuple[ChainStatus, Verdict]]:
 
 
 def _listing_order(chain: ChainStatus, verdict: Verdict) -> tuple[int, ...]:
+    """Sort by outcome and tone, then put chains with a problem first, and then those with less fault tolerance."""
     # A tombstoned validator's other signer is still a danger to the other chains.
     outcome = Outcome.DANGER if chain.is_danger else verdict.outcome
     return [*Outcome].index(outcome), _TONES.index(verdict.tone), not verdict.reasons, chain.spare or 0
@@ -150,41 +153,46 @@ def summary(status: NodeStatus) -> Verdict:
 
 
 def _with_joint_headline(worst: Verdict, ranked: Sequence[tuple[ChainStatus, Verdict]]) -> Verdict:
-    able = [chain for chain, verdict in ranked if verdict.outcome is Outcome.CAN_SIGN]
+    """Give the worst chain's verdict a headline for all chains, such as "CAN SIGN for 23 of 24 chains".
+
+    While any chain can sign, the headline says so, unless another one has an `_OVERRIDING` outcome.
+    """
+    signing = [chain for chain, verdict in ranked if verdict.outcome is Outcome.CAN_SIGN]
     leading = worst
-    if able:
+    if signing:
         leading = next(verdict for _, verdict in ranked if verdict.outcome in {*_OVERRIDING, Outcome.CAN_SIGN})
     match leading.outcome:
         case Outcome.CAN_SIGN:
-            extent = _weakest_prospects(able)
+            extent = _weakest_prospects(signing)
         case Outcome.MISSING_BLOCKS:
             extent = ""  # Each chain's line has its own count.
         case _:
             extent = leading.extent
-    alike = [verdict for _, verdict in ranked if verdict.outcome is leading.outcome]
+    with_same_outcome = [verdict for _, verdict in ranked if verdict.outcome is leading.outcome]
     preposition = "on" if leading.outcome in _OVERRIDING else "for"
     return replace(
         worst,
         outcome=leading.outcome,
         extent=extent,
-        count=f"{preposition} {len(alike)} of {len(ranked)} chains",
+        count=f"{preposition} {len(with_same_outcome)} of {len(ranked)} chains",
         tone=min((verdict.tone for _, verdict in ranked), key=_TONES.index),
-        since=max(verdict.since for verdict in alike) if leading is worst else "",
-        evidence=_evidence(able),
+        since=max(verdict.since for verdict in with_same_outcome) if leading is worst else "",
+        evidence=_evidence(signing),
     )
 
 
-def _weakest_prospects(able: Sequence[ChainStatus]) -> str:
+def _weakest_prospects(signing: Sequence[ChainStatus]) -> str:
     """Describe the lowest fault tolerance, and name the chains if only some of them have none left."""
-    weakest = min(able, key=lambda chain: chain.spare or 0)
+    weakest = min(signing, key=lambda chain: chain.spare or 0)
     prospects = replace(weakest, next=NEVER).prospects  # The starting height applies to that chain alone.
-    names = [chain.chain_id for chain in able if chain.spare == weakest.spare]
-    if weakest.spare or len(names) == len(able):
+    names = [chain.chain_id for chain in signing if chain.spare == weakest.spare]
+    if weakest.spare or len(names) == len(signing):
         return prospects
     return f"{prospects} for {name_some(names)}"
 
 
 def _with_all_problems(worst: Verdict, ranked: Sequence[tuple[ChainStatus, Verdict]]) -> Verdict:
+    """List every chain's problems in the summary, and name the chains to which its advice applies."""
     by_chain = {chain.chain_id: verdict for chain, verdict in ranked}
     main_problems = [(chain_id, verdict.why) for chain_id, verdict in by_chain.items() if verdict.why]
     shown = {reason for verdict in by_chain.values() for reason in verdict.reasons}

@@ -79,6 +79,7 @@ def absences(members: Sequence[ReplicaHealth]) -> list[str]:
 
 
 def _absence(member: ReplicaHealth) -> str:
+    """Return why a member is not taking part. A guard's problem is cut off before its advice."""
     text = member.diagnosis or member.trouble or member.node
     if not member.guard:
         return text  # Only a key store's own error says how to restore access.
@@ -129,8 +130,8 @@ def repair_first(facts: Facts, members: Sequence[ReplicaHealth]) -> str:
     first = members[0]
     remedy = _repair(first)
     # A problem's own remedy may change the whole cluster, so it must not run on several replicas at once.
-    alike = [first] if first.remedy else [member for member in members if _repair(member) == remedy]
-    where = remedy.replica or " and ".join(member.replica for member in alike)
+    targets = [first] if first.remedy else [member for member in members if _repair(member) == remedy]
+    where = remedy.replica or " and ".join(member.replica for member in targets)
     instruction = replace(remedy, replica=where).render(facts.status.id)
     if remedy == _START:
         instruction += ". If it is running already, check the network"

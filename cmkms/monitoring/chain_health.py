@@ -128,8 +128,8 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
     @property
     def prospects(self) -> str:
         """A phrase that gives the fault tolerance and, before the first signature, the starting height."""
-        is_unused = self.next.height > 0 and (self.next.round, self.next.step) == (0, Step.PROPOSE)
-        starts = f"starting at height {self.next.height}, " if is_unused else ""
+        is_start_of_height = (self.next.round, self.next.step) == (0, Step.PROPOSE)
+        starts = f"starting at height {self.next.height}, " if is_start_of_height and self.next.height > 0 else ""
         if self.spare is None:
             return f"{starts}as far as this replica can tell"
         if len(self.participants) == 1:

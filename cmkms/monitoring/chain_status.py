@@ -324,19 +324,23 @@ class ChainStatus(ChainHealth, frozen=True):
 
     @property
     def has_stalled(self) -> bool:
-        """Whether votes are overdue. Without `rpc`, that is known only once there has been one."""
+        """Whether votes are overdue."""
         if self.inclusion is None or not self.inclusion.is_overdue:
             return False
-        return self.is_unconfirmed or (self.inclusion.state == "unchecked" and bool(self.signed_at))
+        if self.inclusion.state == "unchecked":
+            # Without `rpc`, only an earlier signature shows that the chain has started.
+            return bool(self.signed_at)
+        return self.is_unconfirmed
 
     @property
     def node_advice(self) -> str | None:
         """How many of several nodes can fail. None if the validator has only one, or none is voting."""
-        listed = {link.address for link in self.connections}
-        # Without an ID, a peer's address may be another one for the same node.
-        nodes = [node for node in self.nodes if node.id or node.address in listed]
+        dialed_here = {link.address for link in self.connections}
+        # Leave out a node that has no ID and that only a peer dials. It may be one of ours under another address.
+        nodes = [node for node in self.nodes if node.id or node.address in dialed_here]
+        distinct_nodes = {node.id or node.address for node in nodes}
         voting = {node.id or node.address: node.address for node in nodes if node.is_voting}
-        if not voting or len({node.id or node.address for node in nodes}) == 1:
+        if not voting or len(distinct_nodes) == 1:
             return None
         first, *spares = voting.values()
         if not spares:
@@ -348,6 +352,7 @@ class ChainStatus(ChainHealth, frozen=True):
 
     @property
     def foreign_nodes(self) -> tuple[str, ...]:
+        """A line for each node that asks for another chain's votes."""
         found = {node.address: node.complaint for node in self.nodes if node.complaint}
         found |= {link.address: link.detail for link in self.connections if link.state == "refused"}
         return tuple(f"{address}: {complaint}" for address, complaint in found.items())

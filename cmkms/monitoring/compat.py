@@ -169,7 +169,9 @@ def event_fields(wording: str) -> dict[str, str]:
     if (released := RELEASED_EVENTS.get(wording)) is None:
         return {"event": wording}
     fields = {"event": released.event, "message": wording}
-    return fields | {"formerly": released.formerly} if released.formerly else fields
+    if released.formerly:
+        fields["formerly"] = released.formerly
+    return fields
 
 
 def search_terms(text: str) -> list[str]:
@@ -178,7 +180,11 @@ def search_terms(text: str) -> list[str]:
     That is the current wording of the event with exactly this name, then the text itself, and then the wording of
     each event whose released name contains the text or is part of it.
     """
-    names = [(name.lower(), wording) for wording, released in RELEASED_EVENTS.items() for name in released if name]
-    typed = text.lower()
-    exact = [wording for name, wording in names if name == typed]
-    return [*exact, text, *(wording for name, wording in names if typed in name or name in typed)]
+    query = text.lower()
+    exact_matches = []
+    partial_matches = []
+    for wording, released in RELEASED_EVENTS.items():
+        names = [name.lower() for name in (released.event, released.formerly) if name]
+        exact_matches += [wording for name in names if name == query]
+        partial_matches += [wording for name in names if query in name or name in query]
+    return [*exact_matches, text, *partial_matches]

@@ -89,23 +89,28 @@ class ClusterView(Struct, frozen=True):
 def fault_tolerance(
     participants: tuple[Participant, ...], needed: int, shared: bool, hears: tuple[tuple[str, frozenset[str]], ...]
 ) -> int:
-    """Return how many replicas can fail, in any combination, without stopping signing."""
-    for tolerance in range(len(participants)):
-        survivors = combinations(participants, len(participants) - tolerance - 1)  # One more replica has failed.
-        if not all(_signs(group, needed, shared, dict(hears)) for group in survivors):
-            return tolerance
+    """Return how many replicas can fail, in any combination, without stopping signing.
+
+    The arguments are the fields of a `ClusterView`, with `hears` as pairs so that the result can be cached.
+    """
+    for failures in range(1, len(participants) + 1):
+        survivor_groups = combinations(participants, len(participants) - failures)
+        if not all(_could_sign(group, needed, shared, dict(hears)) for group in survivor_groups):
+            return failures - 1
     return len(participants)
 
 
-def _signs(
+def _could_sign(
     participants: tuple[Participant, ...], needed: int, shared: bool, hears: Mapping[str, frozenset[str]]
 ) -> bool:
     """Return True if one of these replicas could lead, with access to a quorum, a key and a node."""
     all_ids = frozenset(member.replica for member in participants)
     for leader in participants:
-        if leader.is_offline or (leader.key and not shared):
+        if leader.is_offline:
             continue
-        reached = hears.get(leader.replica, all_ids)
+        if leader.key and not shared:
+            continue  # Its key has a problem, and a whole key signs only on the leader.
+        reached = hears.get(leader.replica, all_ids)  # Without a report, assume that it reaches everyone.
         reachable = [
             member
             for member in participants
@@ -124,10 +129,13 @@ def _count_available(members: Iterable[Participant], shared: bool) -> int:
 
 def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: int = ELSEWHERE_SECONDS) -> str | None:
     """Return the address of a node that has kept every replica waiting for at least `seconds`, if any."""
-    waited = [
+    if not nodes:
+        return None
+    awaited_by_replica = [
         {node.address for node in seen if node.state == "waits" and node.seconds >= seconds} for seen in nodes.values()
     ]
-    return min(set.intersection(*waited), default=None) if waited else None
+    awaited_by_all = set.intersection(*awaited_by_replica)
+    return min(awaited_by_all, default=None)
 
 
 def absences(participants: tuple[Participant, ...]) -> tuple[Problem, ...]:

@@ -100,6 +100,19 @@ class _MergedEntry(Struct):
     subjects: dict[str, str]
     suffix: str
 
+    def is_open_to(self, chain_id: str, now: float) -> bool:
+        """Return True if the entry is recent, and does not cover this chain yet."""
+        return now - self.when <= _MERGE_SECONDS and chain_id not in self.subjects
+
+
+class _RequestText(NamedTuple):
+    """The severity and the parts of an entry about a request, as `History._note_chain` takes them."""
+
+    kind: Kind
+    prefix: str
+    subject: str
+    suffix: str = ""
+
 
 class _Misses(NamedTuple):
     """A chain's latest entry about missed blocks. It covers `blocks` of those in `run`, as of `when`."""
@@ -110,9 +123,12 @@ class _Misses(NamedTuple):
     position: int
 
     def is_continued_by(self, miss: MissRun, now: float) -> bool:
+        """Return True if a new miss belongs in this entry."""
         if miss.cause is not self.run.cause or miss.first <= self.run.last:
             return False
-        return miss.first == self.run.last + 1 or now - self.when < _MISSES_MERGE_SECONDS
+        is_next_block = miss.first == self.run.last + 1
+        is_soon_after = now - self.when < _MISSES_MERGE_SECONDS
+        return is_next_block or is_soon_after
 
 
 class History:
@@ -123,26 +139,26 @@ class History:
         self.path: Final = path
         self._clock = clock
         self._previous_status: NodeStatus | None = None
-        self._requests = defaultdict[tuple[Topic, str], RepeatFilter](RepeatFilter)
+        self._repeat_filters = defaultdict[tuple[Topic, str], RepeatFilter](RepeatFilter)
         self._merged = defaultdict[Topic, dict[tuple[Kind, str, str], _MergedEntry]](dict)
         self._log = HistoryLog()
         self._misses: dict[str, _Misses] = {}
-        self._slow: set[str] = set()
+        self._slow_disks: set[str] = set()
         self._jails: dict[str, str] = {}
-        self._no_node: dict[str, int] = {}
+        self._checks_without_node: dict[str, int] = {}
         """The number of consecutive checks without a connected node, by chain."""
         self._failed_checks: dict[str, int] = {}
         """The number of consecutive checks at which the cluster could not sign, by chain."""
         self._last_regression: dict[tuple[Topic, str], float] = {}
         """When a lagging node was last refused, by topic and chain."""
-        self._unwritten: set[Topic] = set()
+        self._unwritten_topics: set[Topic] = set()
         self._writes = WriteBudget()
         self._announced = Maintenance()
 
     @property
     def is_written(self) -> bool:
         """Whether the file has all entries, apart from those whose topic must wait for its next write."""
-        return not self._writes.allows(tuple(self._unwritten), self._clock())
+        return not self._writes.allows(tuple(self._unwritten_topics), self._clock())
 
     @property
     def maintenance(self) -> Maintenance:
@@ -162,12 +178,12 @@ class History:
 
     def _add(self, entry: HistoryEntry) -> int:
         position = self._log.add(entry)
-        self._unwritten.add(entry.topic)
+        self._unwritten_topics.add(entry.topic)
         return position
 
     def _revise(self, position: int, entry: HistoryEntry) -> bool:
         is_kept = self._log.revise(position, entry)
-        self._unwritten.add(entry.topic)
+        self._unwritten_topics.add(entry.topic)
         return is_kept
 
     def _note_chain(
@@ -181,15 +197,18 @@ class History:
         now = self._clock()
         recent = self._merged[topic]
         general_suffix = mask_chain_id(chain_id, suffix)
+        # Two entries are about the same event if they differ only in the chain, heights and addresses.
         event = kind, prefix, mask_variable_parts(general_suffix)
+
         merged = recent.get(event)
-        if merged is not None and now - merged.when <= _MERGE_SECONDS and chain_id not in merged.subjects:
+        if merged is not None and merged.is_open_to(chain_id, now):
             merged.subjects[chain_id] = subject
             if merged.suffix != general_suffix:  # The chains differ in a height or an address.
                 merged.suffix = mask_variable_parts(general_suffix)
             text = f"{prefix}{name_some([*merged.subjects.values()])}{merged.suffix}"
             if self._revise(merged.position, replace(merged.entry, text=text[:_MAX_CHARS])):
                 return
+
         entry = HistoryEntry(rfc3339(now), kind, (prefix + subject + suffix)[:_MAX_CHARS], topic=topic)
         position = self._add(entry)
         recent.pop(event, None)  # Reinserting it keeps the oldest event first.
@@ -198,12 +217,13 @@ class History:
             del recent[next(iter(recent))]
 
     def _topic_of(self, member: str, if_local: Topic) -> Topic:
-        """Return the topic of an event that we know about only from the replica on which it happened."""
+        """Return the topic for an event on `member`: `if_local` if that is this replica, or else that peer's own."""
         is_local = self._previous_status is not None and member == self._previous_status.id
         return if_local if is_local else reports_of(member)
 
     def announce(self, seconds: int) -> None:
         """Announce a maintenance window that starts now, or end the current window if `seconds` is 0."""
+        # The newest announcement wins, so date this one after the current one, even if that came from a faster clock.
         announced_at = max(int(self._clock()), self.maintenance.said + 1)
         self.maintain(Maintenance(announced_at, announced_at + seconds), LOCAL)
 
@@ -211,11 +231,13 @@ class History:
         """Apply a maintenance announcement from any replica, if it is the newest one."""
         if window <= self.maintenance or self._is_future(window):
             return
-        if window.until > window.said + MAINTENANCE_SECONDS:
+        announced_at = window.said
+        seconds = window.until - announced_at
+        if seconds > MAINTENANCE_SECONDS:
             return
         self._announced = window
-        ends = f"until {to_minute(rfc3339(window.until))} UTC" if window.until > window.said else "ended"
-        self._add(HistoryEntry(rfc3339(window.said), "note", f"Maintenance {ends}", window.until, topic))
+        ends = f"until {to_minute(rfc3339(window.until))} UTC" if seconds > 0 else "ended"
+        self._add(HistoryEntry(rfc3339(announced_at), "note", f"Maintenance {ends}", window.until, topic))
 
     @property
     def maintained_until(self) -> str:
@@ -228,18 +250,18 @@ class History:
         if self._previous_status is None:
             return False
         chains = self._previous_status.chains
-        is_losing_node = any(0 < self._no_node[chain.chain_id] < _NO_NODE_CHECKS for chain in chains)
+        is_losing_node = any(0 < self._checks_without_node[chain.chain_id] < _NO_NODE_CHECKS for chain in chains)
         return not is_losing_node and all(chain.can_sign for chain in chains)
 
     def check_disks(self, disks: Mapping[str, float]) -> None:
         """Add an entry when a disk becomes slow or recovers. `disks` maps replicas to write latency in seconds."""
         for member, seconds in disks.items():
             topic = self._topic_of(member, LOCAL)
-            if seconds >= SLOW_SYNC_SECONDS and member not in self._slow:
-                self._slow.add(member)
+            if seconds >= SLOW_SYNC_SECONDS and member not in self._slow_disks:
+                self._slow_disks.add(member)
                 self.note("doubt", f"The disk on {member} is slow: writes take {short_duration(seconds)}", topic)
-            elif seconds < SLOW_SYNC_SECONDS / 2 and member in self._slow:
-                self._slow.remove(member)
+            elif seconds < SLOW_SYNC_SECONDS / 2 and member in self._slow_disks:
+                self._slow_disks.remove(member)
                 self.note("good", f"The disk on {member} has recovered: writes take {short_duration(seconds)}", topic)
 
     def record_changes(self, status: NodeStatus, disks: Mapping[str, float]) -> None:
@@ -255,7 +277,8 @@ class History:
                 # During an election, remember the last leader so that the next status is compared with it.
                 self._previous_status = replace(status, leader_id=before.leader_id, term=before.term)
         for chain in status.chains:
-            self._check_chain(chain, served=status.served(chain))
+            self._check_outage(chain)
+            self._check_node(chain, has_node=status.served(chain) > 0)
             self._check_jail(chain)
 
     def _check_jail(self, chain: ChainStatus) -> None:
@@ -271,8 +294,8 @@ class History:
         else:
             self._note_chain(LOCAL, name, "good", "Unjailed on ")
 
-    def _check_chain(self, chain: ChainStatus, *, served: int) -> None:
-        """Add an entry when a signing outage or the lack of a node persists for several checks, and when it ends."""
+    def _check_outage(self, chain: ChainStatus) -> None:
+        """Add an entry when a signing outage persists for several checks, and when it ends."""
         name = chain.chain_id
         checks_before = self._failed_checks.get(name, 0)
         was_recorded = checks_before >= _UNABLE_CHECKS
@@ -284,13 +307,20 @@ class History:
         elif was_recorded and not is_outage:
             self._note_chain(HEALTH, name, "good", "Signing resumed for ")
         self._failed_checks[name] = checks
+
+    def _check_node(self, chain: ChainStatus, *, has_node: bool) -> None:
+        """Add an entry when no node has been connected for several checks, and when one connects again."""
+        name = chain.chain_id
+        checks_before = self._checks_without_node.get(name, 0)
+        was_recorded = checks_before >= _NO_NODE_CHECKS
         # A partitioned replica cannot sign or see its peers' nodes, so do not report a missing node as well.
-        without_node = 0 if served or not chain.can_sign else self._no_node.get(name, 0) + 1
-        if without_node == _NO_NODE_CHECKS:
+        lacks_node = chain.can_sign and not has_node
+        checks = checks_before + 1 if lacks_node else 0
+        if checks == _NO_NODE_CHECKS:
             self._note_chain(HEALTH, name, "doubt", "No node is connected, so nothing is being signed for ")
-        elif served and self._no_node.get(name, 0) >= _NO_NODE_CHECKS:
+        elif was_recorded and has_node:
             self._note_chain(HEALTH, name, "good", "A node is connected for ")
-        self._no_node[name] = without_node
+        self._checks_without_node[name] = checks
 
     def _compare_chains(self, before: NodeStatus, after: NodeStatus) -> None:
         replicas = {replica.id: replica for replica in before.replicas}
@@ -303,18 +333,21 @@ class History:
                 self._compare_chain(chains[chain.chain_id], chain)
 
     def _compare_guards(self, before: PeerStatus, after: PeerStatus, configured: set[str]) -> None:
-        states = {guard.chain_id: guard.state for guard in before.guards if guard.chain_id in configured}
+        """Add an entry for each of a replica's guards that has changed its state, on the `configured` chains."""
+        old_states = {guard.chain_id: guard.state for guard in before.guards if guard.chain_id in configured}
         for guard in after.guards:
-            if guard.chain_id not in states or guard.state == states[guard.chain_id]:
+            if guard.chain_id not in old_states or guard.state == old_states[guard.chain_id]:
                 continue
             reason = f": {guard.reason}" if guard.reason else ""
             state = describe_guard(guard.state)
             kind = _KINDS.get(guard.state, "doubt")
             # A peer cannot disable the local guard, but its membership changes cause the other states.
-            topic = self._topic_of(after.id, LOCAL if guard.state == "fused" else MEMBERSHIP)
+            is_disabled = guard.state == "fused"
+            topic = self._topic_of(after.id, if_local=LOCAL if is_disabled else MEMBERSHIP)
             self._note_chain(topic, guard.chain_id, kind, f"Guard on {after.id} for ", f": {state}{reason}")
 
     def _compare_chain(self, before: ChainStatus, after: ChainStatus) -> None:
+        """Add an entry for each change in a chain's notice, warnings or members."""
         name = after.chain_id
         if before.jail or after.jail:
             pass  # `_check_jail` records these.
@@ -324,7 +357,8 @@ class History:
             self._note_chain(HEALTH, name, "good", "", f": resolved: {before.notice}")
         old = _warnings(before)
         new = _warnings(after)
-        for code in sorted(old.keys() ^ new.keys()):
+        changed_codes = old.keys() ^ new.keys()
+        for code in sorted(changed_codes):
             if code in new:
                 self._note_chain(HEALTH, name, "doubt", "", f": {new[code]}")
             else:
@@ -339,38 +373,19 @@ class History:
         if event.is_routine_refusal or (event.is_signed and request.waited < LATE_SECONDS):
             return
         chain_id = event.chain_id
-        subject = f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
-        topic = self._topic_of(request.at, REQUESTS)
-        kind: Kind = "bad"
-        if event.result == "refused" and event.reason == "sealed":
-            # The operator has blocked these heights.
-            kind = "note"
-            subject = chain_id
-            prefix = "Refused for "
-            suffix = f": {event.detail}"
-        elif event.result == "refused":
-            prefix = "Refused: "
-            suffix = f": {_REFUSALS.get(event.reason, event.detail or event.reason)}"
-            if event.reason == "regression":
-                # One of two nodes may lag permanently, which is harmless.
-                last = self._last_regression.get((topic, chain_id), -_LAG_REPEAT_SECONDS)
-                self._last_regression[topic, chain_id] = request.when
-                if request.when - last < _LAG_REPEAT_SECONDS:
-                    return
-                kind = "doubt"
-        elif event.result == "gone":
-            prefix = "No signature: "
-            suffix = f": {event.detail or 'the node hung up'}"
-            subject += f" within {event.seconds:.1f} s"
-        else:
-            kind = "doubt"
-            prefix = "Late: "
-            suffix = ""
-            subject += f" was signed after {duration(request.waited)}"
-        # A node retries unanswered requests, so record each one only once.
+        topic = self._topic_of(request.at, if_local=REQUESTS)
+        if event.result == "refused" and event.reason == "regression":
+            # One of two nodes may lag permanently, which is harmless, so record only the start of a series.
+            last = self._last_regression.get((topic, chain_id), -_LAG_REPEAT_SECONDS)
+            self._last_regression[topic, chain_id] = request.when
+            if request.when - last < _LAG_REPEAT_SECONDS:
+                return
+        # A node retries unanswered requests, so record each vote only once. Blocked heights share a single entry.
         vote = None if event.reason == "sealed" else (event.kind, event.height, event.round)
-        if self._requests[topic, chain_id].should_log((event.result, event.reason, vote), request.when) == 1:
-            self._note_chain(topic, chain_id, kind, prefix, suffix, subject=subject)
+        occurrences = self._repeat_filters[topic, chain_id].should_log((event.result, event.reason, vote), request.when)
+        if occurrences == 1:
+            text = _describe_request(request)
+            self._note_chain(topic, chain_id, text.kind, text.prefix, text.suffix, subject=text.subject)
 
     def missed(self, chain_id: str, miss: MissRun) -> None:
         """Add a missed block to the chain's latest entry if that is recent and has the same cause, or start one."""
@@ -383,10 +398,11 @@ class History:
             count = before.blocks + 1
             run = replace(before.run, last=miss.last, detail=miss.detail or before.run.detail)
             position = before.position
-        heights = run.heights if count == run.count else f"{count} of the blocks from {run.first} to {run.last}"
+        is_consecutive = count == run.count
+        heights = run.heights if is_consecutive else f"{count} of the blocks from {run.first} to {run.last}"
         text = f"Missed {heights} on {chain_id}: {run.why}"
         entry = HistoryEntry(run.since, "bad" if count >= STREAK else "doubt", text[:_MAX_CHARS], topic=BLOCKS)
-        if position is None or not self._revise(position, entry):
+        if position is None or not self._revise(position, entry):  # The earlier entry may have been evicted.
             position = self._add(entry)
         self._misses[chain_id] = _Misses(now, count, run, position)
 
@@ -399,19 +415,20 @@ class History:
         self._log.prepend(kept)
         # Resume the latest maintenance window. Only an entry about one has `until`.
         windows = (Maintenance(int(unix(entry.time) or 0), entry.until) for entry in kept if entry.until)
-        self._announced = max([self.maintenance, *(window for window in windows if not self._is_future(window))])
+        valid_windows = [window for window in windows if not self._is_future(window)]
+        self._announced = max([self.maintenance, *valid_windows])
 
     def write(self) -> None:
         """Write the history file. This call blocks, and may raise `OSError`."""
-        changed = self._unwritten
-        self._unwritten = set()
+        changed = self._unwritten_topics
+        self._unwritten_topics = set()
         temporary = self.path.with_name(f"{self.path.name}.new")
         try:
             temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in self._log.entries()))
             temporary.chmod(PRIVATE_FILE_MODE)
             temporary.replace(self.path)
         except OSError:
-            self._unwritten.update(changed)
+            self._unwritten_topics.update(changed)
             raise
         self._writes.spend(tuple(changed), self._clock())
 
@@ -434,12 +451,29 @@ def read_history(path: Path) -> list[HistoryEntry]:
 # -------------------------------------------------------------------------------------------------------------- changes
 
 
+def _describe_request(request: CompletedRequest) -> _RequestText:
+    """Return the text for a request that was refused, not answered or answered late."""
+    event = request.event
+    vote = f"{event.kind} {event.height}/{event.round} on {event.chain_id}"
+    if event.result == "refused" and event.reason == "sealed":
+        # These heights are blocked on purpose.
+        return _RequestText("note", "Refused for ", event.chain_id, f": {event.detail}")
+    if event.result == "refused":
+        kind: Kind = "doubt" if event.reason == "regression" else "bad"
+        return _RequestText(kind, "Refused: ", vote, f": {_REFUSALS.get(event.reason, event.detail or event.reason)}")
+    if event.result == "gone":
+        reason = event.detail or "the node hung up"
+        return _RequestText("bad", "No signature: ", f"{vote} within {event.seconds:.1f} s", f": {reason}")
+    return _RequestText("doubt", "Late: ", f"{vote} was signed after {duration(request.waited)}")
+
+
 def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str, Topic]]:
+    """Yield an entry for a change of leader, and for each peer that has connected or disconnected."""
     for kind, text in _leader_change(before, after):
         yield kind, text, LEADERSHIP
     replicas = {replica.id: replica for replica in before.replicas}
     for replica in after.replicas:
-        was_connected = replicas.get(replica.id, replica).connected
+        was_connected = replicas.get(replica.id, replica).connected  # A new member counts as unchanged.
         topic = connection_to(replica.id)
         if was_connected and not replica.connected:
             yield "doubt", f"{replica.id} is offline: {replica.detail or 'the connection was closed'}", topic
@@ -467,7 +501,9 @@ def _lost_sight_of_set(before: ChainStatus, after: ChainStatus) -> bool:
 def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str]]:
     old = before.leader_id
     new = after.leader_id
-    if not after.peers or not new or (old, before.term) == (new, after.term):
+    is_standalone = not after.peers
+    is_unchanged = new == old and after.term == before.term
+    if is_standalone or not new or is_unchanged:
         return
     if not old:
         yield "note", f"{new} is the leader (term {after.term})"

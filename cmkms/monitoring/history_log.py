@@ -85,13 +85,20 @@ class HistoryLog:
         return [by_position[position] for position in sorted(by_position)]
 
     def latest(self, count: int, since: str) -> tuple[HistoryEntry, ...]:
-        """Return the newest entries first. If more than `count` are from `since` or later, the topics take turns."""
+        """Return up to `count` entries, newest first, chosen so that a busy topic cannot hide the others.
+
+        The topics take turns: each contributes its newest entry, then its second newest, and so on. Entries from before
+        the timestamp `since` only fill any remaining room.
+        """
+        last_turn = count
         candidates: dict[int, HistoryEntry] = {}
         turns: dict[int, int] = {}
         for entries in tuple(self._topics.values()):
-            for turn, (position, entry) in enumerate(islice(reversed(entries.items()), count)):
+            newest_first = islice(reversed(entries.items()), count)
+            for turn, (position, entry) in enumerate(newest_first):
                 candidates[position] = entry
-                turns[position] = turn if entry.time >= since else count  # An older entry waits until last.
+                turns[position] = turn if entry.time >= since else last_turn
+        # Within a turn, newer entries have priority.
         chosen = sorted(candidates, key=lambda position: (turns[position], -position))[:count]
         return tuple(candidates[position] for position in sorted(chosen, reverse=True))
 
@@ -121,6 +128,7 @@ class HistoryLog:
             self._topics[topic] = entries | self._topics[topic]
 
     def _trim(self, topic: Topic) -> None:
+        """Enforce this topic's limit, and then the joint limit of all topics about peers."""
         limit = _MAX_PER_FIXED_TOPIC if topic in _FIXED_TOPICS else _MAX_PER_PEER_TOPIC
         while len(self._topics[topic]) > limit:
             self._evict(topic)
@@ -136,9 +144,11 @@ class HistoryLog:
         This keeps the latest events and the beginning of every incident, including what preceded a flood.
         """
         entries = self._topics[topic]
-        days = {position: entry.time[:10] for position, entry in islice(entries.items(), len(entries) // 2 + 1)}
-        [(busiest, _)] = Counter(days.values()).most_common(1)
-        del entries[next(position for position in reversed(days) if days[position] == busiest)]
+        older_half = islice(entries.items(), len(entries) // 2 + 1)
+        days = {position: entry.time[: len("YYYY-MM-DD")] for position, entry in older_half}
+        [(busiest_day, _)] = Counter(days.values()).most_common(1)
+        last_of_day = next(position for position in reversed(days) if days[position] == busiest_day)
+        del entries[last_of_day]
         if not entries:
             del self._topics[topic]
 

@@ -73,7 +73,7 @@ class _Sink:
         self._fd = fd
         self._is_journal = is_journal(fd)
         self._buffer = b""
-        self._lost = 0
+        self._lost_lines = 0
         # Reentrant, because a signal handler that logs may interrupt a write on the same thread.
         self._lock = threading.RLock()
         self._poll = select.poll()
@@ -91,14 +91,14 @@ class _Sink:
         with self._lock:
             self._flush()
             data = self._encode(level, line)
-            if self._lost:
-                notice = self._line("warning", "log lines were lost", {"lost": self._lost})
+            if self._lost_lines:
+                notice = self._line("warning", "log lines were lost", {"lost": self._lost_lines})
                 data = self._encode("warning", notice) + data
             if len(self._buffer) + len(data) > _MAX_BUFFER_BYTES:
-                self._lost += 1
+                self._lost_lines += 1
             else:
                 self._buffer += data
-                self._lost = 0
+                self._lost_lines = 0
             self._flush()
 
     def render(self, level: str, event: str, fields: dict[str, object]) -> str:
@@ -118,7 +118,7 @@ class _Sink:
         except (OSError, RuntimeError):
             # The reader is gone, the disk is full, the descriptor is closed, or a signal handler is polling
             # concurrently (`RuntimeError`).
-            self._lost += self._buffer.count(b"\n")
+            self._lost_lines += self._buffer.count(b"\n")
             self._buffer = b""
 
     def _line(self, level: str, event: str, fields: dict[str, object]) -> str:
@@ -133,8 +133,9 @@ class _Sink:
 
     def _as_text(self, level: str, event: str, fields: dict[str, object]) -> str:
         stack = fields.pop("exception", None)
-        hidden = _VOTE_FIELDS if fields.keys() >= _VOTE_FIELDS else ()
-        if hidden:
+        is_vote = fields.keys() >= _VOTE_FIELDS
+        hidden = _VOTE_FIELDS if is_vote else ()
+        if is_vote:
             event = f"{event} {fields['type']} {fields['height']}/{fields['round']}"
         shown = [f"{key}={_quoted(_escape(str(value)))}" for key, value in fields.items() if key not in hidden]
         name = f"[{level:8}]"
@@ -220,10 +221,11 @@ class ChainsLog(Log):
 
     def __init__(self) -> None:
         self._events: dict[tuple[str, str, str], tuple[list[str], dict[str, object]]] = {}
+        """The chains and fields of each unwritten event, by its level, text and fields other than the chain."""
 
     def _log(self, level: str, event: str, fields: dict[str, object]) -> None:
+        """Defer the event to the end of this loop iteration. Errors and events without a chain are written at once."""
         chain = fields.get("chain")
-        others = {name: value for name, value in fields.items() if name != "chain"}
         if not isinstance(chain, str) or _LEVELS[level] > _LEVELS["warning"]:
             super()._log(level, event, fields)
             return
@@ -234,7 +236,9 @@ class ChainsLog(Log):
             return
         if not self._events:
             loop.call_soon(self._write)
-        chains, _ = self._events.setdefault((level, event, repr(others)), ([], fields))
+        other_fields = {name: value for name, value in fields.items() if name != "chain"}
+        identity = level, event, repr(other_fields)
+        chains, _ = self._events.setdefault(identity, ([], fields))
         chains.append(chain)
 
     def _write(self) -> None:

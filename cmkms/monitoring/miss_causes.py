@@ -120,24 +120,44 @@ def attribute(height: int, commit: Commit | None, evidence: Evidence) -> tuple[M
     commit = commit or _estimate_commit(height, votes, evidence)
     if commit is None:
         return _UNRECORDED
-    precommits = (vote for vote in votes if vote.event.kind == "precommit" and vote.event.is_signed)
-    in_round = (vote for vote in precommits if commit.round in {None, vote.event.round})
-    signed = min(in_round, key=lambda vote: vote.received_at, default=None)
-    # Refusing a request that came too late anyway costs nothing.
-    refused = [vote.event for vote in votes if vote.asked_at < commit.deadline and vote.event.reason in _REFUSALS]
-    # Nor does a prevote that went to another node.
-    refused = [event for event in refused if event.kind == "precommit" or not event.is_routine_refusal]
-    if signed is None and refused:
-        return _REFUSALS[refused[-1].reason], refused[-1].detail
+    signed = _first_signed_precommit(votes, commit)
+    refusal = _last_costly_refusal(votes, commit)
+    if signed is None and refusal is not None:
+        return _REFUSALS[refusal.event.reason], refusal.event.detail
     if delay := _find_delay(commit, signed, evidence):
         return delay
     return _blame_node(height, commit, signed, evidence)
 
 
+def _first_signed_precommit(votes: list[CompletedRequest], commit: Commit) -> CompletedRequest | None:
+    """Return the first precommit that a node received in the commit's round, or in any round if that is unknown."""
+    precommits = [vote for vote in votes if vote.event.kind == "precommit" and vote.event.is_signed]
+    if commit.round is not None:
+        precommits = [vote for vote in precommits if vote.event.round == commit.round]
+    return min(precommits, key=lambda vote: vote.received_at, default=None)
+
+
+def _last_costly_refusal(votes: list[CompletedRequest], commit: Commit) -> CompletedRequest | None:
+    """Return the last refused vote that could have kept our precommit out of the block."""
+    for vote in reversed(votes):
+        if vote.event.reason not in _REFUSALS:
+            continue
+        if vote.asked_at >= commit.deadline:
+            continue  # The request came too late anyway.
+        if vote.event.kind != "precommit" and vote.event.is_routine_refusal:
+            continue  # Another of the validator's nodes got this prevote.
+        return vote
+    return None
+
+
 def _blame_node(
     height: int, commit: Commit, signed: CompletedRequest | None, evidence: Evidence
 ) -> tuple[MissCause, str]:
-    """Return the cause of a miss for which the signer neither refused nor delayed the vote."""
+    """Return the cause of a miss for which the signer neither refused nor delayed the vote.
+
+    `signed` is the request for the precommit, if one was signed. A late or missing request is the node's fault only if
+    its connection to the signer was working around the time of the commit.
+    """
     deadline = commit.deadline
     is_recorded = commit.time >= evidence.since
     was_reachable = any(start <= commit.time - _CATCH_UP_SECONDS and deadline <= end for start, end in evidence.reached)
@@ -162,42 +182,58 @@ def _is_behind(height: int, commit: Commit, evidence: Evidence) -> bool:
     for request in evidence.requests:
         # Prevotes do not count, because a node that has lost its peers still prevotes nil after a timeout.
         if request.event.kind == "precommit" and request.event.height <= height:
+            # Estimate the deadline of that earlier block. Limiting the distance excludes requests from long ago.
             blocks_earlier = min(height - request.event.height, _LAGGING_BLOCKS)
-            if request.asked_at > commit.deadline - blocks_earlier * commit.block_seconds:
+            earlier_deadline = commit.deadline - blocks_earlier * commit.block_seconds
+            if request.asked_at > earlier_deadline:
                 return True
     return False
 
 
 def _find_delay(commit: Commit, signed: CompletedRequest | None, evidence: Evidence) -> tuple[MissCause, str] | None:
     """Return the cause for the slowest stage, if the stages account for most of a precommit's delay."""
+    # Examine the period from just before the other validators' precommits until the node got ours, or could have.
     start = commit.time - min(_LEAD_SECONDS, commit.block_seconds)
     latest_end = commit.time + max(_CATCH_UP_SECONDS, commit.block_seconds)
     end = min(signed.received_at if signed else evidence.now, latest_end)
     lateness = end - commit.time
-    quick = min(max(commit.block_seconds / 4, _QUICK_SECONDS), STALL_SECONDS)
-    if signed is not None:  # The link to a more distant node delayed nothing.
-        same_node = [request for request in evidence.requests if request.event.who == signed.event.who]
-        evidence = evidence._replace(requests=same_node)
-    # Only the spans near this commit can matter, and sifting all of them for every miss would delay votes.
-    nearby = [span for span in evidence.spans if span.start < end and span.end > start - _LOOK_BACK_SECONDS]
+    negligible_seconds = min(max(commit.block_seconds / 4, _QUICK_SECONDS), STALL_SECONDS)
+    evidence = _relevant_evidence(evidence, signed, start - _LOOK_BACK_SECONDS, end)
+
     # A node that is catching up asks for many votes in a row. Their times add up, although none of them is slow, so
     # the signer is blamed for a late node only if it costs that node a good part of each block.
-    was_asked_in_time = signed is not None and signed.asked_at < commit.time + quick
-    limit = quick if was_asked_in_time else grace_seconds(commit.block_seconds)
-    evidence = evidence._replace(spans=nearby).without_quick_heights(limit)
+    was_asked_in_time = signed is not None and signed.asked_at < commit.time + negligible_seconds
+    min_seconds_per_height = negligible_seconds if was_asked_in_time else grace_seconds(commit.block_seconds)
+    evidence = evidence.without_quick_heights(min_seconds_per_height)
+
     timeline = evidence.timeline(start, end)
-    if sum(timeline.seconds.values()) < max(quick, lateness / 2):
-        return _find_earlier_stall(start, evidence) if lateness >= quick else None
-    slowest = next(iter(timeline.seconds))
-    return CAUSE_OF[slowest], timeline.details.get(slowest) or _describe_delay(timeline, end, evidence)
+    signing_seconds = sum(timeline.seconds.values())
+    if signing_seconds >= max(negligible_seconds, lateness / 2):
+        slowest = timeline.slowest_stage
+        return CAUSE_OF[slowest], timeline.details.get(slowest) or _describe_delay(timeline, end, evidence)
+    if lateness >= negligible_seconds:
+        return _find_earlier_stall(start, evidence)
+    return None
+
+
+def _relevant_evidence(evidence: Evidence, signed: CompletedRequest | None, start: float, end: float) -> Evidence:
+    """Keep only the spans between `start` and `end`, and the requests of the node that got the precommit, if any."""
+    if signed is not None:  # A slow link to any other node did not delay this precommit.
+        same_node = [request for request in evidence.requests if request.event.who == signed.event.who]
+        evidence = evidence._replace(requests=same_node)
+    # Sifting all spans for every miss would delay votes.
+    nearby = [span for span in evidence.spans if span.start < end and span.end > start]
+    return evidence._replace(spans=nearby)
 
 
 def _describe_delay(timeline: Timeline, end: float, evidence: Evidence) -> str:
     """Describe the stages of the last vote before `end` if it was slow in the same way, or else the whole timeline."""
-    slowest = next(iter(timeline.seconds))
     votes = [request for request in evidence.requests if request.asked_at < end]
-    stages = evidence.timeline_of(votes[-1]).seconds if votes else {}
-    return describe_stages(stages if stages.get(slowest, 0.0) >= STALL_SECONDS else timeline.seconds)
+    if votes:
+        last_vote_stages = evidence.timeline_of(votes[-1]).seconds
+        if last_vote_stages.get(timeline.slowest_stage, 0.0) >= STALL_SECONDS:
+            return describe_stages(last_vote_stages)
+    return describe_stages(timeline.seconds)
 
 
 def _find_earlier_stall(before: float, evidence: Evidence) -> tuple[MissCause, str] | None:
@@ -205,21 +241,22 @@ def _find_earlier_stall(before: float, evidence: Evidence) -> tuple[MissCause, s
     timeline = evidence.timeline(before - _LOOK_BACK_SECONDS, before)
     if max(timeline.seconds.values(), default=0.0) < _CATCH_UP_SECONDS:
         return None
-    slowest = next(iter(timeline.seconds))
+    slowest = timeline.slowest_stage
     catching_up = f"the node was catching up after a stall ({describe_stages(timeline.seconds)})"
     return CAUSE_OF[slowest], timeline.details.get(slowest) or catching_up
 
 
 def _estimate_commit(height: int, votes: list[CompletedRequest], evidence: Evidence) -> Commit | None:
     """Date a block by the requests for its height, or else by interpolating between those around it."""
+    if votes:
+        return Commit(round=None, time=votes[0].asked_at, block_seconds=_LEAD_SECONDS)
     before = next((request for request in reversed(evidence.requests) if request.event.height < height), None)
     after = next((request for request in evidence.requests if request.event.height > height), None)
-    if votes:
-        return Commit(None, votes[0].asked_at, _LEAD_SECONDS)
     if before is None:
         return None
     # Without a later request, assume that the next block is being committed right now.
     end, end_height = (after.asked_at, after.event.height) if after else (evidence.now, height + 1)
     start = before.when - before.waited
     block_seconds = max(0.0, end - start) / (end_height - before.event.height)
-    return Commit(None, start + block_seconds * (height - before.event.height), block_seconds)
+    commit_time = start + block_seconds * (height - before.event.height)
+    return Commit(round=None, time=commit_time, block_seconds=block_seconds)

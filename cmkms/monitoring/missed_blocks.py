@@ -162,7 +162,7 @@ class MissedBlocks:
 
     def __init__(self, wall: Callable[[], float]) -> None:
         self._wall = wall
-        self._delays: deque[float] = deque(maxlen=_CLOCK_SAMPLES)
+        self._tip_delays: deque[float] = deque(maxlen=_CLOCK_SAMPLES)
         """For each recent tip, this host's time when it was first seen minus the block's time."""
         self.block_seconds = estimate_block_seconds({})
         self._forget_requests()
@@ -179,7 +179,9 @@ class MissedBlocks:
         """Whether each recent height got its precommit in time. Heights that we did not observe are omitted."""
         self._signed_at: deque[tuple[int, float]] = deque(maxlen=_CLOCK_SAMPLES)
         self._proposed: deque[tuple[int, int]] = deque(maxlen=RECENT_BLOCKS)
-        self._newest = self._precommitted = 0
+        self._newest_requested = 0
+        self._newest_precommitted = 0
+        """The highest height that got its precommit in time."""
         self.skip_unseen()
 
     def forget_blocks(self) -> None:
@@ -194,11 +196,11 @@ class MissedBlocks:
         """The last height of the latest maintenance window."""
         self._settled: list[MissRun] = []
         self._provisional: dict[int, _Provisional] = {}
-        self._forgotten = 0
+        self._ignored_through = 0
         """The height up to which misses are not recorded again, for example because their run was dropped."""
-        self._not_missed = 0
+        self._newest_not_missed = 0
         """The highest block known not to have been missed."""
-        self._confirmed = 0
+        self._newest_confirmed_miss = 0
         """The highest block that the chain has shown to be missed."""
         self._missed_at = 0.0
 
@@ -206,37 +208,41 @@ class MissedBlocks:
 
     def start_after(self, height: int) -> None:
         """Ignore the misses up to `height`, which an earlier process has recorded."""
-        self._forgotten = max(self._forgotten, height)
+        self._ignored_through = max(self._ignored_through, height)
 
     def note_maintenance(self) -> None:
-        self.maintained_through = max(self._newest, self._tip.height)
+        self.maintained_through = max(self._newest_requested, self._tip.height)
 
     def skip_unseen(self) -> None:
         """Resume counting at the next requested height, because peers may have signed without reporting it."""
-        if not self._in_time.get(self._newest, True):
-            del self._in_time[self._newest]
-        self._has_no_gap = False
+        if self._in_time.get(self._newest_requested) is False:
+            del self._in_time[self._newest_requested]  # Its precommit may be among the unreported signatures.
+        self._has_seen_every_request = False
         self._nil_height = 0
         self.nil_heights = 0
 
     def requested(self, height: int) -> None:
         """Record a request at `height`. That height counts as missed until it gets a timely precommit."""
-        if height <= self._newest:
+        if height <= self._newest_requested:
             return
-        if self._has_no_gap:  # We have seen every request, so the node never asked for the heights in between.
-            self._in_time |= dict.fromkeys(range(max(self._newest + 1, height - HEIGHTS), height), False)
-        if self._newest:  # The very first height may have been signed before we were watching.
+        if self._has_seen_every_request:
+            never_requested = range(max(self._newest_requested + 1, height - HEIGHTS), height)
+            self._in_time |= dict.fromkeys(never_requested, False)
+        if self._newest_requested:  # The very first height may have been signed before we were watching.
             self._in_time[height] = False
-        for old in [*self._in_time][: -HEIGHTS - 1]:
+        # Keep this height, and the `HEIGHTS` before it.
+        for old in [*self._in_time][: -(HEIGHTS + 1)]:
             del self._in_time[old]
-        self._newest = height
-        self._has_no_gap = True
+        self._newest_requested = height
+        self._has_seen_every_request = True
 
     def signed(self, event: SignEvent, waited: float, now: float, *, is_hearsay: bool = False) -> None:
         """Record a signature for which a node waited `waited` seconds. `is_hearsay` means that a peer reported it."""
-        if is_reset(Tip(self._newest), Tip(event.height)):
+        if is_reset(Tip(self._newest_requested), Tip(event.height)):
             self._forget_requests()
-            if not (is_hearsay and self._tip.height):  # A peer cannot overrule the blocks, which show a real reset.
+            # A peer's report must not erase blocks that we have seen. If the reset is real, they will show it.
+            has_seen_blocks = self._tip.height > 0
+            if not (is_hearsay and has_seen_blocks):
                 self.forget_blocks()
         self.was_reset = False
         self.requested(event.height)
@@ -245,11 +251,14 @@ class MissedBlocks:
         if event.kind != "precommit":
             return
         self._signed_at.append((event.height, now))
-        if waited < grace_seconds(None) and event.height in self._in_time:
+        if waited < grace_seconds(block_seconds=None) and event.height in self._in_time:
             self._in_time[event.height] = True
-            self._precommitted = max(self._precommitted, event.height)
-        if event.height != self._newest:
-            return
+            self._newest_precommitted = max(self._newest_precommitted, event.height)
+        if event.height == self._newest_requested:
+            self._count_nil_heights(event)
+
+    def _count_nil_heights(self, event: SignEvent) -> None:
+        """Update the number of consecutive heights whose precommit was for no block."""
         if event.block_hash:
             self.nil_heights = 0
         elif event.height > self._nil_height:  # Several nil rounds at one height count once.
@@ -268,26 +277,32 @@ class MissedBlocks:
             self.forget_blocks()
             self.was_reset = True
         if tip != self._tip and tip.time is not None:
-            self._delays.append(now - tip.time)
+            self._tip_delays.append(now - tip.time)
         self.block_seconds = estimate_block_seconds(times)
         signed = {height: block for height, block in blocks.items() if block.presence is Presence.SIGNED}
         included = max((height for height, block in signed.items() if not block.is_hearsay), default=0)
         if included > self.included.height:
-            # Seeing a block appear dates it however wrong this host's clock is.
             was_watching = self._tip.height > 0 and now - self._observed_at <= max_age
-            is_new = was_watching and included > self._tip.height
-            age = (newest - included) * self.block_seconds if is_new else abs(self._wall() - times.get(included, 0.0))
+            if was_watching and included > self._tip.height:
+                # We saw the block appear, so we can date it without this host's clock, which may be wrong.
+                age = (newest - included) * self.block_seconds
+            else:
+                age = abs(self._wall() - times.get(included, 0.0))
             self.included = Tip(included, now - age)
         self._note_proposals(signed)
         self.shown = {height: block for height, block in blocks.items() if block.presence is not Presence.UNKNOWN}
         self._tip = tip
         self._observed_at = now
+        self._note_misses(blocks, now)
+
+    def _note_misses(self, blocks: Mapping[int, Block], now: float) -> None:
+        """Add the misses that these commits show, and withdraw any provisional ones that they disprove."""
         for height, block in blocks.items():
             if block.presence is Presence.MISSED:
-                self._confirmed = max(self._confirmed, height)
-                self._add(height, now)
+                self._newest_confirmed_miss = max(self._newest_confirmed_miss, height)
+                self._add_miss(height, now)
             elif block.presence in {Presence.SIGNED, Presence.OUTSIDE}:
-                self._not_missed = max(self._not_missed, height)
+                self._newest_not_missed = max(self._newest_not_missed, height)
                 self._provisional.pop(height, None)
 
     def _note_proposals(self, signed: Mapping[int, Block]) -> None:
@@ -296,25 +311,26 @@ class MissedBlocks:
         for height, round_ in self._proposed:
             if height in signed:
                 has_succeeded[height] = signed[height].round == round_
-        last_success = max((height for height in has_succeeded if has_succeeded[height]), default=0)
+        last_success = max((height for height, succeeded in has_succeeded.items() if succeeded), default=0)
         turns = sorted({*self.lost_proposals, *has_succeeded})[-HEIGHTS:]
         self.lost_proposals = {height for height in turns if height > last_success}
 
     def infer(self, now: float, *, is_blind: bool) -> None:
-        """Update what the requests suggest about the heights above the last block, while no node shows the chain."""
-        suggested = set()
+        """Infer misses from the requests if no node shows the chain (`is_blind`), and withdraw outdated inferences."""
+        inferred = set()
         if is_blind:
             self.block_seconds = estimate_block_seconds(dict(self._signed_at))
             unsigned = (height for height, is_in_time in self._in_time.items() if not is_in_time)
-            suggested = {height for height in unsigned if self._tip.height < height < self._newest}
-        for height in self._provisional.keys() - suggested - self.shown.keys():
-            if height > self._confirmed:
+            inferred = {height for height in unsigned if self._tip.height < height < self._newest_requested}
+        without_evidence = self._provisional.keys() - inferred - self.shown.keys()
+        for height in without_evidence:
+            if height > self._newest_confirmed_miss:
                 del self._provisional[height]  # A peer has reported the signature, or a node is responding again.
-        for height in suggested:
-            self._add(height, now)
+        for height in inferred:
+            self._add_miss(height, now)
 
-    def _add(self, height: int, now: float) -> None:
-        is_settled = height <= self._forgotten or any(run.first <= height <= run.last for run in self._settled)
+    def _add_miss(self, height: int, now: float) -> None:
+        is_settled = height <= self._ignored_through or any(run.first <= height <= run.last for run in self._settled)
         if not is_settled and height not in self._provisional:
             self._provisional[height] = _Provisional(now)
             self._missed_at = now
@@ -330,28 +346,32 @@ class MissedBlocks:
         settled = []
         previous = self._settled[-1] if self._settled else None
         for height, (seen_at, _) in sorted(self._provisional.items()):
-            is_confirmed = height <= self._confirmed
+            is_confirmed = height <= self._newest_confirmed_miss
             is_final = now - seen_at >= (_SETTLE_SECONDS if is_confirmed else _INFERRED_SETTLE_SECONDS)
             if not (is_confirmed or is_final):
                 continue  # Nothing shows its cause yet, and finding one on every tick would delay votes.
             run = self._attribute(height, offset, evidence)
-            awaits_proof = is_confirmed and run.is_unproven and now - seen_at < REACH_LAG_SECONDS
-            if is_final and not awaits_proof:
+            # A report that the node was reachable may still be on its way.
+            awaits_reach = is_confirmed and run.is_unproven and now - seen_at < REACH_LAG_SECONDS
+            if is_final and not awaits_reach:
                 del self._provisional[height]
                 settled.append(run)
             else:
-                # A peer's report may still change such a cause, so until then the miss continues the previous run.
-                is_open = awaits_proof or run.cause in _NOT_ASKED
-                if is_open and previous is not None and previous.last == height - 1 and not previous.is_unproven:
-                    run = replace(run, cause=previous.cause, detail=previous.detail)
+                if awaits_reach or run.cause in _NOT_ASKED:  # A peer's report may still change such a cause.
+                    run = _with_cause_of_previous(run, previous)
                 self._provisional[height] = _Provisional(seen_at, run)
             previous = run
+        self._store_settled(settled)
+        return settled
+
+    def _store_settled(self, settled: list[MissRun]) -> None:
+        """Add blocks to the settled runs, and drop the oldest runs beyond the limit."""
         runs = _joined([*self._settled, *settled])
-        self._forgotten = max([self._forgotten, *(run.last for run in runs[:-_MAX_RUNS])])
+        for dropped in runs[:-_MAX_RUNS]:
+            self._ignored_through = max(self._ignored_through, dropped.last)
         self._settled = runs[-_MAX_RUNS:]
         if settled and _streaks(runs)[-1].length >= STREAK:
             self.was_missing_at = self._wall()
-        return settled
 
     def _attribute(self, height: int, offset: float | None, evidence: Evidence) -> MissRun:
         """Return one missed block with its cause. `offset` is the result of `_clock_offset`."""
@@ -366,10 +386,10 @@ class MissedBlocks:
     def _clock_offset(self, evidence: Evidence) -> float | None:
         """Return this host's time minus the chain's, or None if unknown.
 
-        Neither a poll nor our own precommit comes much before the other validators' precommits, so the smallest recent
-        difference is the best estimate. This holds however wrong the host's clock is.
+        A sample is the time at which we first saw a block, or were asked to precommit it, minus the block's own time.
+        Both events can be late, but never much too early, so the smallest sample is the best estimate.
         """
-        offsets = [*self._delays]
+        offsets = [*self._tip_delays]
         for request in evidence.requests:
             event = request.event
             if event.kind != "precommit" or not event.is_signed:
@@ -386,15 +406,20 @@ class MissedBlocks:
         """The recent runs, lowest first. They include provisional causes, but not unconfirmed misses."""
         if not self._provisional:
             return self._settled
-        provisional = (run for _, run in self._provisional.values() if run is not None and run.last <= self._confirmed)
+        provisional = (
+            run for _, run in self._provisional.values() if run is not None and run.last <= self._newest_confirmed_miss
+        )
         return _joined([*self._settled, *provisional])
 
     def strip(self) -> list[StripBlock]:
         """Return the last `HEIGHTS` heights, oldest first. A new chain has fewer, and one not yet seen has none."""
-        end = max(self._newest, self._tip.height, *self.shown) + 1
+        end = max(self._newest_requested, self._tip.height, *self.shown) + 1
         start = max(end - HEIGHTS, 1)
-        runs = {height: run for run in self.runs for height in range(max(run.first, start), run.last + 1)}
-        return [self._strip_block(height, runs.get(height)) for height in range(start, end)]
+        run_at: dict[int, MissRun] = {}
+        for run in self.runs:
+            for height in range(max(run.first, start), run.last + 1):
+                run_at[height] = run
+        return [self._strip_block(height, run_at.get(height)) for height in range(start, end)]
 
     def _strip_block(self, height: int, run: MissRun | None) -> StripBlock:
         if (block := self.shown.get(height)) is not None:
@@ -412,11 +437,12 @@ class MissedBlocks:
         The chain resets its count when it jails a validator, and also covers heights from before this process started.
         """
         if report is not None and 0 < report.window <= HEIGHTS:
-            return report.missed, report.window
+            return report.missed, report.window  # The chain's window is no longer than ours, so use its count.
+        # Start from what the requests suggest, and let the commits override that.
         was_missed = {
             height: not is_in_time for height, is_in_time in self._in_time.items() if height not in self.shown
         }
-        was_missed.pop(self._newest, None)  # Its precommit may still come.
+        was_missed.pop(self._newest_requested, None)  # Its precommit may still come.
         for height, block in self.shown.items():
             if block.presence.is_due:
                 was_missed[height] = block.presence is Presence.MISSED
@@ -431,22 +457,27 @@ class MissedBlocks:
         if not (runs := self.runs):
             return None
         is_stale = now - self._missed_at > max(_STALE_SECONDS, _STALE_BLOCKS * self.block_seconds)
-        if is_stale and self._precommitted > runs[-1].last:
+        has_signed_since = self._newest_precommitted > runs[-1].last
+        if is_stale and has_signed_since:
             return None
         streaks = _streaks(runs)
         return self._ongoing_streak(streaks[-1], runs[-1]) or self._scattered_misses(streaks, runs[-1])
 
     def _ongoing_streak(self, streak: _Streak, latest: MissRun) -> Missing | None:
-        if streak.length < STREAK or self._not_missed > streak.last:
+        """Return the last streak, if it is long enough and has not ended. `latest` is its last run."""
+        if streak.length < STREAK or self._newest_not_missed > streak.last:
             return None
-        is_confirmed = streak.last <= self._confirmed
-        if not is_confirmed and self._precommitted > streak.last:
+        is_confirmed = streak.last <= self._newest_confirmed_miss
+        if not is_confirmed and self._newest_precommitted > streak.last:
             return None  # Only the requests suggested this streak, so a later signature ends it.
-        is_lower_bound = is_confirmed and self._not_missed < streak.first - 1
+        # If we have not seen the block before the streak, that one may have been missed too.
+        is_lower_bound = is_confirmed and self._newest_not_missed < streak.first - 1
         return Missing(streak.length, None, is_lower_bound, latest.cause, latest.detail, streak.since)
 
     def _scattered_misses(self, streaks: Iterable[_Streak], latest: MissRun) -> Missing | None:
-        last_block = max(self._not_missed, self._precommitted - 1, latest.last)
+        """Return the misses among the recent blocks, if there are enough of them in enough separate streaks."""
+        # A precommit at one height shows that the block before it has been committed.
+        last_block = max(self._newest_not_missed, self._newest_precommitted - 1, latest.last)
         start = last_block - RECENT_BLOCKS + 1
         recent = [streak for streak in streaks if streak.last >= start]
         count = sum(streak.last - max(streak.first, start) + 1 for streak in recent)
@@ -457,12 +488,20 @@ class MissedBlocks:
         )
 
 
+def _with_cause_of_previous(run: MissRun, previous: MissRun | None) -> MissRun:
+    """Give a missed block the cause of the block just before it, if that was missed for a known reason."""
+    if previous is None or previous.last != run.first - 1 or previous.is_unproven:
+        return run
+    return replace(run, cause=previous.cause, detail=previous.detail)
+
+
 def _joined(runs: Iterable[MissRun]) -> list[MissRun]:
     """Sort runs by height, and join the adjacent ones that have the same cause."""
     joined: list[MissRun] = []
     for run in sorted(runs, key=lambda run: run.first):
-        if joined and (joined[-1].last + 1, joined[-1].cause) == (run.first, run.cause):
-            joined[-1] = replace(joined[-1], last=run.last, detail=run.detail or joined[-1].detail)
+        previous = joined[-1] if joined else None
+        if previous is not None and previous.last + 1 == run.first and previous.cause == run.cause:
+            joined[-1] = replace(previous, last=run.last, detail=run.detail or previous.detail)
         else:
             joined.append(run)
     return joined

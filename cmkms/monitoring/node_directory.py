@@ -90,33 +90,39 @@ class NodeDirectory:
         return self._merged[chain_id]
 
     def _merge(self, chain_id: ChainId) -> _Merged:
+        """Translate each peer's addresses into ours, and collect the ID that is known at each of them."""
         own = self._own.get(chain_id, ())
         ids = {node.address: node.node_id for node in own if node.node_id}
         addresses = {}
         for member, by_chain in sorted(self._peers.items()):
             listed = by_chain.get(chain_id, ())[:_MAX_LISTED]
-            sole = own[0] if len(own) == len(listed) == 1 else None
+            our_only_node = own[0] if len(own) == len(listed) == 1 else None
             for node in listed:
-                address = addresses[member, node.address] = _match(node, ids, sole)
+                address = _our_address_for(node, ids, our_only_node)
+                addresses[member, node.address] = address
                 # The first ID for an address stands. A relay with a new ID is the same node, not a second one.
                 if node.node_id and member in self._reporting:
                     ids.setdefault(address, node.node_id)
         return _Merged(addresses, ids)
 
 
-def _match(node: ListedNode, ids: Mapping[str, str], sole: ListedNode | None) -> str:
-    """Return our address for a peer's node. `sole` is our only node, if the peer also lists only one."""
+def _our_address_for(node: ListedNode, ids: Mapping[str, str], our_only_node: ListedNode | None) -> str:
+    """Return the address at which we know a peer's node, or the peer's address if it is a different node.
+
+    `ids` has the known IDs by address. `our_only_node` is given if we and the peer each list exactly one node.
+    """
     if ids.get(node.address) == node.node_id:
         return node.address
     for address, node_id in ids.items():
         if node_id == node.node_id:
             return address
-    if sole is None:
+    if our_only_node is None:
         return node.address
-    # Every replica dials every relay, so a replica without the relay's current ID has merely yet to reach it.
-    known_ids = [node_id for node_id in (ids.get(sole.address), node.node_id) if node_id]
+    # If only one of us has found an ID, assume that both dial the same relay, which the other has yet to reach.
+    known_ids = [node_id for node_id in (ids.get(our_only_node.address), node.node_id) if node_id]
     if len(known_ids) == 1:
-        return sole.address
-    # The same holds if the relay has a new ID, which only one of us has seen. An unknown ID is empty.
-    shared_ids = {sole.node_id, sole.previous_id} & {node.node_id, node.previous_id}
-    return sole.address if shared_ids - {""} else node.address
+        return our_only_node.address
+    # If the relay has a new ID that only one of us has seen, we still have its previous ID in common.
+    shared_ids = {our_only_node.node_id, our_only_node.previous_id} & {node.node_id, node.previous_id}
+    shared_ids.discard("")  # An unknown ID is empty.
+    return our_only_node.address if shared_ids else node.address

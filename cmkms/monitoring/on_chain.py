@@ -17,6 +17,13 @@ HEIGHTS: Final = 100
 SEARCHED_COMMITS: Final = 3
 """The number of recent blocks searched for our signature, since any one precommit may have arrived too late."""
 
+_TIMED_BLOCKS: Final = 10
+"""The number of recent blocks from which the block time is estimated."""
+_DEFAULT_BLOCK_SECONDS: Final = 1.0
+"""The block time that is assumed until two blocks have been seen."""
+_MAX_BLOCK_SECONDS: Final = 60.0
+"""Upper bound on the estimate, because the waits that are measured in blocks must end."""
+
 
 class Presence(IntEnum):
     """A key's part in one block's commit. Of a validator's several keys, the one with the highest value counts."""
@@ -69,9 +76,11 @@ def is_reset(before: Tip, after: Tip) -> bool:
 
 def estimate_block_seconds(times: Mapping[int, float]) -> float:
     """Estimate the block time from the times of recent heights. The median keeps a halt from skewing it."""
-    recent = pairwise(sorted(times.items())[-10:])
-    gaps = [(later - earlier) / (high - low) for (low, earlier), (high, later) in recent]
-    return min(max(0.0, median(gaps or [1.0])), 60.0)
+    recent = sorted(times.items())[-_TIMED_BLOCKS:]
+    seconds_per_block = [(later - earlier) / (high - low) for (low, earlier), (high, later) in pairwise(recent)]
+    if not seconds_per_block:
+        return _DEFAULT_BLOCK_SECONDS
+    return min(max(0.0, median(seconds_per_block)), _MAX_BLOCK_SECONDS)
 
 
 class OnChain(Struct, frozen=True):

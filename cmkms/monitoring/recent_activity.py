@@ -116,12 +116,16 @@ class RecentActivity:
         """Handle a peer's report of a stalled disk, and of the periods in which it reached a node."""
         self.writes.record_stall(member, slow_write)
         now = self.clock()
-        if now - max(self.writes.blocked_until, self.pause.end) < STALL_SECONDS:
-            return  # The report may have waited to be read, and would vouch for that time too. The next one covers it.
+        resumed_at = max(self.writes.blocked_until, self.pause.end)
+        if now - resumed_at < STALL_SECONDS:
+            # This process has just stalled, so the report may be older than its ages say. Wait for the next one.
+            return
         for reach in reaches:
             if reach.chain_id in self.blocks and reach.age < _SILENT_SECONDS:
-                end = now - reach.age  # We may have missed the requests of any time that earlier reports did not cover.
-                self.nodes.add_reach(reach.chain_id, Period(end - min(reach.seconds, _SILENT_SECONDS), end))
+                end = now - reach.age
+                # Accept only the end of a long period, because we may not have received the peer's earlier requests.
+                seconds = min(reach.seconds, _SILENT_SECONDS)
+                self.nodes.add_reach(reach.chain_id, Period(end - seconds, end))
 
     def receive_timings(self, member: str, timings: Timings) -> None:
         """Handle a peer's measurements."""
@@ -139,28 +143,36 @@ class RecentActivity:
     def receive_delays(self, member: str, delays: Delays) -> None:
         """Handle a peer's report of its delays, which precedes the report of its requests."""
         self._peer_ages[member] = delays.ages
-        write = SpanReport(_ALL_CHAINS, Stage.DISK, f"a write on {member} was slow", delays.slow_write, 0.0)
-        self.receive_timings(member, Timings((*delays.stalls, write) if write.seconds else delays.stalls))
+        spans = delays.stalls
+        if delays.slow_write:
+            detail = f"a write on {member} was slow"
+            spans += (SpanReport(_ALL_CHAINS, Stage.DISK, detail, seconds=delays.slow_write, age=0.0),)
+        self.receive_timings(member, Timings(spans))
         if delays.has_disk_failed:
             self.writes.failed_disks.add(member)
 
     def receive_requests(self, member: str, sync_seconds: float, events: tuple[SignEvent, ...]) -> None:
+        """Handle a peer's periodic report of its requests and its median write time."""
         self.writes.record_median(member, sync_seconds)
         self._heard_at[member] = self.clock()
-        before = self._reported_at
+        previous_report_at = self._reported_at
         self._reported_at = self.clock()
-        if self._reported_at - before > _SILENT_SECONDS:
-            self._complete_since = self._reported_at
-            for chain_id, blocks in self.blocks.items():
-                # If a node was waiting on us during the silence, it was not getting votes elsewhere, so those heights
-                # were really missed.
-                midway = (before + self._reported_at) / 2
-                was_waiting = self.requests.unanswered_since(chain_id, self._reported_at) <= midway
-                if not was_waiting:
-                    blocks.skip_unseen()
-        # Earlier releases report no ages.
-        for event, age in zip(events, chain(self._peer_ages.pop(member, ()), repeat(0.0)), strict=False):
+        if self._reported_at - previous_report_at > _SILENT_SECONDS:
+            self._note_silence(previous_report_at, self._reported_at)
+        # The ages arrived in the preceding message. Earlier releases send none, so their requests count as new.
+        ages = chain(self._peer_ages.pop(member, ()), repeat(0.0))
+        for event, age in zip(events, ages, strict=False):
             self._record(member, event, self._reported_at - age, self._wall() - age)
+
+    def _note_silence(self, start: float, end: float) -> None:
+        """Do not count heights as missed for a period in which no peer reported, because one may have signed them."""
+        self._complete_since = end
+        midway = (start + end) / 2
+        for chain_id, blocks in self.blocks.items():
+            # If a node was waiting on us, it was not getting votes elsewhere, so those heights were really missed.
+            was_node_waiting = self.requests.unanswered_since(chain_id, end) <= midway
+            if not was_node_waiting:
+                blocks.skip_unseen()
 
     def peer_down(self, member: str) -> None:
         """Handle a peer's disconnection. Any signatures that it issued since its last report are unknown."""
@@ -172,19 +184,22 @@ class RecentActivity:
                 blocks.skip_unseen()
 
     def evidence(self, chain_id: ChainId) -> Evidence:
+        """Return everything that can explain one of the chain's missed blocks."""
         since = max(self._complete_since, self.requests.evicted_until(chain_id))
         spans = *self._spans[chain_id], *self._spans[_ALL_CHAINS]
         requests = self.requests.of(chain_id)
-        links = self.nodes.links[chain_id]
-        # A relay or a second node stays connected here while the requests go to a replica that we no longer hear.
-        # A live connection then vouches only for the time until that replica's last report.
-        until = inf
-        if requests:
-            last = requests[-1]
-            if any(link.is_relay or link.address != last.event.who for link in links.values()):
-                until = self._heard_at[last.at]
+        until = self._requests_known_until(chain_id, requests[-1]) if requests else inf
         reached = [Period(start, min(end, until)) for start, end in self.nodes.reached[chain_id]]
         return Evidence(requests, spans, since, self.clock(), reached)
+
+    def _requests_known_until(self, chain_id: ChainId, last: CompletedRequest) -> float:
+        """Return the time until which a live connection to a node proves that we would know of any further request.
+
+        A relay or a second node can stay connected to us while the requests go to a peer that has stopped reporting.
+        """
+        links = self.nodes.links[chain_id].values()
+        may_ask_elsewhere = any(link.is_relay or link.address != last.event.who for link in links)
+        return self._heard_at[last.at] if may_ask_elsewhere else inf
 
     def unreached_seconds(self, chain_id: ChainId) -> float:
         """Return the seconds since any replica was known to reach one of the chain's nodes."""
@@ -207,18 +222,21 @@ class RecentActivity:
         return (self.blocks.get(chain_id) or MissedBlocks(self._wall)).block_seconds
 
     def _record(self, member: str, event: SignEvent, now: float, unix_time: float) -> None:
-        """Record a request that ended at `now`."""
+        """Record a request that `member` completed at the monotonic time `now`."""
         if event.chain_id not in self.blocks:
             return
         if member != self._me:
             event = replace(event, who=self.directory.address_of(event.chain_id, member, event.who))
         self.nodes.add_request(member, event, now)
+        # The node has waited since its first attempt, if that went unanswered.
         waiting_since = min(now - event.seconds, self.requests.unanswered_since(event.chain_id, now))
-        if event.result == "gone" or event.reason == "sealed":
+        waited = now - waiting_since
+        if event.result == "gone" or event.reason == "sealed":  # The node gave up, or the height was skipped.
             self.blocks[event.chain_id].requested(event.height)
         elif event.is_signed:
-            self.blocks[event.chain_id].signed(event, now - waiting_since, now, is_hearsay=member != self._me)
+            self.blocks[event.chain_id].signed(event, waited, now, is_hearsay=member != self._me)
         link = self.nodes.links[event.chain_id].get((member, event.who))
-        request = CompletedRequest(now, member, event, now - waiting_since, link.round_trip if link else 0.0, unix_time)
+        round_trip = link.round_trip if link else 0.0
+        request = CompletedRequest(now, member, event, waited, round_trip, unix_time)
         self.requests.add(request, waiting_since)
         self._on_request(request)

@@ -50,17 +50,19 @@ class RecentNodes:
             del links[to_evict(links, itemgetter(0))]  # The replica with the most links loses one.
 
     def add_request(self, member: str, event: SignEvent, now: float) -> None:
+        """Record the height that a node has requested from `member`, and whether it got a signature."""
+        node = event.who
         heights = self.heights[event.chain_id]
         sources = self._height_sources[event.chain_id]
-        heights[event.who] = event.height
-        sources[event.who] = member
         signed_at = self.signed_at[event.chain_id]
+        heights[node] = event.height
+        sources[node] = member
         if event.is_signed:
-            signed_at[event.who] = now
+            signed_at[node] = now
         if len(heights) > _MAX_LINKS:
-            node = to_evict(sources, sources.get)
-            del heights[node], sources[node]
-            signed_at.pop(node, None)
+            evicted = to_evict(sources, sources.get)  # The replica that has reported the most nodes loses one.
+            del heights[evicted], sources[evicted]
+            signed_at.pop(evicted, None)
 
     def remove_links(self, chain_id: ChainId, member: str) -> None:
         self.links[chain_id] = {key: link for key, link in self.links[chain_id].items() if key[0] != member}

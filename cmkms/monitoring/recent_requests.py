@@ -47,11 +47,17 @@ class RecentRequests:
         requests = self._requests.setdefault(chain_id, deque())
         requests.append(request)
         if len(requests) > _MAX_REQUESTS:
-            now = self._clock()  # A peer chooses the time of the requests that it reports.
-            is_expired = now - requests[0].when > _PROTECTED_SECONDS
-            evicted = requests[0] if is_expired else to_evict(requests, attrgetter("at"))
-            requests.remove(evicted)
-            self._evicted_until[chain_id] = min(now, max(evicted.when, self._evicted_until.get(chain_id, 0.0)))
+            self._evict(chain_id)
+
+    def _evict(self, chain_id: ChainId) -> None:
+        """Drop the oldest request if it has expired, or else the oldest from the replica that has the most."""
+        requests = self._requests[chain_id]
+        now = self._clock()
+        is_oldest_expired = now - requests[0].when > _PROTECTED_SECONDS
+        evicted = requests[0] if is_oldest_expired else to_evict(requests, attrgetter("at"))
+        requests.remove(evicted)
+        evicted_until = max(evicted.when, self.evicted_until(chain_id))
+        self._evicted_until[chain_id] = min(evicted_until, now)  # A peer could report a time in the future.
 
     def of(self, chain_id: ChainId) -> tuple[CompletedRequest, ...]:
         return tuple(self._requests.get(chain_id, ()))
@@ -86,13 +92,20 @@ class RecentRequests:
         if any(request.event.is_signed and request.event.hrs >= last.event.hrs for request in requests):
             return None
         # A node repeats a request that timed out, but never one that was refused.
-        return last if last.event.result == "refused" or self._clock() - last.when > _NODE_RETRY_SECONDS else None
+        was_refused = last.event.result == "refused"
+        has_stopped_retrying = self._clock() - last.when > _NODE_RETRY_SECONDS
+        return last if was_refused or has_stopped_retrying else None
 
     def voting_nodes(self, chain_id: ChainId) -> set[str]:
         """Return the nodes whose last signature is about as high or as recent as that of any other node."""
-        signed = {request.event.who: request for request in self.of(chain_id) if request.event.is_signed}
-        height = max((last.event.height for last in signed.values()), default=0)
-        since = max((last.when for last in signed.values()), default=0.0) - _VOTING_SECONDS
-        current = {node for node, last in signed.items() if last.event.height >= height - 1 or last.when >= since}
-        # A restarted node reconnects long before it rejoins consensus, so its earlier votes prove nothing.
-        return {node for node in current if signed[node].when > self._disconnected_at.get((chain_id, node), -inf)}
+        last_signed = {request.event.who: request for request in self.of(chain_id) if request.event.is_signed}
+        highest = max((last.event.height for last in last_signed.values()), default=0)
+        latest = max((last.when for last in last_signed.values()), default=0.0)
+        voting = set()
+        for node, last in last_signed.items():
+            keeps_up = last.event.height >= highest - 1 or last.when >= latest - _VOTING_SECONDS
+            # A restarted node reconnects long before it rejoins consensus, so its earlier votes prove nothing.
+            has_voted_since_disconnect = last.when > self._disconnected_at.get((chain_id, node), -inf)
+            if keeps_up and has_voted_since_disconnect:
+                voting.add(node)
+        return voting

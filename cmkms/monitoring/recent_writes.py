@@ -39,7 +39,8 @@ class RecentWrites:
         self.local.record(seconds)
         if seconds >= STALL_SECONDS:
             self.blocked_until = self._clock()
-            if seconds >= _BLOCKED_SECONDS or self.local.low >= STALL_SECONDS:
+            is_consistently_slow = self.local.low >= STALL_SECONDS
+            if seconds >= _BLOCKED_SECONDS or is_consistently_slow:
                 self.record_stall(self._me, seconds)
 
     def record_stall(self, member: str, seconds: float) -> None:

@@ -30,8 +30,9 @@ class RepeatFilter:
 
     def should_log(self, key: object, now: float) -> int:
         """Record an occurrence of `key`. Return its count so far if it should be logged now, otherwise 0."""
-        if key != self._key:
-            if not self._budget.take(None, now):
+        is_new_event = key != self._key
+        if is_new_event:
+            if not self._budget.take(None, now):  # All events share one bucket.
                 self._suppressed += 1
                 return 0
             self._key = key

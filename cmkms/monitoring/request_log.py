@@ -74,11 +74,16 @@ class RequestLog:
             if not times:
                 return
             suppressed = node.requests.take_suppressed()
+        self._log_request(event, times, suppressed)
+
+    def _log_request(self, event: SignEvent, times: int, suppressed: int) -> None:
+        """Log a request that has occurred `times` times, after the rate limit has `suppressed` other lines."""
         write = self._log.warning
         if event.is_routine_refusal or (event.is_signed and event.seconds < LATE_SECONDS):
             write = self._log.info
         elif event.reason in _ALARMS:
             write = self._log.error
+        # These fields are omitted if they are empty or zero.
         optional = {"reason": event.label, "times": times if times > 1 else 0, "held_back": suppressed}
         write(
             event.result,
@@ -121,7 +126,7 @@ class RequestLog:
         fields: dict[str, object] = {"chain": event.chain_id, "addr": event.address}
         if event.remote_id:
             fields["remote_id"] = event.remote_id
-        if event.reason:
+        if event.reason:  # There was a problem, which the connection may have survived.
             repeats = node.errors if event.state == "connected" else node.outages
             # In an outage the node hangs up in several ways, which all count as one event.
             kind = "unanswered" if node.is_unanswered else event.reason
@@ -130,7 +135,7 @@ class RequestLog:
                 self._log.warning(f"validator connection: {event.reason}", reason=event.reason, times=times, **details)
         elif event.state != "connected":
             self._log.debug("validator connection", state=event.state, **fields)
-        elif not node.is_unanswered:
+        elif not node.is_unanswered:  # In an outage, the node reconnects every 5 s, which is not a recovery.
             logged_outages = node.outages.resolve()
             if logged_outages or not node.was_connected:
                 node.was_connected = True

@@ -137,6 +137,7 @@ class NodeStatus(Struct, frozen=True):
         """
         if chain_id is None:
             return self
+        # Also accept the ID of one of the chain's keys, such as `testnet-1#2`.
         if chain_id not in self.chain_ids and chain_named(chain_id) in self.chain_ids:
             chain_id = chain_named(chain_id)
         if chain_id not in self.chain_ids:
@@ -154,12 +155,12 @@ class NodeStatus(Struct, frozen=True):
     @property
     def inactive_chains(self) -> set[str]:
         """The chains that every replica reports as not activated. A disconnected replica might be active."""
-        return set.intersection(
-            *(
-                {guard.chain_id for guard in replica.guards if replica.connected and guard.state == "unborn"}
-                for replica in self.replicas
-            )
-        )
+        if not all(replica.connected for replica in self.replicas):
+            return set()
+        inactive_by_replica = [
+            {guard.chain_id for guard in replica.guards if guard.state == "unborn"} for replica in self.replicas
+        ]
+        return set.intersection(*inactive_by_replica)
 
     @property
     def chain_ids(self) -> tuple[ChainId, ...]:
@@ -178,10 +179,9 @@ class NodeStatus(Struct, frozen=True):
     @property
     def nodes(self) -> int:
         """The number of node connections in use across all connected replicas."""
-        # A chain on standby shares its connections with another one.
-        counts = [0 if chain.is_on_standby else chain.served for chain in self.chains if chain.served is not None]
-        if counts and len(counts) == len(self.chains):
-            return sum(counts)
+        if self.chains and all(chain.served is not None for chain in self.chains):
+            # A chain on standby shares its connections with another one, so they would count twice.
+            return sum(chain.served or 0 for chain in self.chains if not chain.is_on_standby)
         # Earlier releases report only a total for each replica.
         return sum(replica.nodes for replica in self.replicas if replica.connected or replica.reported_by)
 
@@ -190,15 +190,17 @@ class NodeStatus(Struct, frozen=True):
         return self.nodes if chain.served is None else chain.served
 
     def describe(self, node: ConnectionStatus, chain: ChainStatus) -> tuple[Tone, str]:
+        """Return the severity and a description of this replica's connection to a node."""
         if node.state == "connected":
             relay = f" through a relay that prefers {node.relay}" if node.relay else ""
             return "good", f"served by this replica{relay}, {node.requests} requests"
         if node.state != "waiting":
-            return "bad" if node.detail else "doubt", node.detail or "no requests yet"
-        if self.served(chain) and node.address != chain.elsewhere:
+            return ("bad", node.detail) if node.detail else ("doubt", "no requests yet")
+        seems_to_use_other_signer = node.address == chain.elsewhere
+        if self.served(chain) and not seems_to_use_other_signer:
             return "good", "served by another replica"
-        why = "not served by any replica; it is using another signer or is unresponsive"
-        return "bad" if node.address == chain.elsewhere else "doubt", why
+        tone: Tone = "bad" if seems_to_use_other_signer else "doubt"
+        return tone, "not served by any replica; it is using another signer or is unresponsive"
 
     def has_lost_node(self, chain: ChainStatus) -> bool:
         """Return True if a chain has no node, and has signed before or its node is on another chain."""

@@ -15,6 +15,7 @@ _VARIABLE_PARTS: Final = re.compile(r"\w+://\S+|\S+:\d+|\b[0-9A-F]{40}\b|(?<![\w
 
 
 def group_by_text(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
+    """Group `(text, name)` pairs into the names for each text, keeping their order."""
     found: dict[str, list[str]] = {}
     for text, name in pairs:
         found.setdefault(text, []).append(name)
@@ -49,15 +50,23 @@ def mask_variable_parts(text: str) -> str:
 
 def summarize_problems(problems: Iterable[tuple[str, str]], total: int = 0) -> Iterator[str]:
     """Yield each problem once, prefixed with its chains. The prefix is omitted if all `total` chains have it."""
-    kinds: dict[str, list[tuple[str, list[str]]]] = {}
-    for text, chains in group_by_message(problems).items():
-        kinds.setdefault(mask_variable_parts(text), []).append((text, chains))
-    for similar in kinds.values():
-        if len(similar) >= _MAX_NAMED:  # Too many variants, so the first stands for all.
-            example, _ = similar[0]
-            first, *others = (chain for _, chains in similar for chain in chains)
-            yield f"{first}: {example.replace(CHAIN_PLACEHOLDER, first)}. Similar problems on {name_some(others)}"
+    # Messages that differ only in addresses, heights and times are variants of one problem.
+    variants_by_problem: dict[str, dict[str, list[str]]] = {}
+    for message, chains in group_by_message(problems).items():
+        variants = variants_by_problem.setdefault(mask_variable_parts(message), {})
+        variants[message] = chains
+
+    for variants in variants_by_problem.values():
+        if len(variants) >= _MAX_NAMED:
+            yield _one_example(variants)
             continue
-        for masked, chains in similar:
-            text = masked if len(chains) > 1 else masked.replace(CHAIN_PLACEHOLDER, chains[0])
+        for message, chains in variants.items():
+            text = message if len(chains) > 1 else message.replace(CHAIN_PLACEHOLDER, chains[0])
             yield text if len(chains) == total else f"{name_some(chains)}: {text}"
+
+
+def _one_example(chains_by_message: dict[str, list[str]]) -> str:
+    """Return the first chain's message, followed by the names of the other chains."""
+    example = next(iter(chains_by_message))
+    first, *others = (chain for chains in chains_by_message.values() for chain in chains)
+    return f"{first}: {example.replace(CHAIN_PLACEHOLDER, first)}. Similar problems on {name_some(others)}"

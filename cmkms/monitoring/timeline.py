@@ -45,6 +45,10 @@ class Span(NamedTuple):
     detail: str = ""
     is_local: bool = True
 
+    def is_continued_by(self, span: Span) -> bool:
+        """Return True if `span` is in the same stage, and overlaps this span or starts just after it."""
+        return span.stage is self.stage and self.start <= span.end and span.start <= self.end + _JITTER_SECONDS
+
 
 class Spans:
     """Recent spans from all replicas. Stalls are kept apart, so that quick votes cannot displace them.
@@ -63,18 +67,24 @@ class Spans:
     def record(self, span: Span) -> None:
         """Record a span, or extend the stall that it continues."""
         if span.end - span.start < STALL_SECONDS:
-            (self._local if span.is_local else self._reported).append(span)
+            short_spans = self._local if span.is_local else self._reported
+            short_spans.append(span)
             return
         for stall in reversed(self.stalls):
-            if stall.stage is span.stage and stall.start <= span.end and span.start <= stall.end + _JITTER_SECONDS:
+            if stall.is_continued_by(span):
                 self.stalls.remove(stall)
-                # A local detail is preferred, because a peer's text is shown as a quotation.
-                described = max(span, stall, key=lambda one: (bool(one.detail), one.is_local))
-                span = described._replace(start=min(span.start, stall.start), end=max(span.end, stall.end))
+                span = _merge(span, stall)
                 break
         self.stalls.append(span)
         if len(self.stalls) > _MAX_STALLS:
             self.stalls.remove(to_evict(self.stalls, attrgetter("is_local")))
+
+
+def _merge(new: Span, old: Span) -> Span:
+    """Return a span that covers both, with the detail of whichever has one."""
+    # If both have a detail, prefer the local one, because a peer's text is shown as a quotation.
+    described = max(new, old, key=lambda span: (bool(span.detail), span.is_local))
+    return described._replace(start=min(new.start, old.start), end=max(new.end, old.end))
 
 
 class CompletedRequest(NamedTuple):
@@ -122,6 +132,10 @@ class Timeline(NamedTuple):
     seconds: Mapping[Stage, float]
     details: Mapping[Stage, str]
 
+    @property
+    def slowest_stage(self) -> Stage:
+        return next(iter(self.seconds))
+
 
 def describe_stages(seconds: Mapping[Stage, float]) -> str:
     return ", ".join(f"{stage.replace('-', ' ')} {short_duration(time)}" for stage, time in seconds.items())
@@ -141,18 +155,17 @@ class Evidence(NamedTuple):
         """Divide a period among the stages. Where spans overlap, the stage that comes first in `Stage` counts."""
         nearby = (request for request in self.requests if request.received_at > start)
         spans = [span for span in (*self.spans, *_spans_of(nearby)) if span.start < end and span.end > start]
-        # Sweep over the spans' starts (+1) and ends (-1), counting those of each stage that are open.
+        # Sweep over the spans' starts (+1) and ends (-1), counting the open spans of each stage. The time between two
+        # edges goes to one of the stages that are open then.
         edges = [(max(span.start, start), 1, span.stage) for span in spans]
         edges += [(min(span.end, end), -1, span.stage) for span in spans]
         seconds = dict[Stage, float]()
         open_spans = Counter[Stage]()
         previous_edge = start
         for time, change, stage in sorted(edges):
-            active = [candidate for candidate in _STAGES if open_spans.get(candidate)]
-            if Stage.DISK in active and _AWAIT_DISK.isdisjoint(active):
-                active.remove(Stage.DISK)
-            if active and time > previous_edge:
-                seconds[active[0]] = seconds.get(active[0], 0.0) + time - previous_edge
+            blamed = _stage_to_blame(open_spans)
+            if blamed is not None and time > previous_edge:
+                seconds[blamed] = seconds.get(blamed, 0.0) + time - previous_edge
             open_spans[stage] += change
             previous_edge = time
         longest_first = dict(sorted(seconds.items(), key=lambda item: -item[1]))
@@ -163,16 +176,18 @@ class Evidence(NamedTuple):
 
     def without_quick_heights(self, limit: float) -> Evidence:
         """Keep only the stalls, and the heights at which the signer cost the node `limit` seconds or more in all."""
-        cost = defaultdict[int, float](float)
+        seconds_by_height = defaultdict[int, float](float)
         for request in first_responses(self.requests):
-            cost[request.event.height] += request.received_at - request.began_at
-        slow = [
-            request
-            for request in self.requests
-            if cost[request.event.height] >= limit or request.received_at - request.asked_at >= STALL_SECONDS
-        ]
+            seconds_by_height[request.event.height] += request.received_at - request.began_at
+
+        def is_slow(request: CompletedRequest) -> bool:
+            has_stalled = request.received_at - request.asked_at >= STALL_SECONDS
+            return has_stalled or seconds_by_height[request.event.height] >= limit
+
+        slow = [*filter(is_slow, self.requests)]
 
         def is_kept(span: Span) -> bool:
+            """Keep a stall, and any shorter span that overlaps a slow request."""
             if span.end - span.start >= STALL_SECONDS:
                 return True
             return any(request.asked_at < span.end and span.start < request.received_at for request in slow)
@@ -180,7 +195,16 @@ class Evidence(NamedTuple):
         return self._replace(requests=slow, spans=[*filter(is_kept, self.spans)])
 
 
+def _stage_to_blame(open_spans: Mapping[Stage, int]) -> Stage | None:
+    """Return the first stage that has an open span. A disk write counts only while a vote is waiting for it."""
+    active = [stage for stage in _STAGES if open_spans.get(stage)]
+    if Stage.DISK in active and _AWAIT_DISK.isdisjoint(active):
+        active.remove(Stage.DISK)
+    return active[0] if active else None
+
+
 def _spans_of(requests: Iterable[CompletedRequest]) -> Iterator[Span]:
+    """Yield general spans for each request, which account for any time that no more specific stage explains."""
     for request in requests:
         yield Span(Stage.PROCESSING, request.when - request.event.seconds, request.when)
         if request.round_trip:

@@ -43,6 +43,7 @@ def duration(seconds: float) -> str:
 
 
 def short_duration(seconds: float) -> str:
+    """Format a duration in seconds or milliseconds, with about two significant digits."""
     value, unit = (seconds, "s") if seconds >= 1 else (seconds * 1000, "ms")
     if value >= 10:  # noqa: PLR2004 - two significant digits: 12, 1.2, 0.12
         return f"{value:.0f} {unit}"

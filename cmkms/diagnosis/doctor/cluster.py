@@ -68,9 +68,9 @@ def _diagnose_chain(status: NodeStatus, chain: ChainStatus, verdict: Verdict) ->
     # Under any other obstacle, the members' problems would only repeat it.
     if chain.is_ready or chain.code == Code.TOO_FEW:
         for member in chain.participants:
-            # The advice for a replica without a node is to run doctor there. Here, its connections follow instead.
-            no_node = member.diagnosis if member.replica == status.id else member.node
-            problem = member.trouble or no_node
+            # A replica without a node is advised to run doctor. For this replica, show the diagnosis without that.
+            node_problem = member.diagnosis if member.replica == status.id else member.node
+            problem = member.trouble or node_problem
             if problem and not member.is_offline:
                 yield Finding("bad", "signing", f"{member.replica}: {problem}")
     if chain.lock_notice:
@@ -87,12 +87,14 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
         return Finding("good", chain, "the guard is active")
     problem = Several(report.problems)
     code = report.problems[0].code
-    if report.disabled is None and not may_have_been_active(loaded.files):
+    is_merely_inactive = report.disabled is None and not may_have_been_active(loaded.files)
+    if is_merely_inactive:
         return Finding("doubt", chain, f"guard: {problem}", code)
-    if report.successors:
+    if report.successors:  # This replica has been removed from the cluster.
         return Finding("doubt", chain, f"{problem}; stop it and remove its key", code)
     hint = recovery_hint(loaded.files)
-    if any(hint in reported.causes for reported in report.problems):
+    includes_hint = any(hint in reported.causes for reported in report.problems)
+    if includes_hint:
         return Finding("bad", chain, f"guard: {problem}", code)
     return Finding("bad", chain, f"guard: {problem}. What to do: {hint}", code)
 
@@ -173,7 +175,7 @@ def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> 
 def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Finding]:
     powers = node.powers()
     # During a rotation, only one of the keys is in the set.
-    current = next((current for current in keys if current.key.address.upper() in powers), keys[0])
+    current = next((loaded for loaded in keys if loaded.key.address.upper() in powers), keys[0])
     chain_id = current.config.chain_id
     address = current.key.address
     power = powers.get(current.key.address.upper())

@@ -15,7 +15,8 @@ from cmkms.monitoring.status import NodeStatus
 
 def general_code(status: NodeStatus, chain: ChainStatus, code: str) -> str:
     """Return the general code for a chain whose main problem has the specific `code`."""
-    if any(problem.code == code for problem in status.problems):
+    is_host_problem = any(problem.code == code for problem in status.problems)
+    if is_host_problem:
         return Code.THIS_MACHINE
     if chain.missing and code in {Code.NO_NODE, Code.NO_RELAY, Code.VERIFICATION_PENDING}:
         return code_of(chain.missing.cause)

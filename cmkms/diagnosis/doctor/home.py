@@ -54,8 +54,10 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
     warnings = config.warnings_for(len(stored_members(config)))
     yield from (Finding("doubt", "configuration", str(warning)) for warning in warnings)
     # Chains can share a key file, but it can be deleted only once.
-    split = {chain.key.path: chain for chain in config.chains if not is_missing(home.shares_marker(chain.id))}
-    for path, chain in split.items():
+    key_files_of_split_keys = {
+        chain.key.path: chain for chain in config.chains if not is_missing(home.shares_marker(chain.id))
+    }
+    for path, chain in key_files_of_split_keys.items():
         if path is not None and not is_missing(path) and not is_key_file_in_use(config, path):
             yield Finding.of("doubt", chain.chain_id, WholeKeyLeftOver(path))
     if not faults:
@@ -99,7 +101,7 @@ def why_not_started(files: GuardFiles) -> Problem | None:
     if not files.alone and marker is not None and marker.is_of(files):
         return None  # A member of a cluster starts without its guard, and the others sign.
     if report.disabled is not None or not may_have_been_active(files):
-        return None
+        return None  # A replica starts with a disabled or inactive guard, and reports that in its status.
     return all_of(report.problems)
 
 

@@ -49,7 +49,8 @@ async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ())
         resolved = await asyncio.gather(
             *(host_named(other.addr.host).get() for other in others), return_exceptions=True
         )
-        why = loopback_problem(address, sock, [() if isinstance(ips, BaseException) else ips for ips in resolved])
+        peer_ips = [() if isinstance(ips, BaseException) else ips for ips in resolved]
+        why = loopback_problem(address, sock, peer_ips)
     return Finding("bad", name, str(why)) if why else Finding("good", name, f"{address} is free")
 
 
@@ -63,6 +64,10 @@ async def _check_peer(peer: Peer) -> Finding:
 
 
 async def _check_node(address: ValidatorAddress) -> Finding:
+    """Connect to a node, and identify it by what it sends first.
+
+    A tcp:// node without a signer starts the handshake at once. A noise:// or unix:// node sends nothing yet.
+    """
     about = str(address)
     try:
         reader, writer = await _connect(address)

@@ -89,9 +89,9 @@ class ChainStatuses:
             view = replace(view, missing=None)
             self._excused_at[key] = self._clock()
 
-        found = find_obstacles(view)
+        obstacles = find_obstacles(view)
         task = None
-        if found.obstacle is None and not is_on_standby:
+        if obstacles.obstacle is None and not is_on_standby:
             task = operator_task(key, view, recent.requests.abandoned(key.chain_id), self._clock())
         nodes = self._nodes(key, view)
         problems = [task] if task else []
@@ -100,7 +100,7 @@ class ChainStatuses:
         inclusion = self._inclusion(key, on_chain)
         if Code.NODE_GAVE_UP in warnings or view.unanswered_seconds > _OVERDUE_SECONDS:
             inclusion = replace(inclusion, is_overdue=True)  # A signature that no node received does not count.
-        health = render_health(view, found, task=task, warning_code=_warning_code(view, inclusion, problems))
+        health = render_health(view, obstacles, task=task, warning_code=_warning_code(view, inclusion, problems))
 
         signed = recent.requests.last_signed(key.chain_id)
         missed, counted = blocks.tally(on_chain)
@@ -131,7 +131,7 @@ class ChainStatuses:
             timeline=timeline,
             warnings={code: "; ".join(texts) for code, texts in warnings.items()},
             proof=proof_evidence(key, self._environment),
-            **asdict(self._dated(key, health)),
+            **asdict(self._with_since(key, health)),
         )
 
     def _view(self, key: OpenKey, on_chain: OnChain | None) -> ChainView:
@@ -163,7 +163,7 @@ class ChainStatuses:
             was_reset=blocks.was_reset,
         )
 
-    def _dated(self, key: OpenKey, health: ChainHealth) -> ChainHealth:
+    def _with_since(self, key: OpenKey, health: ChainHealth) -> ChainHealth:
         """Record any change in `can_sign`, and add the time of the last one."""
         now = self._wall()
         opened_at = now - (self._clock() - key.opened_at)
@@ -184,6 +184,7 @@ class ChainStatuses:
         )
 
     def _inclusion(self, key: OpenKey, report: OnChain | None) -> Inclusion:
+        """Return what is known about the votes reaching the chain, and whether they are overdue."""
         now = self._clock()
         blocks = self._recent.blocks[key.chain_id]
         if key.config.rpc:
@@ -193,8 +194,10 @@ class ChainStatuses:
             inclusion = unchecked(signed.when if signed else None, now)
         if inclusion.state == "not-due" or not key.is_active:
             self._excused_at[key] = now
-        idle = now - max(self._excused_at.get(key, key.opened_at), blocks.advanced_at)
-        return replace(inclusion, is_overdue=idle > max(_OVERDUE_BLOCKS * blocks.block_seconds, _OVERDUE_SECONDS))
+        # Count from the last new height that was signed, or from the last time that no vote was due.
+        idle_since = max(blocks.advanced_at, self._excused_at.get(key, key.opened_at))
+        max_idle_seconds = max(_OVERDUE_BLOCKS * blocks.block_seconds, _OVERDUE_SECONDS)
+        return replace(inclusion, is_overdue=now - idle_since > max_idle_seconds)
 
     def _observations(self, key: OpenKey, report: OnChain | None) -> Observations:
         blocks = self._recent.blocks[key.chain_id]
@@ -272,8 +275,8 @@ def _is_up(key: OpenKey, name: str, report: OnChain) -> bool:
     if not report.trouble:
         return name not in key.on_chain.unreliable
     # An endpoint whose last block is old is not at fault if our own votes have stopped there too.
-    voted = key.signatures.last.hrs.height if key.signatures.last else 0
-    return report.is_behind and 0 < voted <= report.height + MAX_LAG_BLOCKS
+    signed_height = key.signatures.last.hrs.height if key.signatures.last else 0
+    return report.is_behind and 0 < signed_height <= report.height + MAX_LAG_BLOCKS
 
 
 def _awaits_cut_over(key: OpenKey) -> bool:

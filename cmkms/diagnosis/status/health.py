@@ -24,7 +24,8 @@ def evaluate_chain(view: ChainView) -> ChainHealth:
 
 def render_health(view: ChainView, found: Obstacles, *, task: Problem | None, warning_code: str | None) -> ChainHealth:
     """Return a chain's health. `task` is what an operator must do before the next vote, if anything."""
-    spare = fault_tolerance(found.participants, view.needed, view.shared, tuple(sorted(view.hears.items())))
+    hears = tuple(sorted(view.hears.items()))
+    spare = fault_tolerance(found.participants, view.needed, view.shared, hears)
     blocker = _blocker(view, found)
     # The order of these codes is part of the released JSON format. What an operator sees is ranked in the table.
     if isinstance(blocker, VoteHeld) and view.stall is not None:
@@ -80,6 +81,7 @@ def _describing(problem: Problem | None) -> ChainHealth:
 
 
 def _why_held(view: ChainView) -> MissCause | None:
+    """Return the cause of the stall that is holding a vote, if there is one."""
     if isinstance(view.precondition, QuorumAwaitsBlock):
         return CAUSE_OF[Stage.VERIFICATION]  # The guards may refuse each vote too quickly for it to count as a stall.
     return CAUSE_OF[view.stall.stage] if view.stall and view.stall.stage in HOLDS else None

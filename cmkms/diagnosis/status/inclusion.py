@@ -93,54 +93,60 @@ def _is_inclusion_recent(seen: Observations, now: float) -> bool:
 
 
 def _why_absent(seen: Observations, now: float) -> Problem:
+    """Return why no recent block has the validator's precommit."""
     report = seen.report
     vote = seen.last_vote
     if report is None or (report.trouble and not report.is_behind):
         return ChainUnseen()
-    shown = [standstill for standstill in seen.standstills if standstill.problem is None]
+    # These endpoints are stuck at their tip, and have shown their consensus state.
+    stopped = [standstill for standstill in seen.standstills if standstill.problem is None]
     # Until its first block, a chain reports a tip of 0, whatever its initial height.
-    tip = report.height or max((standstill.height - 1 for standstill in shown), default=0)
-    is_tip_known = tip > 0 or bool(shown)
+    tip = report.height or max((standstill.height - 1 for standstill in stopped), default=0)
+    is_tip_known = tip > 0 or bool(stopped)
     # On a chain that has stopped, the node cannot be past the next height. Otherwise, the poll may be a little old.
     max_lead = 1 if seen.standstills else MAX_LAG_BLOCKS
     if is_tip_known and vote is not None and vote.height > tip + max_lead:
         return SentryBehindNode(tip, vote.height)
-    if shown:
-        return _why_stopped(tip, shown, seen)
+    if stopped:
+        return _why_stopped(tip, stopped, seen)
     if _is_long_block(tip, seen):
         is_stuck = now - seen.signed_at[tip] > LONG_BLOCK_SECONDS
         return BlockStuck(tip, LONG_BLOCK_SECONDS / 60) if is_stuck else LongBlock(tip)
-    failures = (
-        HaltUnproven(report.height, standstill.problem) for standstill in seen.standstills if standstill.problem
-    )
-    return next(failures, NoRecentVote(report.height))
+    for standstill in seen.standstills:
+        if standstill.problem:
+            return HaltUnproven(report.height, standstill.problem)
+    return NoRecentVote(report.height)
 
 
 def _is_long_block(tip: int, seen: Observations) -> bool:
     """Return True if a sentry and the node have both paused at the block `tip`. One of them alone may just be hung."""
-    if not any(standstill.is_busy and not standstill.is_own for standstill in seen.standstills):
-        return False
-    if tip not in seen.signed_at:
+    is_sentry_busy = any(standstill.is_busy and not standstill.is_own for standstill in seen.standstills)
+    has_node_voted_for_tip = tip in seen.signed_at
+    if not (is_sentry_busy and has_node_voted_for_tip):
         return False
     if seen.last_vote is not None and seen.last_vote.height > tip and not seen.last_vote.is_signed:
         return False  # The node has finished the block, and it is the signer that holds it up.
-    # A faster node finishes first, but one that went straight on to the next height shows that the block was quick.
     resumed_at = seen.signed_at.get(tip + 1)
-    return resumed_at is None or resumed_at - seen.signed_at[tip] > _PAUSE_SECONDS + seen.blocks.block_seconds
+    if resumed_at is None:
+        return True
+    # The node has finished the block before the sentry. If it did so without a pause, the block was not a long one.
+    return resumed_at - seen.signed_at[tip] > _PAUSE_SECONDS + seen.blocks.block_seconds
 
 
-def _why_stopped(tip: int, shown: Sequence[Standstill], seen: Observations) -> Problem:
-    if ahead := max(standstill.peers_height for standstill in shown):
-        return LeftBehind(tip, ahead)
+def _why_stopped(tip: int, stopped: Sequence[Standstill], seen: Observations) -> Problem:
+    """Return why these endpoints have no block above `tip`."""
+    if peers_height := max(standstill.peers_height for standstill in stopped):
+        return LeftBehind(tip, peers_height)
     vote = seen.last_vote
-    voted = max(standstill.voted for standstill in shown)
-    # A refusal matters only if it is for the open height, and the chain has no later vote by this key.
-    reached = max((voted.height, voted.round, int(voted.step)), (tip + 1, 0, 0))
-    if vote is not None and vote.result == "refused" and vote.hrs > reached:
+    shown_vote = max(standstill.voted for standstill in stopped)
+    # A refusal matters only if it is above the tip, and after any vote by this key that the chain already has.
+    start_of_next_height = (tip + 1, 0, 0)
+    needed_after = max(start_of_next_height, (shown_vote.height, shown_vote.round, int(shown_vote.step)))
+    if vote is not None and vote.result == "refused" and vote.hrs > needed_after:
         return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail)
-    witnesses = [standstill for standstill in shown if _proves_halt(standstill, seen.own_nodes)]
+    witnesses = [standstill for standstill in stopped if _proves_halt(standstill, seen.own_nodes)]
     if not witnesses:
-        return SentryIsolated(tip, max(standstill.peers for standstill in shown))
+        return SentryIsolated(tip, max(standstill.peers for standstill in stopped))
     return AwaitsVote(tip + 1) if any(standstill.awaits_vote for standstill in witnesses) else ChainHalted(tip)
 
 
@@ -148,6 +154,7 @@ def _proves_halt(standstill: Standstill, own_nodes: int) -> bool:
     """Return True if an endpoint sees enough of the network to rule out that it is merely cut off."""
     if standstill.needs_key:
         return True  # A chain that needs our votes cannot have gone on without us.
+    # Otherwise it needs more peers than the operator's other nodes could account for, since those are cut off with it.
     if standstill.is_own:
         return standstill.is_idle or standstill.peers > _MAX_SENTRIES
     return standstill.peers > min(own_nodes - 1, _MAX_OWN_PEERS)

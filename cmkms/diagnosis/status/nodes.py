@@ -33,13 +33,15 @@ def node_statuses(
     for address, views in _by_address(seen).items():
         serving = tuple(sorted(replica for replica, view in views.items() if view.state == "served"))
         # An unserved node is described by whichever replicas last measured it.
-        reports = [links[replica, address] for replica in serving or views if (replica, address) in links]
+        reporters = serving or views
+        reports = [links[replica, address] for replica in reporters if (replica, address) in links]
+        # A relay uses whichever replica responds first.
+        round_trip = min((report.round_trip for report in reports), default=None) if serving else None
         nodes.append(
             ValidatorNode(
                 address,
                 serving,
-                # A relay uses whichever replica responds first.
-                round_trip_seconds=min((report.round_trip for report in reports if serving), default=None),
+                round_trip_seconds=round_trip,
                 last_height=heights.get(address),
                 is_relay=any(report.is_relay for report in reports),
                 complaint=max((report.complaint for report in reports), default=""),
@@ -74,8 +76,10 @@ def spare_node_problems(
 
 def _seconds_out(node: ValidatorNode, views: Iterable[NodeSeen], signed_at: Mapping[str, float]) -> float:
     """Return how long a node that is not voting has been out of service, however often it has reconnected."""
-    # Standby connections wait indefinitely, so only those that serve the node count while there are any.
-    seconds_in_state = max(view.seconds for view in views if view.state == "served" or not node.served_by)
+    if node.served_by:
+        # The other replicas' connections wait in the backlog indefinitely, so their age says nothing.
+        views = [view for view in views if view.state == "served"]
+    seconds_in_state = max(view.seconds for view in views)
     if node.address not in signed_at:
         return seconds_in_state
     # Compare with the other nodes instead of the clock, because no node votes while the chain is halted.
@@ -102,7 +106,10 @@ def with_relay_rejections(status: ChainStatus, links: Iterable[NodeLink]) -> Cha
 
 
 def without_lost_races(requests: Sequence[CompletedRequest], seen: _Seen) -> Sequence[CompletedRequest]:
-    """Drop the routine refusals, unless no connected node is getting signatures, as when the winner is gone."""
+    """Drop the refusals of votes that another of the validator's nodes got first.
+
+    Keep them if no connected node is getting signatures, as when that other node has since disconnected.
+    """
     served = {view.address for views in seen.values() for view in views if view.state == "served"}
     latest = {request.event.who: request.event for request in requests if request.event.who in served}
     if not any(event.is_signed for event in latest.values()):

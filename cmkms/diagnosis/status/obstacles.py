@@ -116,7 +116,7 @@ class ChainView(ClusterView, frozen=True):
     def next_hrs(self) -> HRS:
         """The lowest HRS that can still be signed."""
         passed = self.passed
-        if passed.round == MAX_ROUND:
+        if passed.round == MAX_ROUND:  # The whole height is closed.
             return HRS(min(passed.height + 1, MAX_HEIGHT), 0, Step.PROPOSE)
         if passed.step is Step.PRECOMMIT:
             return HRS(passed.height, passed.round + 1, Step.PROPOSE)
@@ -141,13 +141,21 @@ class Obstacles(Struct, frozen=True):
 
 
 def find_obstacles(view: ChainView) -> Obstacles:
-    # Before activation, the node is expected to be using the old signer.
-    elsewhere = None if view.precondition or _may_be_served(view) else node_served_elsewhere(view.nodes)
-    notice = None if view.is_on_standby else _notice(view)
-    return Obstacles(_with_node_troubles(view), _obstacle(view, elsewhere), _alarm(view, elsewhere), notice, elsewhere)
+    # A node that ignores us is suspicious only if we could sign. Before activation, it is using the old signer.
+    elsewhere = None
+    if not view.precondition and not _may_be_served(view):
+        elsewhere = node_served_elsewhere(view.nodes)
+    return Obstacles(
+        participants=_with_node_troubles(view),
+        obstacle=_obstacle(view, elsewhere),
+        alarm=_alarm(view, elsewhere),
+        notice=None if view.is_on_standby else _notice(view),
+        elsewhere=elsewhere,
+    )
 
 
 def _obstacle(view: ChainView, elsewhere: str | None) -> Problem | None:
+    """Return why the next vote would not be signed. `elsewhere` is a node that seems to use another signer."""
     if view.unloaded_key:
         return NotReady(view.unloaded_key)
     if view.is_on_standby:
@@ -192,16 +200,17 @@ def _may_be_served(view: ChainView) -> bool:
 
 
 def _alarm(view: ChainView, address: str | None) -> Problem | None:
+    """Return any sign of another signer, or of a hung node. `address` is a node that ignores all replicas."""
     if view.rivals:
         return RivalCluster(view.rivals)
     if view.signed_elsewhere:
         return SignedElsewhere(view.signed_elsewhere)
     if address is None:
         return None
-    # If another signer had the node, the chain would show its votes.
-    is_unsigned = view.missing is not None and view.on_chain == 0
-    would_have_shown = view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)
-    if is_unsigned or would_have_shown:
+    # If another signer had the node, the chain would show its votes. If the chain shows none, the node has hung.
+    do_blocks_lack_votes = view.missing is not None and view.on_chain == 0
+    has_rpc_had_time = view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)
+    if do_blocks_lack_votes or has_rpc_had_time:
         return NodeHangs(address)
     offline = tuple(member.replica for member in view.participants if member.is_offline)
     return NodePerhapsTaken(address, offline) if offline else NodeTaken(address)
@@ -215,10 +224,11 @@ def _notice(view: ChainView) -> Problem | None:
         return _old_signer(view)
     if view.nil_heights >= NIL_HEIGHTS:
         return NodeVotesNil(view.nil_heights)
-    if view.missing or view.on_chain is not None:
+    has_rpc = view.on_chain is not None
+    if view.missing or has_rpc:
         return None  # The blocks say more than the node's silence.
-    connected = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
-    quiet_while_connected = min(view.quiet, max(connected, default=0))
+    connection_ages = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
+    quiet_while_connected = min(view.quiet, max(connection_ages, default=0))
     return NodeQuiet(QUIET_SECONDS / 60) if quiet_while_connected >= QUIET_SECONDS else None
 
 
@@ -261,24 +271,33 @@ def _why_unanswered(view: ChainView) -> Problem | None:
 
 def _why_height_refused(view: ChainView) -> Problem | None:
     """Return why the guards would refuse the node's request even with all replicas online, or None."""
-    asked = view.refused
-    passed = view.passed
+    refused = view.refused
+    watermark = view.passed
     if view.skipped:
         return HeightSkipped(view.chain_id, view.skipped)
-    if asked is None:
+    if refused is None:
         return None
-    if asked.reason == "ceiling":
-        return NodeTooHigh(asked.chain_id, asked.height, passed.height)
+    if refused.reason == "ceiling":
+        return NodeTooHigh(refused.chain_id, refused.height, watermark.height)
     # Only an initial watermark is at the last round of its height.
-    if passed.round == MAX_ROUND and asked.height <= passed.height:
-        return StartsLater(passed.height + 1, asked.height)
-    if asked.reason not in {"regression", OTHER_NODE} or (asked.height, asked.round) >= (passed.height, passed.round):
+    if watermark.round == MAX_ROUND and refused.height <= watermark.height:
+        return StartsLater(watermark.height + 1, refused.height)
+    if refused.reason not in {"regression", OTHER_NODE}:
         return None
-    if asked.height == passed.height:
-        return RoundBehind(asked.height, asked.round, passed.round, passed.round + 1)
-    # Above height 1, only an up-to-date sentry can show that the whole chain is below the watermark.
-    is_below = view.on_chain is not None and is_reset(Tip(passed.height), Tip(view.standing.height or passed.height))
-    if asked.height > 1 and not (is_below or view.was_reset):
-        return NodeBehind(asked.height, passed.height)
+    if (refused.height, refused.round) >= (watermark.height, watermark.round):
+        return None
+    if refused.height == watermark.height:
+        return RoundBehind(refused.height, refused.round, watermark.round, watermark.round + 1)
+    if refused.height > 1 and not _do_blocks_show_reset(view):
+        return NodeBehind(refused.height, watermark.height)
     reset = StandaloneChainReset if len(view.participants) == 1 else ChainReset
-    return reset(asked.chain_id, asked.height, passed.height)
+    return reset(refused.chain_id, refused.height, watermark.height)
+
+
+def _do_blocks_show_reset(view: ChainView) -> bool:
+    """Return True if the sentries have shown the chain starting over, or show it far below the watermark."""
+    if view.was_reset:
+        return True
+    if view.on_chain is None or not view.standing.height:
+        return False  # The chain's height is unknown.
+    return is_reset(before=Tip(view.passed.height), after=Tip(view.standing.height))

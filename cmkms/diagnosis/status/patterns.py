@@ -41,16 +41,25 @@ def persistent_refusal(requests: Sequence[CompletedRequest], now: float) -> Sign
     recent = [request for request in requests if now - request.when <= _RECENT_SECONDS]
     if not recent or recent[-1].event.result != "refused":
         return None
+    last = recent[-1]
+    if not any(request.event.is_signed for request in recent):
+        return last.event
+    for since in _refused_since(recent).values():
+        if since is None or last.when - since < _REFUSED_SECONDS:
+            return None
+    return last.event
+
+
+def _refused_since(requests: Sequence[CompletedRequest]) -> dict[str, float | None]:
+    """Return when each node's current run of refusals began, or None for a node whose last vote was signed."""
     since: dict[str, float | None] = {}
-    """When each node's run of refusals began, or None if its last vote was signed."""
-    for request in recent:
+    for request in requests:
+        node = request.event.who
         if request.event.is_signed:
-            since[request.event.who] = None
-        elif request.event.result == "refused" and since.get(request.event.who) is None:
-            since[request.event.who] = request.when
-    is_signed = any(request.event.is_signed for request in recent)
-    are_refused = all(begun is not None and recent[-1].when - begun >= _REFUSED_SECONDS for begun in since.values())
-    return recent[-1].event if are_refused or not is_signed else None
+            since[node] = None
+        elif request.event.result == "refused" and since.get(node) is None:
+            since[node] = request.when
+    return since
 
 
 def do_others_miss_too(blocks: MissedBlocks, missing: Missing, report: OnChain | None) -> bool:
@@ -68,10 +77,12 @@ def do_others_miss_too(blocks: MissedBlocks, missing: Missing, report: OnChain |
         return False
     # Each recent miss appears once, as the run that it belongs to.
     our_misses = [run for run in blocks.runs for height in recent if run.first <= height <= run.last]
+    # Some causes, such as a slow disk, cannot be blamed on the chain, however many blocks the others miss.
     our_fault = [run for run in our_misses if not (CAUSES[run.cause].may_be_shared or run.is_unproven)]
     if len(our_fault) >= STREAK:
         return False
-    return len(our_misses) / len(recent) <= _SHARED_RATIO * _miss_rate_of_others(comparable)
+    our_miss_rate = len(our_misses) / len(recent)
+    return our_miss_rate <= _SHARED_RATIO * _miss_rate_of_others(comparable)
 
 
 def _miss_rate_of_others(blocks: Sequence[Block]) -> float:

@@ -30,10 +30,13 @@ def own_stall(others: OtherReplicas, recent: RecentActivity) -> Problem | None:
     if seconds := recent.writes.stall_seconds(others.me):
         return DiskSlow(others.me, seconds)
     start, end = recent.pause
-    if recent.clock() - end > _RECONNECT_SECONDS or end - start < SILENT_SECONDS:
+    pause_seconds = end - start
+    is_pause_recent = recent.clock() - end <= _RECONNECT_SECONDS
+    if not is_pause_recent or pause_seconds < SILENT_SECONDS:
         return None
+    # The pause stops mattering once we hear from every member again.
     heard = {others.me, *(other.member for other in others if not others.is_silent(other))}
-    return None if heard.issuperset(others.members) else ReplicaPaused(others.me, end - start)
+    return None if heard.issuperset(others.members) else ReplicaPaused(others.me, pause_seconds)
 
 
 def explain_absence(member: Participant, recent: RecentActivity) -> Participant:

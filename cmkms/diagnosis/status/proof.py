@@ -21,17 +21,19 @@ from cmkms.replica.ports import Environment
 def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | None, now: float) -> Problem | None:
     """Return what keeps ready replicas from signing the next vote, if anything. `now` is a monotonic time."""
     if exclusion(view.standing):
-        return None
+        return None  # No vote is due outside the validator set.
     available = [member.replica for member in view.participants if not member.guard]
-    if needed := key.skipped_heights.forecast(available, view.needed):
-        return needed
+    if confirmation_needed := key.skipped_heights.forecast(available, view.needed):
+        return confirmation_needed
     if abandoned is None or not _could_sign_now(key, view, abandoned):
         return None
     event = abandoned.event
     confirmed = key.skipped_heights.confirmed
-    # A node that connected later has been restarted already, and may take minutes to reach the vote.
-    connected = [node.seconds for seen in key.nodes.values() for node in seen if node.state == "served"]
-    is_same_node = any(seconds + ELSEWHERE_SECONDS >= now - abandoned.when for seconds in connected)
+    # If the node's connection is much newer than the request, the node has been restarted already. It may then take
+    # minutes to reach the vote again.
+    request_age = now - abandoned.when
+    connection_ages = [node.seconds for seen in key.nodes.values() for node in seen if node.state == "served"]
+    is_same_node = any(age + ELSEWHERE_SECONDS >= request_age for age in connection_ages)
     relies_on_confirmation = any(guard.is_confirmed for guard in key.proof_forecast.unverified.values())
     if is_same_node and relies_on_confirmation and confirmed is not None:
         return NodeGaveUpBeforeConfirmation(key.chain_id, event.height, confirmed)
@@ -41,7 +43,8 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
 def _could_sign_now(key: OpenKey, view: ChainView, abandoned: CompletedRequest) -> bool:
     """Return True if the chain still needs a vote on which the node gave up, and the guards would now accept it."""
     event = abandoned.event
-    if event.height <= view.standing.height or event.height < view.next_hrs.height:
+    is_committed = event.height <= view.standing.height
+    if is_committed or event.height < view.next_hrs.height:
         return False
     if event.result != "refused":
         return abandoned.waited >= UNANSWERED_SECONDS  # A node that is merely stopped leaves a request behind too.

@@ -32,7 +32,8 @@ def restart_risks(key: OpenKey, nodes: Sequence[ValidatorNode], *, is_on_standby
 
     # A cluster that always needs every member, such as a standalone replica, would never pass this test.
     needed = key.availability.needed
-    if len(members) > needed and not fault_tolerance(members, needed, key.sharing is not None, hears=()):
+    is_shared = key.sharing is not None
+    if len(members) > needed and fault_tolerance(members, needed, is_shared, hears=()) == 0:
         risks.append(NoReplicaToSpare(absences(members)))
     return tuple(map(str, risks))
 
@@ -54,6 +55,7 @@ def _missing_reports(key: OpenKey, members: Sequence[Participant]) -> Iterator[P
 
 
 def _starting(key: OpenKey) -> list[str]:
+    """Return the replicas whose guard has only just started, including this one."""
     others = key.guards.others
     starting = [other.member for other in others if key.key_id in other.starting_guards]
     return sorted([*starting, others.me] if key.is_guard_starting else starting)

@@ -35,6 +35,7 @@ def rotation_note(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[O
 
 
 def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[OpenKey]) -> Iterator[str]:
+    """Yield a note about a pending key, one about a replaced or retired key, and one about a discarded key."""
     if (pending := keys.pending) is not None:
         if (obstacle := rotation.obstacle(keys, pending)) is None:
             yield (

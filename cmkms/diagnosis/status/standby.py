@@ -32,6 +32,7 @@ def running_instead(key: OpenKey, siblings: Iterable[OpenKey], recent: RecentReq
         return None
 
     def evidence(candidate: OpenKey) -> tuple[float, bool]:
+        """Rank a chain by how recent its last request is, and then by whether `rpc` shows it."""
         shown = candidate.on_chain.monitored_report
         is_shown = shown is not None and (shown.is_behind or not shown.trouble)
         return -recent.quiet_seconds(candidate.chain_id), is_shown

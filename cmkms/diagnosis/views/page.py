@@ -81,19 +81,22 @@ class Page:
         return {"row": row, "page": page, "disk": disk, "slow": sync >= SLOW_SYNC_SECONDS}
 
     def _chain(self, chain: ChainStatus, status: NodeStatus) -> dict[str, Any]:
+        """Return the template's values for one chain: its block strip, details and latency plot."""
         requests = self._recent.requests.of(chain.chain_id)[-_BARS:]
         latencies = [request.event.seconds for request in requests if request.event.is_signed]
         record = self._recent.blocks.get(chain.chain_id)
         blocks = [(block, _style(block)) for block in (record.strip() if record else ())]
         counts = Counter(style for _, style in blocks)
+        latency = ""
+        if latencies:
+            latency = f"median {short_duration(median(latencies))}, maximum {short_duration(max(latencies))}"
         return {
             "id": chain.chain_id,
             "blocks": [(block, style, _BLOCK_STYLES[style]) for block, style in blocks],
             "legend": [(style, counts[style], text) for style, text in _BLOCK_STYLES.items() if counts[style]],
             "misses": chain.misses[::-1],
             "facts": [*chain_details(status, chain, time())],
-            "latency": latencies
-            and f"median {short_duration(median(latencies))}, maximum {short_duration(max(latencies))}",
+            "latency": latency,
             "plot": _plot(requests),
         }
 
@@ -113,8 +116,10 @@ def _plot(requests: tuple[CompletedRequest, ...]) -> dict[str, Any]:
     for request in requests:
         event = request.event
         is_lost = event.result in {"refused", "gone"}
+        # A latency of 1 s fills the plot, and so does a request that got no signature.
         percent = 100.0 if is_lost else 100 * (1 + log10(max(event.seconds, 1e-9)) / _DECADES)
         if percent < 100:  # noqa: PLR2004 - full height, in percent
+            # Draw a rectangle that is 6 units wide and at least 2 high. The y axis points down, from 0 to 100.
             path += f"M{x + 2} 100V{100 - max(percent, 2):.0f}h6V100z"
         else:
             what = f"{event.kind} {event.height}/{event.round}"

@@ -56,9 +56,8 @@ def chain_details(status: NodeStatus, chain: ChainStatus, now: float) -> Iterato
     if (check := chain.guard.verification) and check.outcome in {"wait", "skip"}:
         action = "holding" if check.outcome == "wait" else "skipping"
         yield Detail("unverified", f"{action} height {check.height}: {check.reason} ({check.rule})", Priority.LOW)
-    yield from (
-        Detail("" if index else "nodes", text, Priority.NORMAL) for index, text in enumerate(_nodes(status, chain))
-    )
+    for index, text in enumerate(_nodes(status, chain)):
+        yield Detail("nodes" if index == 0 else "", text, Priority.NORMAL)
     yield from _on_chain(chain, now)
     if chain.timeline:
         yield Detail("latency", describe_stages(chain.timeline))
@@ -91,7 +90,8 @@ def _on_chain(chain: ChainStatus, now: float) -> Iterator[Detail]:
         if text := report.incomplete or report.describe_missed():
             is_jail_near = report.missed > report.may_miss / 2
             yield Detail("slashing", text, Priority.LOW, "doubt" if report.incomplete or is_jail_near else "")
-    if chain.heights_missed and not (report and report.window):
+    does_chain_count_misses = report is not None and report.window
+    if chain.heights_missed and not does_chain_count_misses:
         yield Detail("missed", f"{chain.heights_missed} of the last {chain.heights_counted} heights", Priority.LOW)
 
 
@@ -236,10 +236,12 @@ def _guard_state(replica: str, guard: PeerGuardStatus, chain: ChainStatus | None
 
 
 def _height(status: NodeStatus, replica: PeerStatus) -> int:
-    """Return the height of a replica's only guard. An active one may hold a later vote that was never signed."""
+    """Return the height of a replica's only guard."""
     guard = replica.guards[0]
-    signed = (chain.signed_height for chain in status.chains if chain.chain_id == guard.chain_id)
-    return min(guard.height, next(signed, guard.height)) if guard.state == "armed" else guard.height
+    chain = next((chain for chain in status.chains if chain.chain_id == guard.chain_id), None)
+    if chain is None or guard.state != "armed":
+        return guard.height
+    return min(guard.height, chain.signed_height)  # An active guard may have accepted a vote that was never signed.
 
 
 def _describe_guards(states: list[str]) -> str:

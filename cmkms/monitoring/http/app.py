@@ -52,7 +52,7 @@ def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
 
     @app.exception_handler(404)
     async def not_found(request: Request, error: HTTPException) -> Response:
-        if request.scope["path"] in pages:
+        if request.scope["path"] in pages:  # The page exists, and has its own reason, such as an unknown chain.
             return JSONResponse({"error": error.detail}, 404)
         return JSONResponse({"error": f"not found; the available paths are {', '.join(others)} and {last}"}, 404)
 
@@ -76,6 +76,7 @@ class _Throttle:
         try:
             return Response() if await request.is_disconnected() else handler(request)
         finally:
+            # Keep the lock for a while longer, so that the next page waits but this response does not.
             rest = REST_RATIO * (time.perf_counter() - begun)
             asyncio.get_running_loop().call_later(rest, self._lock.release)
 
