@@ -134,7 +134,7 @@ class _Commands(SectionedGroup):
         if args[0] not in _COMMANDS and (commands := _commands_named(args[0])):
             raise OperatorError(f"no such command '{args[0]}'; did you mean {' or '.join(commands)}?")
         name, _, rest = super().resolve_command(ctx, args)
-        if name is None:
+        if name is None:  # Shell completion tolerates an unknown command.
             return name, None, rest
         if name in _DAEMONS and is_journal(2):
             # The log bypasses `sys.stderr`, which carries only what ends a service: an error or a traceback.
@@ -250,11 +250,12 @@ def _normalize_arguments(command: Any, words: list[str]) -> list[str]:
         return upgrade_arguments(command.name, words)
     if not (words := _resolve_alias(words)):
         return words
-    if words[0] in subcommands:
-        return words[:1] + _normalize_arguments(subcommands[words[0]], words[1:])
+    name, *arguments = words
+    if name in subcommands:
+        return [name, *_normalize_arguments(subcommands[name], arguments)]
     _reject_foreign_command(words)
-    if words[0] in _COMMANDS:
-        raise OperatorError(f"no such command '{command.name} {words[0]}'; did you mean cmkms {words[0]}?")
+    if name in _COMMANDS:
+        raise OperatorError(f"no such command '{command.name} {name}'; did you mean cmkms {name}?")
     return words
 
 
@@ -295,9 +296,10 @@ def _missing_packages_command(name: str, reason: str) -> Any:
 def _complete_command(command: Any, name: str) -> None:
     """Add the help text, `--json`, the `--home` check and the aliases to a command and its subcommands."""
     complete_help(command, name)
-    for subname, item in getattr(command, "commands", {}).items():
-        _complete_command(item, f"{name} {subname}")
-    if any(item.name == "output" and item.default == "text" for item in command.params):
+    for subname, subcommand in getattr(command, "commands", {}).items():
+        _complete_command(subcommand, f"{name} {subname}")
+    has_output_option = any(item.name == "output" and item.default == "text" for item in command.params)
+    if has_output_option:
         command.params.append(
             TyperOption(
                 param_decls=["--json"],

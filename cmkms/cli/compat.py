@@ -32,12 +32,24 @@ _CHAIN_KEY: Final = re.compile(rf"{CHAIN_TABLE} (.+) (\w+)")
 
 def add_aliases(command: Any, name: str) -> None:
     """Keep the old names of a command's subcommands and flags working, but hidden from `--help`."""
+    _add_command_aliases(command, name)
+    _add_flag_aliases(command)
+    # Some commands used to take their chain as --chain-id. Accepting it everywhere keeps them all alike.
+    if chain := next((item.name for item in command.params if item.metavar == "[CHAIN]"), None):
+        command.params.append(TyperOption(param_decls=["--chain-id", "chain_flag"], hidden=True, help="Chain ID."))
+        command.callback = partial(_run_with_chain, command.callback, chain)
+
+
+def _add_command_aliases(command: Any, name: str) -> None:
     for old, new in RENAMED_COMMANDS.items():
         if old.startswith(f"{name} "):
             alias = copy(command.commands[new.split()[-1]])
             alias.name = old.split()[-1]
             alias.hidden = True
             command.add_command(alias)
+
+
+def _add_flag_aliases(command: Any) -> None:
     options = {flag: option for option in command.params for flag in option.opts}
     for old, new in RENAMED_FLAGS.items():
         # The relay has both --node and --replica, with different meanings.
@@ -45,15 +57,12 @@ def add_aliases(command: Any, name: str) -> None:
             # The alias stores into the same parameter, so only the original needs to pass the value on.
             alias = copy(options[new])
             alias.opts = [old]
-            alias.secondary_opts = [flag.replace(new[2:], old[2:]) for flag in alias.secondary_opts]
+            # A switch also has a negative form, `--no-NAME`.
+            alias.secondary_opts = [f"--no-{old.removeprefix('--')}"] if alias.secondary_opts else []
             alias.hidden = True
             alias.required = False
             alias.expose_value = False
             command.params.append(alias)
-    # Some commands used to take their chain as --chain-id. Accepting it everywhere keeps them all alike.
-    if chain := next((item.name for item in command.params if item.metavar == "[CHAIN]"), None):
-        command.params.append(TyperOption(param_decls=["--chain-id", "chain_flag"], hidden=True, help="Chain ID."))
-        command.callback = partial(_run_with_chain, command.callback, chain)
 
 
 def _run_with_chain(run: Callable[..., object], argument: str, /, chain_flag: str | None, **values: object) -> object:
@@ -71,7 +80,7 @@ def upgrade_arguments(command: str, words: list[str]) -> list[str]:
         return words
     words = [re.sub("^--yes=", "--confirm=", word) for word in words]
     if "--yes" not in words[:-1]:
-        return words
+        return words  # No word follows it.
     after_yes = words.index("--yes") + 1
     if words.count(words[after_yes]) > 1:
         del words[after_yes]
@@ -79,6 +88,7 @@ def upgrade_arguments(command: str, words: list[str]) -> list[str]:
 
 
 def _former_value(setting: str, value: EffectiveValue) -> EffectiveValue:
+    """Return a value as earlier releases printed it, which for a single `rpc` URL was without brackets."""
     is_single_rpc = setting == RPC.key and ", " not in value.value
     return replace(value, value=value.value.strip("[]")) if is_single_rpc else value
 

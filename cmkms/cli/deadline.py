@@ -85,7 +85,9 @@ class Deadline:
             raise
 
     def each_chain(self, chains: Sequence[_Item], progress_verb: str) -> Iterator[_Item]:
-        """Yield at least the first chain, and report the progress if the rest take long. Use it within `wait_for`.
+        """Iterate over the chains within `wait_for`, and report the progress if that takes long.
+
+        The first chain is yielded even after the deadline.
 
         Raises:
             UnavailableError: If the deadline passes before the last chain. A timeout of 0 allows one complete pass.

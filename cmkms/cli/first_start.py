@@ -47,13 +47,17 @@ def initialize_if_new(config: NodeConfig, flags: Flags, *, never_signed: bool) -
 
 def _is_new(config: NodeConfig) -> bool:
     home = config.home
-    return (
-        is_missing(home.config_file)
-        and config.own_peer.pin is None  # A fingerprint shows that this replica has had an identity.
-        and _entries(home.priv_dir) - {home.default_state_file} == {home.default_key_file}
-        and _entries(home.data_dir) <= {home.data_dir / config.id}  # The Go CometKMS keeps its Raft log there.
-        and all(is_missing(home.chain_dir(chain.id)) for chain in config.chains)
-    )
+    if not is_missing(home.config_file):
+        return False
+    if config.own_peer.pin is not None:
+        return False  # A fingerprint shows that this replica has had an identity.
+    private_files = _entries(home.priv_dir) - {home.default_state_file}
+    if private_files != {home.default_key_file}:
+        return False
+    go_raft_log = home.data_dir / config.id  # This is all that the Go CometKMS keeps in `data/`.
+    if _entries(home.data_dir) - {go_raft_log}:
+        return False
+    return all(is_missing(home.chain_dir(chain.id)) for chain in config.chains)
 
 
 def _entries(directory: Path) -> set[Path]:

@@ -42,7 +42,9 @@ class HardFork:
     def find(cls, config: NodeConfig, new: KeyId, nodes: Collection[ValidatorAddress]) -> HardFork | None:
         """Return the fork that adding a chain with these nodes amounts to, or None if no other chain has them."""
         chains = [chain for node in nodes for chain in config.chains_at(node) if chain != chain_of(new)]
-        return cls(config, stored_key_in_use(config, chains[-1]), new) if chains else None
+        if not chains:
+            return None
+        return cls(config, old=stored_key_in_use(config, chains[-1]), new=new)
 
     @property
     def settings(self) -> dict[str, str | list[str]]:
@@ -62,7 +64,9 @@ class HardFork:
         new_file = str(self._home.chain_key_file(self._new_id))
         if self._shares_marker is not None:
             return KeyReference(FILE, new_file)
-        return old if old.path is None else KeyReference(old.store, new_file, old.pub_key)
+        if old.path is None:
+            return old  # Both chains use the same key in its store.
+        return KeyReference(old.store, new_file, old.pub_key)
 
     def require_same_key(self, pub_key: bytes) -> None:
         """Raise `OperatorError` for another key, which suggests a mistyped address rather than a fork."""
@@ -112,6 +116,7 @@ class HardFork:
             )
 
     def _copy_share(self, marker: KeyMarker) -> None:
+        """Give the new chain this host's latest share of the old chain's key, which `marker` describes."""
         existing = read_key_marker(self._home, self._new_id)
         has_other_key = existing is not None and existing.key != marker.key
         if not marker.key or has_other_key:
@@ -120,7 +125,7 @@ class HardFork:
                 "that key has not been generated yet. Check --validator-addr"
             )
         if not is_missing(self._home.activation_marker(self._new_id)):
-            return  # The chain has been renewing its own shares since.
+            return  # The new chain is active already, and renews its own shares.
         source = share_store(self._config, self.old.id, marker, is_owner=False)
         target = share_store(self._config, self._new_id, marker, is_owner=False)
         # The new chain would adopt an older share's lower threshold, so we copy only the latest, if there is one.
@@ -143,7 +148,10 @@ def duplicate_shares(config: NodeConfig, chain: ChainId) -> list[Path]:
         with suppress(OperatorError):
             if (marker := read_key_marker(home, key.id)) is not None and share_files(home, key.id):
                 pub_keys[key.id] = marker.key
-    others = (key_id for key_id in pub_keys if chain_of(key_id) != chain)
-    active_elsewhere = {pub_keys[key_id] for key_id in others if not is_missing(home.activation_marker(key_id))}
-    duplicated = (key.id for key in config.keys_of(chain) if pub_keys.get(key.id) in active_elsewhere)
+    active_on_other_chains = {
+        pub_key
+        for key_id, pub_key in pub_keys.items()
+        if chain_of(key_id) != chain and not is_missing(home.activation_marker(key_id))
+    }
+    duplicated = [key.id for key in config.keys_of(chain) if pub_keys.get(key.id) in active_on_other_chains]
     return [path for key_id in duplicated for path in share_files(home, key_id)]

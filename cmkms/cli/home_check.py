@@ -49,10 +49,13 @@ def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
     http_addr = options.get("http_addr") or os.environ.get("CMKMS_HTTP_ADDR")
     uses_http = command in _HTTP_COMMANDS and bool(http_addr)
     if directory.kind not in _ACCEPTED_KINDS.get(command, _REPLICA_KINDS) and not uses_http:
-        if hidden := explain_limit(OSError(errno.ENOENT, "", home.path)):
-            raise OperatorError(f"cannot find the home {home.path}{hidden}")
+        # The service's sandbox may be hiding a home that does exist.
+        if sandbox_hint := explain_limit(OSError(errno.ENOENT, "", home.path)):
+            raise OperatorError(f"cannot find the home {home.path}{sandbox_hint}")
         raise OperatorError(f"{directory.description}{_remedy(directory)}")
-    if command not in {*_ACCEPTED_KINDS, "start"} and directory.kind in _REPLICA_KINDS:
+
+    may_use_running_replica = command not in {"init", "relay", "start"}
+    if may_use_running_replica and directory.kind in _REPLICA_KINDS:
         with suppress(CmkmsError):  # The replica is not running, or runs an older release.
             adopt_settings(call(home.control_socket, GetSettings()).settings)
     if options["home"] is not None:

@@ -290,7 +290,8 @@ def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ())
     """
     parsed = [parse_validator_addr(addr) for addr in addrs]
     direct = [str(addr) for addr in parsed if addr.port != RELAY_PORT or addr.port in node_ports]
-    if parsed and not direct:
+    are_all_relays = bool(parsed) and not direct
+    if are_all_relays:
         return []
     where = name_some(direct) if direct else "validator_addr"
     return [
@@ -357,13 +358,14 @@ def relay_commands(chains: Iterable[tuple[Iterable[ValidatorAddress], bytes]], p
         pins: Each replica's fingerprint, by ID.
     """
     replicas = " ".join(f"--replica {name}#{pin or 'PIN'}" for name, pin in pins.items())
-    return [
-        f"cmkms relay --node {NODE.example} --listen {HostPort(addr.host, addr.port)} "
-        f"--pub-key {base64.b64encode(key).decode() or 'KEY'} {replicas}"
-        for addrs, key in chains
-        for addr in addrs
-        if addr.scheme is not Scheme.UNIX and not HostPort(addr.host, addr.port).is_loopback
-    ]
+    commands = []
+    for addrs, key in chains:
+        pub_key = base64.b64encode(key).decode() or "KEY"
+        for addr in addrs:
+            listen = HostPort(addr.host, addr.port)
+            if addr.scheme is not Scheme.UNIX and not listen.is_loopback:
+                commands.append(f"cmkms relay --node {NODE.example} --listen {listen} --pub-key {pub_key} {replicas}")
+    return commands
 
 
 def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:

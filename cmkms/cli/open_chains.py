@@ -35,7 +35,8 @@ _LOAD_SECONDS: Final = 3.0
 def client_for_open_chain(home: str | None, chain: str | None) -> ReplicaClient:
     """Return a client for a command that changes all keys of one chain, after `require_open`.
 
-    If `chain` is None, every chain must be open, or the replica would take the only open one for the only one.
+    If `chain` is None, every chain must be open. Otherwise, a replica with one open chain would assume that the
+    operator means that one.
     """
     require_open(home, chain)
     return ReplicaClient(home, chain)
@@ -52,7 +53,8 @@ def require_unambiguous(home: str | None, chain: str | None) -> None:
 
 def require_open(home: str | None, chain: str | None = None, *, ignoring: Collection[KeyId] = ()) -> None:
     """Raise OperatorError, with the cause and remedy, unless every key of `chain`, or of all chains, is open."""
-    if unopened := {key_id: cause for key_id, cause in unopened_keys(home, chain).items() if key_id not in ignoring}:
+    unopened = {key_id: cause for key_id, cause in unopened_keys(home, chain).items() if key_id not in ignoring}
+    if unopened:
         raise _refusal(ChainNotOpen(key_id, cause) for key_id, cause in unopened.items())
 
 
@@ -98,11 +100,11 @@ def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Pro
         if chain is not None:
             key_ids = [key_id for key_id in key_ids if chain_of(key_id) == chain_named(chain)]
         unopened = [key_id for key_id in key_ids if key_id not in open_keys and not _awaits_generation(config, key_id)]
-        is_loading = any(key_id not in errors for key_id in unopened)
+        is_loading = any(key_id not in errors for key_id in unopened)  # It has neither opened nor failed yet.
         if not is_loading or time.monotonic() >= deadline:
             return {key_id: Verbatim(errors[key_id]) if key_id in errors else StillLoading() for key_id in unopened}
         time.sleep(STEP_SECONDS)
-    return {}
+    return {}  # The replica runs a release that cannot list its keys.
 
 
 def saved_config(home: str | None) -> NodeConfig | None:

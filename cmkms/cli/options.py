@@ -99,7 +99,8 @@ def _takes(
     """Return a decorator that replaces a command's first parameter with `options` in the signature that Typer reads."""
     keyword = inspect.Parameter.KEYWORD_ONLY
     empty = inspect.Parameter.empty
-    defaults = {field.name: empty if field.required else field.default or None for field in fields(kind)}
+    # An empty default becomes None, which `run` leaves out, so that `kind` supplies its own default.
+    defaults = {field.name: empty if field.required else (field.default or None) for field in fields(kind)}
 
     def decorate(command: Callable[Concatenate[_Given, _Own], None]) -> Callable[..., None]:
         def run(*arguments: _Own.args, **values: _Own.kwargs) -> None:

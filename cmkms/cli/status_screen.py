@@ -16,7 +16,7 @@ from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import printable
 from cmkms.config.shortening import excerpt
 from cmkms.diagnosis.verdict import summary
-from cmkms.diagnosis.views.tables import Priority, chain_details, chain_rows, replica_rows, without_node_ids
+from cmkms.diagnosis.views.tables import ChainRow, Priority, chain_details, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.summaries import merge_subjects
 from cmkms.monitoring.times import duration, to_minute, to_second, unix
@@ -60,7 +60,8 @@ def _fit(lines: list[_Line], columns: int, max_rows: int, command_for_more: str)
     """Wrap the lines, and drop the least important ones from the bottom up until the rest fit."""
     kept = {index: _wrapped(line, columns) for index, line in enumerate(lines)}
     notice: list[str] = []
-    for index in sorted(kept, key=lambda index: (lines[index].priority, -index)):
+    least_important_first = sorted(kept, key=lambda index: (lines[index].priority, -index))
+    for index in least_important_first:
         fits = sum(map(len, kept.values())) + len(notice) <= max_rows
         if fits or lines[index].priority is Priority.ESSENTIAL:
             break
@@ -123,16 +124,16 @@ def _chain_lines(status: NodeStatus) -> Iterator[_Line]:
             yield _Line(detail.text, detail.tone, detail.priority, f"{detail.label:13}")
         return
     rows = chain_rows(status, time.time())
-    header, *cells = aligned(
-        ("chain", "state", "last signed", "nodes", "missed"),
-        (
-            (excerpt(r.id, _CHAIN_WIDTH), r.state, ", ".join(filter(None, (r.height, r.ago))), r.nodes, r.missed)
-            for r in rows
-        ),
-    )
+    header, *texts = aligned(("chain", "state", "last signed", "nodes", "missed"), map(_chain_cells, rows))
     yield _Line(header)
-    for index, (text, row) in enumerate(zip(cells, rows, strict=True)):
-        yield _Line(
-            text, "" if row.tone == "good" else row.tone, Priority.ESSENTIAL if index < _MIN_CHAINS else Priority.LOW
-        )
-    yield from (_Line(), _Line("Run `cmkms status CHAIN` for one chain's details and advice."))
+    for index, (text, row) in enumerate(zip(texts, rows, strict=True)):
+        tone = "" if row.tone == "good" else row.tone
+        priority = Priority.ESSENTIAL if index < _MIN_CHAINS else Priority.LOW
+        yield _Line(text, tone, priority)
+    yield _Line()
+    yield _Line("Run `cmkms status CHAIN` for one chain's details and advice.")
+
+
+def _chain_cells(row: ChainRow) -> tuple[str, ...]:
+    last_signed = f"{row.height}, {row.ago}" if row.ago else row.height
+    return excerpt(row.id, _CHAIN_WIDTH), row.state, last_signed, row.nodes, row.missed

@@ -43,13 +43,14 @@ def most_common_problem(problems: Mapping[KeyId, str]) -> str:
 def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[Finding]:
     """Sort doctor findings by severity, merging those that several chains have in common."""
     all_findings = [*findings]
-    shown = dict[tuple[str, str], None]()
+    shown: set[tuple[str, str]] = set()
     for kind in ("bad", "doubt", "good"):
-        new = dict.fromkeys(_subject_and_text(finding, chains) for finding in all_findings if finding.kind == kind)
-        for line in summarize_problems(pair for pair in new if pair not in shown):
-            subject, text = line.split(": ", 1)
-            yield Finding(kind, subject, text)
-        shown |= new
+        pairs = [_subject_and_text(finding, chains) for finding in all_findings if finding.kind == kind]
+        new_pairs = [pair for pair in dict.fromkeys(pairs) if pair not in shown]
+        shown.update(new_pairs)
+        for line in summarize_problems(new_pairs):
+            subjects, text = line.split(": ", 1)
+            yield Finding(kind, subjects, text)
 
 
 def _subject_and_text(finding: Finding, chains: Sequence[str]) -> tuple[str, str]:

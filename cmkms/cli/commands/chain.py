@@ -25,6 +25,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_running_config
+from cmkms.config.model import ValidatorAddress
 from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
@@ -82,32 +83,24 @@ def add(
     old_content = _read_config(replica_home)
     config = saved_config(home)
     fork = HardFork.find(config, key_id, addresses) if config else None
+
     inherits_key = key is None and not new_key and not _has_rotated_key(replica_home, key_id)
     if fork and inherits_key:
         reference = fork.key.written(replica_home.path)
         whole_key = None
     else:
         reference, whole_key = _choose_key(replica_home, key_id, key, new_key=new_key)
-    values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": reference}
-    if fork:
-        values |= fork.settings
-    if rpc:
-        urls = [parse_given("--rpc", url, parse_rpc) for url in rpc]
-        values["rpc"] = urls[0] if len(urls) == 1 else urls
-    content, lines = with_chain(old_content, values)
-    # Ignore errors in other chains' settings, which this change did not cause.
-    if error := load_running_config(Flags(home=str(replica_home.path)), os.environ, content).faulty.get(key_id):
+
+    # Validate the new settings before anything is written.
+    content, lines = with_chain(old_content, _chain_table(chain, addresses, reference, rpc, fork))
+    new_config = load_running_config(Flags(home=str(replica_home.path)), os.environ, content)
+    if error := new_config.faulty.get(key_id):  # This change did not cause any errors in other chains' settings.
         raise OperatorError(error)
+
     if fork:
         _prepare_fork(fork, chain, whole_key, inherits_key=inherits_key)
     if whole_key is not None:
-        key_file = replica_home.chain_key_file(key_id)
-        make_private_dir(key_file.parent)
-        write_key_file(key_file, whole_key)
-        if new_key:
-            typer.echo(
-                f"Generated {key_file}. Back it up offline, and pass it to this command on the other hosts with --key."
-            )
+        _store_key(replica_home.chain_key_file(key_id), whole_key, is_new=new_key)
     new_nodes = [str(addr) for addr in addresses if config is None or not config.chains_at(addr)]
     if new_nodes:
         _warn_of_displacement(chain, new_nodes)
@@ -119,6 +112,28 @@ def add(
     if rpc and len(rpc) > 1:
         typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload_and_report(home, chain, should_serve=True)
+
+
+def _chain_table(
+    chain: str, addresses: list[ValidatorAddress], key: str, rpc: list[str] | None, fork: HardFork | None
+) -> dict[str, str | list[str]]:
+    """Return the settings for a new chain's table in config.toml. `key` is the reference to its key."""
+    values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": key}
+    if fork:
+        values |= fork.settings
+    if rpc:
+        urls = [parse_given("--rpc", url, parse_rpc) for url in rpc]
+        values["rpc"] = urls[0] if len(urls) == 1 else urls
+    return values
+
+
+def _store_key(key_file: Path, key: WholeKey, *, is_new: bool) -> None:
+    make_private_dir(key_file.parent)
+    write_key_file(key_file, key)
+    if is_new:
+        typer.echo(
+            f"Generated {key_file}. Back it up offline, and pass it to this command on the other hosts with --key."
+        )
 
 
 def _warn_of_displacement(chain: str, new_nodes: list[str]) -> None:
@@ -151,17 +166,20 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
     # A host that was set up after a key rotation may list the chain under the rotated key's ID.
     key_ids = [*read_rotated_keys(replica_home), *(key.id for key in config.chains)]
     content = _without_first_listed(old_content, [chain, *keys_of(chain_named(chain), key_ids)])
-    # A chain that was already deleted from the file by hand can still be removed from the running replica.
-    if content is None and (chain in ids or chain not in _served_chain_ids(home)):
-        raise OperatorError(
-            f"cannot remove chain {chain} from {replica_home.config_file}; the configured chains are {', '.join(ids)}"
-        )
-    if content is not None and ids == (chain,) and not config.faulty:
+    if content is None:
+        # A chain that was already deleted from the file by hand can still be removed from the running replica.
+        was_deleted_by_hand = chain not in ids and chain in _served_chain_ids(home)
+        if not was_deleted_by_hand:
+            raise OperatorError(
+                f"cannot remove chain {chain} from {replica_home.config_file}; the configured chains are "
+                f"{', '.join(ids)}"
+            )
+    elif ids == (chain,) and not config.faulty:
         raise OperatorError(
             f"{chain} is the only chain on this host. To stop signing, stop the replica. If a hard fork changes the "
             "chain ID, first run `cmkms chain add CHAIN --validator-addr ADDR` with the new ID and the same address"
         )
-    if content is not None:
+    else:
         load_running_config(Flags(home=str(replica_home.path)), os.environ, content)  # Raises if the edit is invalid.
     confirm(f"Stop signing for {chain} on this host?", yes=yes)
     if content is not None:
@@ -252,7 +270,8 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
 def _has_rotated_key(home: Home, key_id: KeyId) -> bool:
     """Return True if a rotation has left this home with a live key for the chain."""
     stored = read_rotated_keys(home)
-    return any(stored[later].key and not stored[later].has_ended for later in keys_of(chain_of(key_id), stored))
+    rotated_keys = (stored[rotated_id] for rotated_id in keys_of(chain_of(key_id), stored))
+    return any(rotated.key and not rotated.has_ended for rotated in rotated_keys)
 
 
 def _read_config(home: Home) -> str:

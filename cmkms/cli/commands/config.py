@@ -112,6 +112,7 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
             yield from asyncio.run(diagnose_network(config))
     else:
         yield from diagnose_cluster(status)
+        # If a standalone replica's guard is disabled, inspect its files as well.
         disabled = {chain.chain_id for chain in status.chains if chain.guard.fuse and not status.peers}
         yield from (diagnose_guard(key) for key in loaded_keys if key.config.chain_id in disabled)
         on_standby = {chain.chain_id for chain in status.chains if chain.is_on_standby}

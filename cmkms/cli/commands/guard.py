@@ -49,7 +49,7 @@ from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import SignState
-from cmkms.monitoring.status import describe_guard
+from cmkms.monitoring.status import NodeStatus, describe_guard
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.validator import ValidatorReader
@@ -97,7 +97,7 @@ def _json_fields(report: GuardReport) -> dict[str, Any]:
         "armed": record.armed if record else None,
         "state": report.state,
         "members": list(report.members),
-        "paused": False if record else None,
+        "paused": False if record else None,  # This and "max_height" are kept for programs that read them.
         "generation": record.roster_id.number if record else None,
         "nonce": record.file_id.hex() if record else None,
         "sequence": record.sequence if record else None,
@@ -157,11 +157,9 @@ def _format_report(report: GuardReport) -> str:
 
 def _fail_if_lost(all_files: list[GuardFiles], reports: list[GuardReport]) -> None:
     """Exit with 1 if a guard that may have signed is unreadable, so that empty output is not read as "unused"."""
-    if any(
-        report.record is None and guard_recovery.may_have_been_active(files)
-        for files, report in zip(all_files, reports, strict=True)
-    ):
-        raise typer.Exit(EXIT_FAILED)
+    for files, report in zip(all_files, reports, strict=True):
+        if report.record is None and guard_recovery.may_have_been_active(files):
+            raise typer.Exit(EXIT_FAILED)
 
 
 @guard.command()
@@ -244,19 +242,16 @@ def replace(
         to_discard = broken or _in_use_or_active(keys)
         _discard_guards([key.files for key in to_discard], confirm, yes=yes)
         return
-    if (from_state is None) == (above is None):
+
+    has_exactly_one_source = (from_state is None) != (above is None)
+    if not has_exactly_one_source:
         raise OperatorError("specify the last signed height with either --from-state FILE or --above HEIGHT")
     if above is not None and not lower:
         _require_not_behind_chain(keys[0], above)
     source = from_state if from_state is not None else above or 0
     plans = _plan_replacements(keys, broken, source, lowers=lower)
     for _, plan in plans:
-        typer.echo(
-            f"chain       {chain}\nold guard   {plan.readable.hrs if plan.readable else 'unreadable'}\nnew "
-            f"guard   blocked up to {plan.seal}; nothing at or below it will be signed again\nbased on    "
-            f"{plan.origin}",
-            err=True,
-        )
+        _print_replacement(chain, plan)
     if lower:
         typer.echo(
             "THIS RESETS THE WATERMARK: the key will be able to sign different votes at heights it has already signed.",
@@ -265,12 +260,23 @@ def replace(
     typer.echo("This replica is standalone. Continue only if no other replica or node signs with this key.", err=True)
     purpose = "make its guard forget what it has signed" if lower else "replace its guard"
     confirm_by_chain_id(in_use.key_id, confirm, purpose, yes=yes)
+
     sign = signs(load_identity(in_use.home.identity_file).seed)
     for files, plan in plans:
         record = guard_recovery.replace_guard(files, Disk(), plan, sign)
         typer.echo(f"{files.key_id}: created a new guard, blocked up to {record.hrs}; the old guard file has been kept")
     if lower:
         typer.echo("Start the replica within a minute. After that, it cannot tell the reset from a restore.", err=True)
+
+
+def _print_replacement(chain: str, plan: guard_recovery.Replacement) -> None:
+    typer.echo(
+        f"chain       {chain}\n"
+        f"old guard   {plan.readable.hrs if plan.readable else 'unreadable'}\n"
+        f"new guard   blocked up to {plan.seal}; nothing at or below it will be signed again\n"
+        f"based on    {plan.origin}",
+        err=True,
+    )
 
 
 def _needs_height_from_operator(files: GuardFiles) -> bool:
@@ -506,7 +512,7 @@ def export(
     other signer is permanently stopped or was never started, run `cmkms cluster activate` to reclaim the key.
     """
     signer = ExportFormat(to) if to in tuple(ExportFormat) else ExportFormat.COMETBFT
-    if to is not None and to != signer:
+    if to is not None and to != signer:  # The value names no signer, so it is a typo or a file name.
         if "." not in to and (suggestions := get_close_matches(to.lower(), tuple(ExportFormat), 1, _TYPO_SIMILARITY)):
             raise OperatorError(
                 f"--to {to}: did you mean {suggestions[0]}? To write to a file with this name, use --out {to}"
@@ -519,6 +525,7 @@ def export(
     if out is not None:
         _require_creatable(out)
     chain_id = in_use.config.chain_id
+
     running = False
     try:
         last = _stop_signing_here(keys)
@@ -530,6 +537,13 @@ def export(
         typer.echo(content.decode(), nl=False)
     else:
         _write_exported(out, content, chain_id)
+    _print_export_advice(keys, last, signer, running=running)
+
+
+def _print_export_advice(keys: Sequence[LoadedKey], last: SignState, signer: ExportFormat, *, running: bool) -> None:
+    """Print any caveats about the exported state `last`, and the next step. The key in use comes first in `keys`."""
+    in_use = keys[0]
+    chain_id = in_use.config.chain_id
     if not running and not in_use.files.alone:
         typer.echo(
             f"This is the state of only ONE of {len(member_ids(in_use.files))} guards, and the others can still "
@@ -549,11 +563,12 @@ def export(
             err=True,
         )
     where = STATE_DESTINATIONS[signer].format(chain=quote(chain_id))
-    retire = (
-        f"run `cmkms chain remove {quote(chain_id)}` on every replica, and leave them running for the other chains"
-        if len(load_config(Flags(home=str(in_use.files.home.path)), os.environ).chain_ids) > 1
-        else "stop every replica and delete its key"
-    )
+    config = load_config(Flags(home=str(in_use.files.home.path)), os.environ)
+    if len(config.chain_ids) > 1:
+        remove = f"cmkms chain remove {quote(chain_id)}"
+        retire = f"run `{remove}` on every replica, and leave them running for the other chains"
+    else:
+        retire = "stop every replica and delete its key"
     typer.echo(printable(f"Copy it {where}. Before you start that signer, {retire}."), err=True)
 
 
@@ -614,14 +629,19 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
             )
         request = ExportKey(is_retry=True)
         progress = replica.call(GetProgress())
-        if len(progress.members) - reply.stopped >= progress.quorum_size:
+        still_signing = len(progress.members) - reply.stopped
+        if still_signing >= progress.quorum_size:
             raise NotYetError(f"only {reply.stopped} of {len(progress.members)} replicas have stopped signing")
         if reply.can_sign:
             raise NotYetError("too few replicas have stopped signing with the new key")
         return reply
 
     exported = Deadline(_LEAVING_SECONDS).wait_for(export)
-    status = ask_status(home)
+    return _state_of_majority(ask_status(home), chain_id, exported)
+
+
+def _state_of_majority(status: NodeStatus, chain_id: str, exported: ExportReply) -> SignState:
+    """Return the highest watermark among a majority of the guards, with its signature if the replica has that."""
     (chain,) = status.only(chain_id).chains
     guards = [guard for member in status.replicas if member.connected for guard in member.guards]
     active = [guard for guard in guards if guard.chain_id == chain_id and guard.state == "armed"]

@@ -141,13 +141,13 @@ def import_(
     ids = ids or [flags.chain_id]
     if flags.chain_id not in {None, *ids}:
         raise OperatorError(f"--chain-id {flags.chain_id}: no such chain; found {', '.join(map(str, ids))}")
-    wanted = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
+    selected_ids = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
     # A source without a chain ID, such as a plain key file, applies to every chain.
-    _check_named_keys([chain for chain in sources if chain.id in {None, *wanted}])
+    _check_named_keys([chain for chain in sources if chain.id in {None, *selected_ids}])
     chains = [
-        _read_chain(chain_id, [chain for chain in sources if chain.id in {None, chain_id}]) for chain_id in wanted
+        _read_chain(chain_id, [chain for chain in sources if chain.id in {None, chain_id}]) for chain_id in selected_ids
     ]
-    given_nodes = _values_by_chain("--validator-addr", flags.validator_addr, wanted)
+    given_nodes = _values_by_chain("--validator-addr", flags.validator_addr, selected_ids)
     chains = [replace(chain, nodes=given_nodes[chain.id] or chain.nodes) for chain in chains]
     if len(chains) > 1:
         _show_all(chains)
@@ -243,15 +243,17 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _ImportedC
             key = located
     except OperatorError as error:
         no_key_reason = str(error)
+
     nodes: list[str] = []
-    left_out = dict.fromkeys(setting for chain in sources for setting in chain.left_out)
+    left_out = [setting for chain in sources for setting in chain.left_out]
     for addr in dict.fromkeys(addr for chain in sources for addr in chain.nodes):
         try:
             parsed = parse_validator_addr(addr)
             # A node that listens on tcp:// generates a new ID on every start.
             nodes.append(str(parsed if parsed.scheme is Scheme.NOISE else replace(parsed, node_id=None)))
         except ValueError as error:
-            left_out[f"the node at {addr}: {error}"] = None
+            left_out.append(f"the node at {addr}: {error}")
+
     last = NEVER
     last_signed_source = ""
     if candidates := ambiguous_states(sources):
@@ -269,7 +271,7 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _ImportedC
         sources=tuple(sources),
         last=last,
         last_signed_source=last_signed_source,
-        left_out=tuple(left_out),
+        left_out=tuple(dict.fromkeys(left_out)),
         device=device,
     )
 
@@ -339,18 +341,25 @@ def _origins(chains: list[_ImportedChain]) -> list[tuple[str, str]]:
 
 
 def _differences(chains: list[_ImportedChain]) -> list[tuple[str, str]]:
-    """Return the ways in which the new homes differ from the old signer, merging identical lines across nodes."""
-    celestia = [chain.id for chain in chains if chain.id and CELESTIA.fullmatch(chain.id)]
-    scope = f" for {name_some(celestia)}" if len(chains) > 1 else ""
-    lines = [("raw bytes", f'also signed{scope}; the new homes set raw_bytes = "celestia"')] if celestia else []
+    """Return a label and a text for each way in which the new homes differ from the old signer."""
+    lines: list[tuple[str, str]] = []
+    celestia_ids = [chain.id for chain in chains if chain.id and CELESTIA.fullmatch(chain.id)]
+    if celestia_ids:
+        scope = f" for {name_some(celestia_ids)}" if len(chains) > 1 else ""
+        lines.append(("raw bytes", f'also signed{scope}; the new homes set raw_bytes = "celestia"'))
     if any(source.has_extension_setting for chain in chains for source in chain.sources):
         lines.append(("extensions", "always signed on request, so sign_extensions is not needed"))
-    alike = group_by_text(
-        (_mask_node_addresses(text, chain.nodes), text) for chain in chains for text in chain.left_out
-    )
-    for merged, originals in alike.items():
-        lines.append(("not imported", merged if len(originals) > 1 else originals[0]))
+    lines += [("not imported", text) for text in _settings_left_out(chains)]
     return lines
+
+
+def _settings_left_out(chains: list[_ImportedChain]) -> list[str]:
+    """Describe the settings that were not imported. Lines that differ only in a node's address become one."""
+    masked_and_original = [
+        (_mask_node_addresses(text, chain.nodes), text) for chain in chains for text in chain.left_out
+    ]
+    groups = group_by_text(masked_and_original)
+    return [masked if len(originals) > 1 else originals[0] for masked, originals in groups.items()]
 
 
 def _mask_node_addresses(text: str, nodes: Iterable[str]) -> str:
@@ -379,15 +388,9 @@ def _home_set(
     ]
     if len(usable) < len(chains):
         raise OperatorError("the chain ID is unknown; add --chain-id ID. Nothing was written")
-    if in_shares and len(replicas) == 1:
-        raise OperatorError("--shares requires several replicas; specify each with --replica")
-    if in_shares and len(usable) > 1:
-        raise OperatorError(
-            "--shares works with only one chain. Omit it, and split each key after activation with `cmkms cluster "
-            "change CHAIN --shares`"
-        )
-    if in_shares and usable[0].place:
-        raise OperatorError(f"--shares: the key is in {usable[0].place} and cannot be exported")
+    if in_shares:
+        _require_splittable(usable, replicas)
+
     stores = _store_tables(chains)
     flags, http_addrs = _keep_settings(flags, replicas, chains[0].sources)
     for chain in usable:
@@ -400,6 +403,18 @@ def _home_set(
     return _with_key_shares(homes, chains[0].sources) if in_shares else homes
 
 
+def _require_splittable(chains: Sequence[HomeChain], replicas: Sequence[Peer]) -> None:
+    if len(replicas) == 1:
+        raise OperatorError("--shares requires several replicas; specify each with --replica")
+    if len(chains) > 1:
+        raise OperatorError(
+            "--shares works with only one chain. Omit it, and split each key after activation with `cmkms cluster "
+            "change CHAIN --shares`"
+        )
+    if chains[0].place:
+        raise OperatorError(f"--shares: the key is in {chains[0].place} and cannot be exported")
+
+
 def _values_by_chain(
     option: str, values: Sequence[str], ids: Sequence[str | None]
 ) -> dict[str | None, tuple[str, ...]]:
@@ -410,7 +425,7 @@ def _values_by_chain(
     parts = [part for text in values for part in next_chain.split(text) if part]
     for value in parts:
         matching = [name for name in ids if name and value.startswith(f"{name}=")]
-        chain = max(matching, key=len, default=None)
+        chain = max(matching, key=len, default=None)  # A chain ID may itself contain "=".
         if chain is None and len(ids) > 1:
             example = shlex.quote(f"{ids[0]}=ADDRESS")
             raise OperatorError(
@@ -436,7 +451,8 @@ def _keep_settings(
     by_name = {home.replica: home for home in old_homes}
     http_addrs = dict[str, HostPort]()
     for replica, same_position in zip(replicas, old_homes, strict=False):
-        if addr := by_name.get(replica.id, same_position).settings.get("http_addr"):
+        predecessor = by_name.get(replica.id, same_position)
+        if addr := predecessor.settings.get("http_addr"):
             listening = parse_listen_addr(addr)
             # The new host cannot bind to the old host's address.
             is_anywhere = listening.is_every_interface or listening.is_loopback
@@ -481,9 +497,9 @@ def _with_key_shares(homes: HomeSet, sources: tuple[ForeignChain, ...]) -> HomeS
     count = len(homes.replicas)
     if not shares or len(shares) != count or homes.key is None:
         return replace(homes, threshold=usual_threshold(count))
-    given = {replica.id: share for replica, share in zip(homes.replicas, shares.items(), strict=True)}
+    share_of = {replica.id: share for replica, share in zip(homes.replicas, shares.items(), strict=True)}
     public = ED25519.decode_element(homes.key.pub_key)
-    return replace(homes, threshold=threshold, shares=take_shares(ED25519, public, threshold, given))
+    return replace(homes, threshold=threshold, shares=take_shares(ED25519, public, threshold, share_of))
 
 
 def _node_step(homes: HomeSet) -> list[str]:

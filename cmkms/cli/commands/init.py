@@ -54,13 +54,15 @@ def init(
     key = parse_given("--public-key", public_key, _parse_public_key) if public_key else b""
     if key and not shares:
         raise OperatorError("--public-key requires --shares")
-    if home.path.is_dir() and not is_missing(home.config_file):
+    is_existing_home = home.path.is_dir() and not is_missing(home.config_file)
+    if is_existing_home:
         has_only_chain_id = flags == Flags(home=flags.home, chain_id=flags.chain_id)
         if key and flags.chain_id and has_only_chain_id:
             _set_public_key(home, flags.chain_id, key)
             return
         _add_missing_files(home, has_no_options=not alone and flags == Flags(home=flags.home))
         return
+
     peers = check_flags(flags)
     if shares and (alone or flags.chain_id is None):
         raise OperatorError("--shares requires --chain-id and other replicas to share the key with")
@@ -73,6 +75,7 @@ def init(
     if shares:
         write_key_marker(home, key_named(flags.chain_id or ""), KeyMarker(key))
     create_durably(home.config_file, render_sample(flags).encode())
+
     role = "a standalone replica" if alone or len(peers) == 1 else "a replica"
     typer.echo(f"Created the home directory for {role}: {home.path}")
     typer.echo("  config.toml  all settings, with comments")
@@ -80,6 +83,7 @@ def init(
     typer.echo("  priv/        private keys, including the replica's identity key")
     if shares and not key:
         typer.echo(EXPORT_WARNING, err=True)
+    # Without a peer list, this replica's address is unknown, so the command gets a placeholder.
     line = Peer(own_entry.id, own_entry.addr, identity.public_key.hex()) if own_entry is not None else "LINE"
     print_steps(_next_steps(home, flags, f"cmkms cluster add {line}", in_shares=shares))
 
@@ -100,6 +104,7 @@ def _set_public_key(home: Home, name: str, key: bytes) -> None:
     in_shares = {key_id: marker for key_id, marker in markers.items() if marker is not None}
     if not in_shares:
         raise OperatorError(f"{home.path} is not expecting a key share for chain {named}. Nothing was changed")
+    # Prefer a marker that already has this public key, so that the command can be repeated.
     matching = [key_id for key_id, marker in in_shares.items() if marker.key == key]
     key_id = matching[0] if matching else next(iter(in_shares))
     marker = in_shares[key_id]

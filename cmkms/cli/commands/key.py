@@ -143,11 +143,10 @@ def show(
 def _states_by_key(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[KeyId, KeyState]:
     stored = read_rotated_keys(config.home)
     heights = stored_heights(config.home, (key.id for key in config.chains))
-    return {
-        key_id: state
-        for chain in {key.chain_id for key in keys}
-        for key_id, state in key_states(chain, heights, stored).items()
-    }
+    states: dict[KeyId, KeyState] = {}
+    for chain_id in {key.chain_id for key in keys}:
+        states |= key_states(chain_id, heights, stored)
+    return states
 
 
 def _is_being_generated(home: Home, key_id: KeyId) -> bool:
@@ -179,7 +178,8 @@ def check(home: HomeDir = None) -> None:
     for key_config, loading in load_all_keys(config):
         name = key_config.chain_id
         try:
-            if not is_missing(config.home.shares_marker(key_config.id)):
+            is_in_shares = not is_missing(config.home.shares_marker(key_config.id))
+            if is_in_shares:
                 stores = KeyStores(config.home.path, config.key_stores)
                 stores.retry_share_passphrase(Owner(config.id, key_config.id), config.shares_sealed_by)
             loaded = loading.result()
@@ -231,9 +231,11 @@ def move(
         # If every key is in shares, keep them all, so that `_move` explains why they cannot be moved.
         whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
         in_use = stored_key_in_use(config, keys[0].chain_id)
-        first = in_use if in_use in whole else whole[0]
+        main_key = in_use if in_use in whole else whole[0]  # It goes to the target itself, and the others beside it.
         # The reader may close the pipe after the first line, so print nothing until every key has been moved.
-        lines = [line for key in whole for line in _move(config, key, chain_id, target, next_to_target=key != first)]
+        lines: list[str] = []
+        for key in whole:
+            lines += _move(config, key, chain_id, target, next_to_target=key != main_key)
     typer.echo("\n".join(lines))
 
 
@@ -252,6 +254,7 @@ def _move(
     target = replace(target, pub_key=key.pub_key.hex())
     # Prepare the edit first, so that a failure changes nothing. A rotated key is not recorded in config.toml.
     edited = "" if key_config.is_rotated else _config_with_key(config, key_config, target)
+
     if target.place != source.place:
         check_size_limit(stores, key_config, target)
     if target.path is not None:
@@ -260,14 +263,18 @@ def _move(
         stores.create(target, owner, key)
     elif target.place != source.place:
         _require_key_at_target(stores, owner, source, target)
+
     next_step = "\nThen run the same command again to delete the old copy"
     if key_config.is_rotated:
         file = config.home.rotated_keys_file
         update_rotated_key(config.home, key_config.id, key=target.written(home_dir))
     else:
         write_setting(file, edited, read_config_text(file), next_step)
+
+    # Reload the configuration, in which the old copy is no longer in use.
     config = load_unfinished(Flags(home=str(home_dir)), os.environ)
     unused = delete_key(config, key.pub_key, only_spare_copies=True, confirm=lambda _files: None)
+
     lines = [
         f"{target.place} now holds the key for validator {key.address}, verified by reading it back.",
         f"Updated {file}. A running replica keeps using the key that it has in memory.",
@@ -276,13 +283,16 @@ def _move(
     if target.is_in_signing_store and isinstance(key, WholeKey):
         lines.append("The key cannot be exported from this store, so keep an offline backup of it.")
         lines.append("Anyone whom the store allows to sign bypasses the guards, so allow only the replicas.")
-    if source.path is None:
-        is_left_behind = source.place != target.place
-    else:
-        is_left_behind = not is_key_file_in_use(config, source.path) and not is_missing(source.path)
-    if is_left_behind:
+    if _is_left_behind(config, source, target):
         lines.append(f"{source.place} still holds the key. Delete it once nothing else uses it.")
     return lines
+
+
+def _is_left_behind(config: NodeConfig, source: KeyReference, target: KeyReference) -> bool:
+    """Return True if `source` still has a copy of a moved key. Only files in the home are deleted automatically."""
+    if source.path is None:  # It is a key store.
+        return source.place != target.place
+    return not is_key_file_in_use(config, source.path) and not is_missing(source.path)
 
 
 def _require_key_at_target(stores: KeyStores, owner: Owner, source: KeyReference, target: KeyReference) -> None:
@@ -346,7 +356,8 @@ def _keys_named(config: NodeConfig, chain_id: str | None, *, every_chain: bool =
     if chain_id is None and (every_chain or len(chains) == 1):
         return list(config.chains)
     keys = [] if chain_id is None else config.keys_of(chain_named(chain_id))
-    if not (named := [key for key in keys if chain_id in {key.chain_id, key.id}]):
+    named = [key for key in keys if chain_id in {key.chain_id, key.id}]
+    if not named:
         raise OperatorError(f"specify the chain: one of {', '.join(chains)}")
     return named
 

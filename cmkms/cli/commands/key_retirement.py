@@ -72,7 +72,7 @@ def delete_retired(
         states = "retired or discarded" if discarded else "retired"
         raise OperatorError(f"no key on this host is {states}; check the rotation's progress with `cmkms status`")
     refusals: list[str] = []
-    # An unreadable key prevents the deletion of any other, so those go first.
+    # Start with the keys that this host lacks, because an unreadable key prevents the deletion of any other.
     for key_id, pub_key in sorted(keys.items(), key=lambda item: item[1] is not None):
         try:
             if pub_key is None:
@@ -92,16 +92,19 @@ def _discarded_keys(config: NodeConfig, home: str | None) -> dict[KeyId, bytes |
     """
     stored = read_rotated_keys(config.home)
     candidates = [key for key in config.chains if stored.get(key.id, RotatedKey()).is_discarded]
+    # A key is lost if its file is gone and the replica does not have it open either.
     lost = {
         key.id for key in candidates if _is_key_file_lost(config, key) and key.id in unopened_keys(home, key.chain_id)
     }
     require_open(home, ignoring=lost)
     pub_keys = {key.id: None if key.id in lost else public_key_of(config, key) for key in candidates}
-    reported = {(chain.chain_id, key.address): key.state for chain in ask_status(home).chains for key in chain.keys}
+
+    chains = ask_status(home).chains
+    live_states = {(chain.chain_id, key.address): key.state for chain in chains for key in chain.keys}
     discarded: dict[KeyId, bytes | None] = {}
     for key_id, pub_key in pub_keys.items():
-        address = address_of(pub_key) if pub_key else ""
-        if reported.get((chain_of(key_id), address)) is KeyState.DISCARDED:
+        address = address_of(pub_key) if pub_key else ""  # The status shows no address for a key that it lacks.
+        if live_states.get((chain_of(key_id), address)) is KeyState.DISCARDED:
             discarded[key_id] = pub_key
     return discarded
 
@@ -135,7 +138,8 @@ def _delete(options: _Options, key_id: KeyId, pub_key: bytes) -> None:
 
     def prepare(files: Sequence[Path]) -> None:
         _confirm_deletion(options, config, key_id, pub_key, files)
-        # A discarded key is still being served. Recording its public key ends that, before the files go.
+        # The replica still has a discarded key open. Record the public key, which marks the key as ended, and have the
+        # replica close it before the files are deleted.
         if not entry.has_ended:
             update_rotated_key(config.home, key_id, pub_key=pub_key.hex())
             ReplicaClient(options.home).call(Reload())

@@ -91,6 +91,7 @@ def rotate(
     if generates_shares:
         typer.echo(EXPORT_WARNING, err=True)
     confirm_further_key(plan, yes=yes)
+
     pub_key = _wait_until_ready(replica, plan, deadline, shares=shares)
     address = address_of(pub_key)
     registered = sdk_pub_key(pub_key)

@@ -152,16 +152,16 @@ def threshold(
     key_client = replica.for_key(keys[0])
     replica.require_approved(keys[0], changing=())
     members = key_client.call(GetProgress()).members
-    wanted = number or usual_threshold(len(members))
-    request = PlanChange(members=members, threshold=wanted)
+    new_threshold = number or usual_threshold(len(members))
+    request = PlanChange(members=members, threshold=new_threshold)
     plan = key_client.call(request)
     if plan.has_effect:
         show_plan(plan)
     approve([ReplicaClient(home, keys[0].id)], lambda key: request if key.in_shares else None, deadline, confirmed=plan)
     if why:
         for key in keys:
-            replica.for_key(key).call(SetThreshold(threshold=wanted, reason=why))
-    typer.echo(f"{wanted} of {len(members)} replicas are needed to sign")
+            replica.for_key(key).call(SetThreshold(threshold=new_threshold, reason=why))
+    typer.echo(f"{new_threshold} of {len(members)} replicas are needed to sign")
 
 
 @app.command()
@@ -281,13 +281,16 @@ class _ShareMove(NamedTuple):
 
 
 def _shares_with_former_threshold(store: ShareStore) -> list[Epoch]:
-    """Return the old shares whose threshold a new chain would adopt instead of the latest; see `needed_at_first`."""
+    """Return the old shares that have the same holders as the latest, but a different threshold.
+
+    A new chain would start with their threshold instead of the latest one (see `needed_at_first`).
+    """
     complete = [epoch for epoch in store.epochs if epoch.id not in store.staged]
-    return [
-        epoch
-        for epoch in complete
-        if epoch.holders.keys() == complete[-1].holders.keys() and epoch.threshold != complete[-1].threshold
-    ]
+    if not complete:
+        return []
+    latest = complete[-1]
+    same_holders = [epoch for epoch in complete if epoch.holders.keys() == latest.holders.keys()]
+    return [epoch for epoch in same_holders if epoch.threshold != latest.threshold]
 
 
 def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
@@ -307,7 +310,8 @@ def _renamed_keys(home: Home, old: str, new: str) -> list[tuple[KeyId, KeyId]]:
     in_use = key_in_use(heights, key_states(old_chain, heights, rotated_keys))
     renamed: list[tuple[KeyId, KeyId]] = [(in_use, key_named(new))]
     for key_id, height in heights.items():
-        if number_of(key_id) > number_of(in_use) and not height:
+        has_never_signed = height == 0
+        if number_of(key_id) > number_of(in_use) and has_never_signed:
             renamed.append((key_id, key_id_of(ChainId(new), len(renamed) + 1)))
     return [(old_id, new_id) for old_id, new_id in reversed(renamed) if read_key_marker(home, old_id) is not None]
 
@@ -348,7 +352,7 @@ def _show(info: SharesReply) -> None:
         typer.echo(f"next        threshold {info.next_threshold}{reason}")
     for holder, state in info.holders.items():
         typer.echo(f"  {holder}  {state}")
-    if info.overdue_since:
+    if info.overdue_since:  # A renewal is overdue.
         since = f"since {_local_time(info.overdue_since)}: " if info.dealt_at else ""
         typer.echo(f"overdue     {since}any stolen shares are still valid")
     if info.waiting_for:

@@ -83,8 +83,8 @@ def _check(chain_id: str | None, home: str | None, http_addr: str | None) -> Non
     if not body.chains:
         raise UnavailableError("cannot sign: no chains are configured")
     failing = [(chain, verdict) for chain, verdict in verdicts(body) if not verdict.passes_check]
-    for outcome, alike in groupby(failing, key=lambda pair: pair[1].outcome):
-        for line in one_line_each(alike):
+    for outcome, with_outcome in groupby(failing, key=lambda pair: pair[1].outcome):
+        for line in one_line_each(with_outcome):
             typer.echo(f"{_CHECK_PREFIXES.get(outcome, outcome.upper())}: {printable(line)}", err=True)
     if failing:
         raise typer.Exit(EXIT_DANGER if any(chain.is_danger for chain, _ in failing) else EXIT_FAILED)
@@ -150,7 +150,8 @@ def explain(
 ) -> None:
     """Look up a problem code, message or alert, and show its cause and remedy."""
     text = " ".join(words)
-    matches = next(filter(None, map(search, search_terms(text))), None)
+    results_by_term = (search(term) for term in search_terms(text))
+    matches = next((results for results in results_by_term if results), None)
     if not matches:
         raise OperatorError(
             f"no entry matches '{printable(text)}'; try a single word from the message, or run `cmkms doctor`"

@@ -50,9 +50,10 @@ def key_for_tmkms(key: Ed25519ScalarKey) -> bytes | None:
     scalars are.
     """
     scalar = int.from_bytes(key.scalar(), "little")
-    for clamped in range(scalar, 2**255, GROUP_ORDER):
-        if clamped >= 2**254 and clamped % 8 == 0:
-            return b64encode(clamped.to_bytes(SEED_BYTES, "little") + key.expose_secret()[SEED_BYTES:])
+    for congruent in range(scalar, 2**255, GROUP_ORDER):
+        is_clamped = congruent >= 2**254 and congruent % 8 == 0
+        if is_clamped:
+            return b64encode(congruent.to_bytes(SEED_BYTES, "little") + key.expose_secret()[SEED_BYTES:])
     return None
 
 
@@ -85,7 +86,7 @@ def _tmkms(state: SignState) -> bytes:
         height = hrs.height
         round_ = hrs.round + 1
         step = 0
-    else:
+    else:  # Either nothing has been signed, or the whole height is blocked.
         height = 0 if hrs == NEVER else hrs.height + 1
         round_ = 0
         step = 0

@@ -46,10 +46,11 @@ def read_key(sources: list[ForeignChain]) -> WholeKey:
     if not (files := key_files(sources)):
         raise OperatorError(f"{sources[0].home}: {sources[0].no_key_reason}")
     keys = _read_all(sources)
-    # Reversing the list lets each key's first file overwrite its later ones.
-    by_key = {key.pub_key: path for path, key in reversed([*zip(files, keys, strict=True)])}
-    if len(by_key) > 1:
-        both = " and ".join(f"{path} (validator {address_of(pub_key)})" for pub_key, path in reversed(by_key.items()))
+    first_file_of: dict[bytes, Path] = {}
+    for path, key_or_share in zip(files, keys, strict=True):
+        first_file_of.setdefault(key_or_share.pub_key, path)
+    if len(first_file_of) > 1:
+        both = " and ".join(f"{path} (validator {address_of(pub_key)})" for pub_key, path in first_file_of.items())
         raise OperatorError(
             f"{both} are different keys; pass the homes of only one validator, or add the correct key file"
         )
@@ -128,7 +129,7 @@ def _combine_shares(shares: list[Share]) -> Ed25519ScalarKey | None:
     if not shares:
         return None
     key = Ed25519ScalarKey.from_scalar(interpolate(ED25519, {share.number: share.value for share in shares}))
-    return key if {key.pub_key} == {share.pub_key for share in shares} else None
+    return key if all(share.pub_key == key.pub_key for share in shares) else None
 
 
 def _read_all(sources: list[ForeignChain]) -> list[WholeKey | Share]:

@@ -67,6 +67,7 @@ def _candidates(configured: str, folder: Path) -> list[Path]:
 
 
 def _is_below(path: Path, folder: Path) -> bool:
+    """Return True if `path` is inside `folder`, either as written or with symlinks resolved."""
     return any(Path(form(path)).is_relative_to(form(folder)) for form in (os.path.abspath, os.path.realpath))
 
 

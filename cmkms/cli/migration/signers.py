@@ -127,7 +127,7 @@ def _pkcs11_key(name: str, table: dict[str, str], pin: str, slot_or_connector: s
         f"Write the device's PIN to {_PIN_FILE} in each home, with mode 0600: {pin}.\n"
         f"Check {names} under [pkcs11] in each config.toml"
     )
-    settings = dict.fromkeys(("module", "token", "serial"), "") | table | {"pin": f"file:{_PIN_FILE}"}
+    settings = {"module": "", "token": "", "serial": "", **table, "pin": f"file:{_PIN_FILE}"}
     return ForeignDevice("pkcs11", name, tuple(settings.items()), access, slot_or_connector)
 
 
@@ -169,8 +169,9 @@ def _keys_of_provider(entry: Document) -> list[Document]:
 
 def _may_sign_for(key: Document, chain_id: str) -> bool:
     """Return True if a tmkms key names this chain, or does not name any."""
-    only_chain = key.get("chain_id", chain_id)
-    return chain_id in key.get("chain_ids", [only_chain])
+    if "chain_ids" in key:
+        return chain_id in key["chain_ids"]
+    return "chain_id" not in key or key["chain_id"] == chain_id
 
 
 def _unimported_settings(table: Document, imported: str, suffix: str = "") -> list[str]:
@@ -197,15 +198,7 @@ def _read_tmkms(path: Path, document: Document) -> list[ForeignChain]:
         keys = [key["path"] for key in softsign_keys if key.get("key_type", "consensus") == kind]
         state = chain.get("state_file", f"{name}_priv_validator_state.json")
         nodes = [node for node in document.get("validator", ()) if node["chain_id"] == name]
-        left_out = [f"max_height {node['max_height']} of {node['addr']}" for node in nodes if "max_height" in node]
-        left_out += _unimported_settings(chain, "id state_file sign_extensions")
-        module_config = "set `connector` in the file that YUBIHSM_PKCS11_CONF names (docs/KEYS.md#yubihsm-2)"
-        left_out += [f"{device.slot_or_connector or 'the USB adapter'}: {module_config}" for device in devices]
-        left_out += [
-            text
-            for node in nodes
-            for text in _unimported_settings(node, "addr chain_id max_height", f" of {node['addr']}")
-        ]
+        left_out = _tmkms_left_out(chain, nodes, devices)
         chains.append(
             ForeignChain(
                 "tmkms",
@@ -224,6 +217,17 @@ def _read_tmkms(path: Path, document: Document) -> list[ForeignChain]:
     return chains
 
 
+def _tmkms_left_out(chain: Document, nodes: list[Document], devices: tuple[ForeignDevice, ...]) -> list[str]:
+    """Describe the settings of a tmkms chain, its nodes and its devices that are not imported."""
+    left_out = [f"max_height {node['max_height']} of {node['addr']}" for node in nodes if "max_height" in node]
+    left_out += _unimported_settings(chain, "id state_file sign_extensions")
+    module_config = "set `connector` in the file that YUBIHSM_PKCS11_CONF names (docs/KEYS.md#yubihsm-2)"
+    left_out += [f"{device.slot_or_connector or 'the USB adapter'}: {module_config}" for device in devices]
+    for node in nodes:
+        left_out += _unimported_settings(node, "addr chain_id max_height", f" of {node['addr']}")
+    return left_out
+
+
 def _read_cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
     """Read a cosmos/kms `kms.yaml`, whose keys are in files, PKCS#11 tokens or AWS KMS."""
     chains: list[ForeignChain] = []
@@ -240,9 +244,8 @@ def _read_cosmos_kms(path: Path, document: Document) -> list[ForeignChain]:
         files = [key["key_file"] for key in usable if key.get("backend") not in _COSMOS_STORES and key.get("key_file")]
         nodes = [node for node in document.get("validators", ()) if node["chain_id"] == name]
         left_out = _unimported_settings(chain, "id state_file")
-        left_out += [
-            text for node in nodes for text in _unimported_settings(node, "addr chain_id", f" of {node['addr']}")
-        ]
+        for node in nodes:
+            left_out += _unimported_settings(node, "addr chain_id", f" of {node['addr']}")
         advice = "set `token` under [pkcs11] to the label of the token in that slot"
         left_out += [f"{device.slot_or_connector}: {advice}" for device in devices if device.slot_or_connector]
         chains.append(
@@ -384,7 +387,7 @@ def _read_cometkms(path: Path, document: Document) -> list[ForeignChain]:
     for name, parse in _KEPT_SETTINGS.items():
         with suppress(ValueError):
             text = str(document.get(name, ""))
-            parse(text)
+            parse(text)  # Leave out a value that cmkms would reject.
             settings[name] = text
     return [
         ForeignChain(

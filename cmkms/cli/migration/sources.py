@@ -81,7 +81,8 @@ def _unrecognized_path_error(path: Path) -> OperatorError:
     for file, document in documents.items():
         if "state_file_path" in document:
             return OperatorError(f"{file} is a tmkms-light configuration, which cmkms does not read. Pass {instead}")
-        if not READERS.keys().isdisjoint(document):
+        is_known_signer = any(field in document for field in READERS)
+        if is_known_signer:
             return OperatorError(f"{file} lists no chains. Pass {instead}")
     for file in documents:
         if settings := _IDENTIFYING_SETTINGS.get(file.suffix):
@@ -106,6 +107,7 @@ def _reject_cmkms_home(path: Path) -> None:
 
 
 def _chains_in_directory(directory: Path) -> list[ForeignChain]:
+    """Return the chains in a directory's configurations or, failing that, in its loose key and state files."""
     # Look for a configuration in this directory first, and then in its subdirectories.
     for homes in ([directory], sorted(entry for entry in directory.iterdir() if entry.is_dir())):
         files = _config_files(homes)
@@ -192,7 +194,8 @@ def _chains_in_key_or_state(path: Path) -> list[ForeignChain]:
         # Before Tendermint 0.28, the key and the state shared one file.
         states = (path,) if '"last_height"' in content else ()
         return [ForeignChain("a key", path, files=Files((path,), states))]
-    is_config = not READERS.keys().isdisjoint(parse_document(content) or ())
+    document = parse_document(content) or {}
+    is_config = any(field in document for field in READERS)
     if not is_config and (content.startswith("{") or path.suffix == ".json"):
         return [ForeignChain("a state file", path, files=Files(states=(path,)))]
     return []

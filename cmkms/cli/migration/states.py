@@ -64,14 +64,27 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
             f"{with_state[0].files.states[0]} does not exist, so the last signed height is unknown. For a new key, "
             f"use --never-signed; {_OTHERWISE}"
         )
-    home_counts = Counter(chain.signer for chain in sources)
-    incomplete = next((chain for chain in sources if chain.homes_needed > home_counts[chain.signer]), None)
-    if incomplete is not None:
-        raise OperatorError(
-            f"{incomplete.home}: not every home of {incomplete.signer} records the last signed height. Specify "
-            f"{incomplete.homes_needed} homes that include their states; {_OTHERWISE}"
-        )
+    _require_enough_homes(sources)
     keys = {path: public_key_of(path, chain.key_type) for chain in sources for path in chain.files.keys}
+    _require_our_key(keys, pub_key)
+
+    state, where = last_signature_of(sources, key_id, partial(signed_by, pub_key))
+    is_key_beside_every_state = all(chain.files.keys for chain in sources) and None not in keys.values()
+    return LastSignature(state, where, is_proven=state.signature is not None or is_key_beside_every_state)
+
+
+def _require_enough_homes(sources: Sequence[ForeignChain]) -> None:
+    home_counts = Counter(chain.signer for chain in sources)
+    for chain in sources:
+        if home_counts[chain.signer] < chain.homes_needed:
+            raise OperatorError(
+                f"{chain.home}: not every home of {chain.signer} records the last signed height. Specify "
+                f"{chain.homes_needed} homes that include their states; {_OTHERWISE}"
+            )
+
+
+def _require_our_key(keys: dict[Path, bytes | None], pub_key: bytes) -> None:
+    """Raise OperatorError if a key file has a public key other than `pub_key`. An unreadable one has None."""
     for path, key in keys.items():
         if key is not None and key != pub_key:
             theirs = b64encode(key).decode()
@@ -80,9 +93,6 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
                 f"{path} is a different key (public key {theirs}) from this cluster's ({ours}), so the state next to "
                 f"it does not apply. Specify the state for this cluster's key; {_OTHERWISE}"
             )
-    state, where = last_signature_of(sources, key_id, partial(signed_by, pub_key))
-    has_keys = all(chain.files.keys for chain in sources) and None not in keys.values()
-    return LastSignature(state, where, is_proven=state.signature is not None or has_keys)
 
 
 def ambiguous_states(sources: Sequence[ForeignChain]) -> list[Path]:

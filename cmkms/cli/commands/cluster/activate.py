@@ -154,12 +154,15 @@ def activate(
         typer.echo(f"{chains.active_count} of {len(chains.addresses)} chains are already active. {advice}")
     if not chains.is_single:
         _reject_single_chain_options(options, chains.ready)
+
     chains.poll_unless_satisfied(partial(_require_replicas, without=options.without))
     if chains.is_single:
         (history,) = chains.histories.values()
         if history.is_active:
             _resume_active_chain(ReplicaClient(home, history.key_id), history, options, deadline)
             return
+
+    # Work out where each chain starts, from `rpc`, the options and the node's request.
     _wait_for_dns(home, chains.histories.values())
     rpc_deadline = time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)
     chains.poll_unless_satisfied(partial(_require_rpc, options, rpc_deadline))
@@ -168,6 +171,8 @@ def activate(
     require_request = partial(_require_request, options, time.monotonic() + ASKING_SECONDS)
     chains.poll_until(require_request)
     points = chains.apply_to_ready(partial(_starting_point, options))
+
+    # Show the plan, and have the operator confirm it.
     _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
     chains.apply_to_ready(partial(_warn_if_isolated, options))
     if chains.is_single:
@@ -181,9 +186,9 @@ def activate(
     if chains.ready:
         _confirm_other_signers_stopped(chains, points, options)
         _activate(replica, chains, points, options, require_request)
-    for line in summarize_problems(
-        (name, reason) for name, reason in chains.problems.items() if name not in already_reported
-    ):
+
+    new_problems = [(name, reason) for name, reason in chains.problems.items() if name not in already_reported]
+    for line in summarize_problems(new_problems):
         typer.echo(printable(line), err=True)
     if chains.problems:
         raise typer.Exit(EXIT_FAILED)
@@ -195,7 +200,7 @@ def _reject_conflicting_options(options: _Options) -> None:
     if starting_options.count(True) > 1:
         raise OperatorError("--from, --above and --never-signed are mutually exclusive")
     if options.above is not None:
-        parse_above(options.above, reached=0)
+        parse_above(options.above, reached=0)  # Raises if the value is invalid.
     elif options.without and not options.source:
         raise OperatorError(
             f"--without {options.without[0]}: that replica may know of a later signature than the others; pass its "
@@ -297,6 +302,7 @@ def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
     requested = history.requested_height
     if options.chain_waits or options.never_signed:
         return point
+    # The rest applies only if a node is waiting at a height that could be skipped, and the chain needs that vote.
     can_still_precommit = requested == hrs.height and hrs.step < Step.PRECOMMIT
     if not history.is_requesting or can_still_precommit:
         return point
@@ -332,15 +338,20 @@ def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
 
 
 def _wait_for_dns(home: str | None, histories: Iterable[KeyHistory]) -> None:
-    """Resolve the names in `rpc`. A replica that has just started needs as long, and later steps have deadlines."""
+    """Wait until the host names in `rpc` are resolved, so that slow DNS does not use up the later steps' deadlines.
+
+    This also gives a replica that has just started the time to resolve them.
+    """
     config = saved_config(home)
     keys = {history.key_id for history in histories}
     chains = [chain for chain in config.chains if chain.id in keys] if config else []
-    wait({NodeRpc(url).endpoint.host.refresh() for chain in chains for url in chain.rpc})
+    lookups = {NodeRpc(url).endpoint.host.refresh() for chain in chains for url in chain.rpc}
+    wait(lookups)
 
 
 def _chain_needs_validator(chain: ChainConfig, history: KeyHistory) -> bool | None:
     """Return whether the chain would halt without this validator's voting power, or None if no node responds."""
+    # Without `rpc`, try the default RPC port on each node's host.
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     url_hosts = [f"[{host}]" if ":" in host else host for host in hosts]
     default_urls = [f"http://{host}:{_NODE_RPC_PORT}" for host in url_hosts]
@@ -481,8 +492,11 @@ def _skip_chains_with_warnings(chains: PendingChains, points: Mapping[KeyId, Sta
 
 
 def _warnings_to_confirm(point: StartingPoint, options: _Options) -> list[StartWarning]:
-    """Return the warnings that the prompt in `_confirm_other_signers_stopped` does not cover."""
-    return [warning for warning in point.warnings if options.yes or warning is not StartWarning.STALE_REQUEST]
+    """Return the warnings that need a confirmation of their own."""
+    if options.yes:
+        return list(point.warnings)
+    # The prompt about other signers asks about a stale request too.
+    return [warning for warning in point.warnings if warning is not StartWarning.STALE_REQUEST]
 
 
 def _confirm_other_signers_stopped(
@@ -511,6 +525,7 @@ def _activate(
     raised_start_notices: dict[str, str] = {}
 
     def request_activation(history: KeyHistory) -> None:
+        """Recompute the starting point, which may have moved since it was `shown`, and send it to the replica."""
         require_request(history)
         chain = history.key_id
         point = _starting_point(options, history)
@@ -535,6 +550,11 @@ def _activate(
     for line in summarize_problems(raised_start_notices.items(), total=len(chains.histories)):
         typer.echo(printable(line))
     chains.poll_until(_require_active)
+    _print_activated(chains)
+
+
+def _print_activated(chains: PendingChains) -> None:
+    """Say which members can now sign for which chains, and what any of those chains is still waiting for."""
     signing = ((", ".join(chains.histories[chain].signers), chain) for chain in chains.ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
@@ -567,7 +587,8 @@ def _confirm_requested_height(history: KeyHistory, point: StartingPoint, confirm
 
 def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _Options, deadline: Deadline) -> None:
     """Raise the guards if another signer has used the key, or unblock a height that was skipped."""
-    if is_reclaim := history.is_exported:
+    is_reclaim = history.is_exported
+    if is_reclaim:
         history = _reclaim_key(replica, history, deadline, options.confirm)
     state = None
     if options.source:
@@ -581,19 +602,25 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _
             f"chain {chain} is already active, at {last.words}, and --above has no effect on an active chain. If "
             "another signer has used the key since, pass its state with --from"
         )
-    if state is None or state.hrs <= last:
+
+    if state is not None and state.hrs > last:
+        _raise_guards(replica, history, state, options.source[0], deadline)
+    elif is_reclaim:
         # Confirming a reclaim says nothing about what the other signer signed, so it must not also allow a height.
-        if history.skipped_height and above is None and not is_reclaim:
-            _warn_about_rpc([history])
-            narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
-            notice = f"chain {chain} is already active, so this does the same as {narrower}"
-            typer.echo(printable(f"{notice}. Continue only if the chain is waiting for this validator"), err=True)
-            confirm_height(options.home, history.key_id, history.skipped_height, options.confirm)
-        else:
-            unchanged = f"chain {chain} is already active, at {last.words}; nothing was changed"
-            typer.echo(f"done: reclaimed the key for {chain}" if is_reclaim else unchanged)
-        return
-    _raise_guards(replica, history, state, options.source[0], deadline)
+        typer.echo(f"done: reclaimed the key for {chain}")
+    elif history.skipped_height and above is None:
+        _offer_skipped_height(history, options)
+    else:
+        typer.echo(f"chain {chain} is already active, at {last.words}; nothing was changed")
+
+
+def _offer_skipped_height(history: KeyHistory, options: _Options) -> None:
+    _warn_about_rpc([history])
+    chain = history.chain_id
+    narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
+    notice = f"chain {chain} is already active, so this does the same as {narrower}"
+    typer.echo(printable(f"{notice}. Continue only if the chain is waiting for this validator"), err=True)
+    confirm_height(options.home, history.key_id, history.skipped_height, options.confirm)
 
 
 def _raise_guards(
@@ -638,7 +665,8 @@ def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -
     try:
         return in_use, last_signature(in_use, source).state
     except OperatorError:
-        for key in replica.served_keys()[1:]:
+        _in_use, *other_keys = replica.served_keys()
+        for key in other_keys:
             with suppress(OperatorError):
                 history = ask_history(replica, key.id, exact=True)
                 return history, last_signature(history, source).state

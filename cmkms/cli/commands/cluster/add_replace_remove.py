@@ -67,16 +67,14 @@ def add(
         raise OperatorError(f"{cluster.me} is the local replica; edit its entry in `peer` and restart it instead")
     for peer in new.values():
         typer.echo(f"{peer.id:<12} {_describe_added_peer(peer, cluster)}; key {peer.pin}")
-        if any(
-            _replaces_healthy_member(peer, members, cluster.guard_problems[key])
-            for key, members in cluster.members.items()
-        ):
+        if _replaces_healthy_member(peer, cluster):
             raise OperatorError(f"{peer.id} is online and signing; stop it first, or give the new host a different ID")
     joining = [peer.id for peer in new.values() if not _is_member(peer, cluster)]
     if joining:
         require_active(home, {*map(chain_of, cluster.members)}, distrusted=joining)
     is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
+
     _save_peers(replica, cluster, new=new, removed=(), deadline=deadline)
     if _was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {_describe_removed(cluster)}")
@@ -84,7 +82,7 @@ def add(
         for client in chain_clients:
             _show_share_command(client, joining, deadline)
     identities = {name: peer.identity.hex() for name, peer in new.items()}
-    request = PlanChange(members=[f"+{name}" for name in new], identities=identities)
+    request = PlanChange(members=[f"+{name}" for name in new], identities=identities)  # "+ID" adds a member.
     approve(chain_clients, lambda _: request, deadline)
     if is_relayed:
         # If none was joining, an interrupted run has completed the change without printing this step.
@@ -123,13 +121,7 @@ def renew_guard(
     cluster, chain_clients = _find_members(home, changing=())
     lost = {key_id: problems[name] for key_id, problems in cluster.guard_problems.items() if name in problems}
     if not lost:
-        if cluster.is_cut_off and cluster.unreachable:  # Only peers can detect a restored guard.
-            raise OperatorError(_describe_cut_off(cluster))
-        if all(name not in members for members in cluster.members.values()):
-            raise OperatorError(
-                f"{name} is not a member; {_describe_members(cluster)}. To add a replica, run `cmkms cluster add LINE`"
-            )
-        typer.echo(f"{name}'s guard is healthy; there is nothing to replace")
+        _report_nothing_to_renew(name, cluster)
         return
     # Show one line for each chain. Reversing the keys lets its first one overwrite the others.
     problem_by_chain = {chain_of(key_id): problem for key_id, problem in reversed(lost.items())}
@@ -153,12 +145,24 @@ def renew_guard(
     lost_chains = {chain_of(key_id) for key_id in lost}
     affected = [client for client in chain_clients if client.chain in lost_chains]
     approve(affected, lambda served: PlanChange(members=[f"+{name}"]) if served.id in lost else None, deadline)
+
     # The relay knows a replica by its identity, which is new only if the whole home was lost.
     with suppress(UnavailableError):  # The renewal has succeeded, and the status reports a rejection too.
         renewed = key_clients[0].call(GetMachines())
         new_identities = _identities_of(name, renewed) - _identities_of(name, cluster)
         if new_identities and has_relay(home):
             print_relay_step({name: None})
+
+
+def _report_nothing_to_renew(name: str, cluster: MachinesReply) -> None:
+    """Say that a member's guard is healthy, or raise OperatorError if the lack of a problem does not show that."""
+    if cluster.is_cut_off and cluster.unreachable:  # Only peers can detect a restored guard.
+        raise OperatorError(_describe_cut_off(cluster))
+    if all(name not in members for members in cluster.members.values()):
+        raise OperatorError(
+            f"{name} is not a member; {_describe_members(cluster)}. To add a replica, run `cmkms cluster add LINE`"
+        )
+    typer.echo(f"{name}'s guard is healthy; there is nothing to replace")
 
 
 def _would_rejoin(client: ReplicaClient, name: str) -> bool:
@@ -218,7 +222,9 @@ def remove(
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
     is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
-    approve(chain_clients, lambda _: PlanChange(members=[f"!{name}" for name in removed]), deadline)
+
+    request = PlanChange(members=[f"!{name}" for name in removed])  # "!ID" removes a member.
+    approve(chain_clients, lambda _: request, deadline)
     cluster = _with_current_keys(replica.call(GetMachines()), _current_keys(chain_clients))
     _save_peers(replica, cluster, new={}, removed=removed, deadline=deadline)
     typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
@@ -323,10 +329,13 @@ def _describe_added_peer(peer: Peer, cluster: MachinesReply) -> str:
     return "is already a member" if _is_member(peer, cluster) else "replaces the current member with this ID"
 
 
-def _replaces_healthy_member(peer: Peer, members: Mapping[str, str], problems: Collection[str]) -> bool:
-    """Return whether a different host is a healthy member under this peer's ID."""
-    is_other_host = peer.id in members and members[peer.id] != peer.identity.hex()
-    return is_other_host and peer.id not in problems
+def _replaces_healthy_member(peer: Peer, cluster: MachinesReply) -> bool:
+    """Return whether, for any key, a different host is a healthy member under this peer's ID."""
+    for key_id, identities in cluster.members.items():
+        is_other_host = peer.id in identities and identities[peer.id] != peer.identity.hex()
+        if is_other_host and peer.id not in cluster.guard_problems[key_id]:
+            return True
+    return False
 
 
 def _save_peers(
@@ -340,13 +349,14 @@ def _save_peers(
 
     This waits until the replica has loaded the list and shown it to its peers.
     """
-    members = {cluster.me}.union(*cluster.members.values()) - set(removed)
+    members_of_any_key = {cluster.me}.union(*cluster.members.values())
+    members = members_of_any_key - set(removed)
     lines = {name: cluster.lines[name] for name in members} | {name: str(peer) for name, peer in new.items()}
-    wanted = [lines[name] for name in sorted(lines)]
-    replica.call(SetPeers(lines=wanted))
+    peer_list = [lines[name] for name in sorted(lines)]
+    replica.call(SetPeers(lines=peer_list))
 
     def require_loaded() -> None:
-        if replica.call(GetMachines()).peers != wanted:
+        if replica.call(GetMachines()).peers != peer_list:
             raise NotYetError("this replica is still loading the new peer list")
 
     deadline.wait_for(require_loaded)

@@ -63,6 +63,7 @@ def approve(
     unfinished = [_ChainChange(chain, request, confirmed) for chain in chains]
 
     def advance() -> None:
+        """Advance each unfinished chain once, and raise NotYetError with the reasons if any remain."""
         reasons: list[str] = []
         # Query this at most once per attempt, and only if it is needed.
         unreachable = cache(lambda: chains[0].call(GetMachines()).unreachable)
@@ -117,6 +118,7 @@ class _ChainChange:
         if blockers:
             raise blockers[0]
         if done:
+            # One line covers the whole chain, so prefer a key for which something has changed.
             effective = [result for result in done if result.has_effect]
             _report(keys[0].chain_id, effective[0] if effective else done[0])
 
@@ -180,25 +182,30 @@ class _KeyChange:
         if progress.generation == plan.generation:
             raise NotYetError(progress.waiting_for or "the members are voting")
         if set(progress.members) != set(plan.members) or progress.quorum_size != plan.quorum_size:
-            is_removal = set(plan.members) < set(plan.former_members)
-            is_stalled_removal = is_removal and set(progress.members) == set(plan.former_members)
-            # Renewing the roster voids the approvals, so a member could dodge its removal until we ran out of retries.
-            # A stalled removal therefore costs no retry, unless the operator confirmed one specific plan.
-            if self._confirmed_plan or not is_stalled_removal:
-                self._retries_left -= 1
-            if self._retries_left < 0:
-                raise WaitAbortedError(
-                    f"nothing was changed: the members are {', '.join(progress.members)}, with a quorum of "
-                    f"{progress.quorum_size}. A new member may have been offline; run the command again"
-                )
-            self._approved_plan = None
+            self._prepare_retry(plan, progress)
             raise NotYetError("another change took effect first")
         if self._await_lagging_until is None:
             self._await_lagging_until = time.monotonic() + _LAGGING_MEMBER_SECONDS
         if progress.lagging and time.monotonic() < self._await_lagging_until:
             raise NotYetError(f"the change has taken effect; still waiting for {', '.join(progress.lagging)}")
 
+    def _prepare_retry(self, plan: PlanReply, progress: Progress) -> None:
+        """Drop a plan that another change has superseded, or raise WaitAbortedError if no retry is left."""
+        is_removal = set(plan.members) < set(plan.former_members)
+        is_stalled_removal = is_removal and set(progress.members) == set(plan.former_members)
+        # Renewing the roster voids the approvals, so a member could dodge its removal until we ran out of retries.
+        # A stalled removal therefore costs no retry, unless the operator confirmed one specific plan.
+        if self._confirmed_plan or not is_stalled_removal:
+            self._retries_left -= 1
+        if self._retries_left < 0:
+            raise WaitAbortedError(
+                f"nothing was changed: the members are {', '.join(progress.members)}, with a quorum of "
+                f"{progress.quorum_size}. A new member may have been offline; run the command again"
+            )
+        self._approved_plan = None
+
     def _approve(self) -> PlanReply:
+        """Have the local replica approve the change, and return the plan that it has approved."""
         try:
             plan = self._confirmed_plan or self._replica.call(replace(self._request, allow_no_effect=True))
             # With key shares, even a completed change must be recorded in this host's approved list.

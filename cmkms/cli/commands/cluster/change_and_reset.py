@@ -79,7 +79,8 @@ def change(
     confirm("Continue?", yes=yes)
     approve([ReplicaClient(home, in_use.id)], request, deadline, confirmed=plan)
     if is_relayed:
-        print_relay_step(dict.fromkeys(plan.new), plan.dropped, in_use.chain_id)
+        added_without_fingerprints = dict.fromkeys(plan.new)
+        print_relay_step(added_without_fingerprints, plan.dropped, in_use.chain_id)
 
 
 def reset_watermark(

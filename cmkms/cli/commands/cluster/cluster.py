@@ -112,13 +112,15 @@ def init(
         parse_given("--recovery", recovery, parse_recovery_key)
         if not threshold:
             raise OperatorError("--recovery requires --shares")
-    content = None
-    last = None
+    state_content = None
+    last_signed = None
     if state is not None:
-        content, last = _read_state(state, flags.chain_id, key=None if new_key else whole_key)
+        state_content, last_signed = _read_state(state, flags.chain_id, key=None if new_key else whole_key)
+
     chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole_key),)
-    homes = HomeSet(out.absolute(), peers, flags, chains, content, threshold, recovery_key=recovery or "")
+    homes = HomeSet(out.absolute(), peers, flags, chains, state_content, threshold, recovery_key=recovery or "")
     members = make_homes(homes)
+
     typer.echo(f"Created {len(members)} home directories in {homes.out}, with this peer list:")
     for member in members:
         typer.echo(f"  {member}")
@@ -126,8 +128,8 @@ def init(
         typer.echo(_describe_key(whole_key, in_shares=threshold > 0, is_new=new_key))
     if threshold:
         _print_share_summary(threshold, len(members), key, recovery)
-    if last is not None:
-        typer.echo(_describe_state(last))
+    if last_signed is not None:
+        typer.echo(_describe_state(last_signed))
     _print_warnings(homes.path(peers[0]))
     _print_next_steps(homes, new_key=new_key)
 
@@ -187,7 +189,7 @@ def _whole_key(key: Path | None, key_type: str, *, new_key: bool) -> WholeKey | 
 
 
 def _read_key(path: Path) -> WholeKey:
-    if is_missing(path):
+    if is_missing(path):  # The value may be a reference to a key store, which deserves a better error.
         reference = parse_given("--key", str(path), partial(parse_key_reference, home=Path()))
         if reference.store != FILE:
             raise OperatorError(
@@ -205,12 +207,12 @@ def _threshold(count: int, given: int | None, flags: Flags, *, shares: bool) -> 
         return 0
     if flags.chain_id is None:
         raise OperatorError("--shares requires --chain-id")
-    wanted = usual_threshold(count) if given is None else given
-    if not count // 2 < wanted <= count:
+    threshold = usual_threshold(count) if given is None else given
+    if not majority(count) <= threshold <= count:
         raise OperatorError(
-            f"--threshold {wanted}: expected {majority(count)} to {count}, because signing must require a majority"
+            f"--threshold {threshold}: expected {majority(count)} to {count}, because signing must require a majority"
         )
-    return wanted
+    return threshold
 
 
 def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple[bytes, HRS]:
@@ -280,9 +282,11 @@ def wait(
             if not status.chains:
                 return status
         if every:
-            unserved = (
-                (entry, health) for entry, health in verdicts(status) if entry.is_ready and status.has_lost_node(entry)
-            )
+            unserved = [
+                (entry, verdict)
+                for entry, verdict in verdicts(status)
+                if entry.is_ready and status.has_lost_node(entry)
+            ]
             reasons = restart_obstacles(status) + one_line_each(unserved)
         else:
             reasons = obstacles(status)

@@ -79,6 +79,7 @@ class PendingChains:
                 self.addresses[history.key_id] = chain.address
         self.active_count = sum(history.is_active for history in self.histories.values())
         if not self.is_single:
+            # Of several chains, only the inactive ones are activated, which may leave just one.
             self.histories = {chain: history for chain, history in self.histories.items() if not history.is_active}
             self.is_single = len(self.histories) == 1 and not self.problems
 
@@ -119,6 +120,7 @@ class PendingChains:
         reasons: dict[KeyId, str] = {}
 
         def poll() -> None:
+            """Poll each waiting key once. Return if all are done, or if the rest have stalled and can be skipped."""
             nonlocal progressed_at
             has_stalled = CommandClock.now() >= progressed_at + stall_seconds
             for key_id in self._deadline.each_chain(tuple(waiting), progress_verb):

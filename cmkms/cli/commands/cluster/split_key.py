@@ -45,8 +45,8 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
             _raise_quorum_to_threshold(ReplicaClient(home, chain), deadline)
             return
         raise OperatorError(f"the key for chain {chain} is already split into shares; see `cmkms shares show`")
-    before = [replica.for_key(key).call(GetShares()) for key in whole_keys]
-    if any(info.is_external for info in before):
+    infos = [replica.for_key(key).call(GetShares()) for key in whole_keys]
+    if any(info.is_external for info in infos):
         raise OperatorError(
             f"the key for chain {chain} cannot be split because it is held in a store or device that does not export "
             f"it. To generate a new key as shares, run `cmkms key rotate {quote(chain)} --shares`"
@@ -54,8 +54,8 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
     for key in whole_keys:
         replica.require_approved(key)
     the_keys = "the key" if len(whole_keys) == 1 else f"the {len(whole_keys)} keys"
-    holders = before[0].holders
-    threshold = before[0].next_threshold
+    holders = infos[0].holders
+    threshold = infos[0].next_threshold
     typer.echo(
         f"{', '.join(holders)} will each get a share of {the_keys} for chain {chain}, with a threshold of {threshold}."
     )
@@ -63,17 +63,19 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
     if plan_only:
         return
     confirm("Continue?", yes=yes)
+
     restart_deadline = Deadline(min(round(deadline.remaining, 1), _RESTART_SECONDS))
     status = restart_deadline.wait_for(partial(_status_with_all_online, home), "All replicas must be running")
-    if any(info.needs_reopening for info in before):
+    if any(info.needs_reopening for info in infos):
         replica.call(Reopen())
     # Split one key at a time, because the restart that follows a split would interrupt the next one.
     results = [_split(replica.for_key(key), deadline) for key in whole_keys]
     shares = results[-1]
     _raise_quorum_to_threshold(ReplicaClient(home, chain), deadline)
     typer.echo(f"done: {shares.threshold} of {len(shares.holders)} replicas are needed to sign")
+
     other_chains_keys = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
-    if any(info.pub_key in other_chains_keys for info in before):
+    if any(info.pub_key in other_chains_keys for info in infos):
         typer.echo("Another chain uses the same key. Keep the whole key until that chain has switched to shares too.")
         typer.echo("`cmkms key check` lists the copies that are no longer needed.")
         return
@@ -102,7 +104,7 @@ def _split(client: ReplicaClient, deadline: Deadline) -> SharesReply:
                 client.call(SplitKey())
             except OperatorError as error:
                 refusal = error  # The request remains pending, and the split starts as soon as it can.
-        if info.epoch:
+        if info.epoch:  # The key has its first shares.
             return info
         if info.waiting_for:
             raise NotYetError(info.waiting_for)

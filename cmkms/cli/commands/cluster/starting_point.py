@@ -102,20 +102,8 @@ def find(
         initial = InitialWatermark(WatermarkKind.STATE, parse_above(above, reached, margin))
         unproven_point = f"height {above}"
     else:
-        last = _read_source(history, source) if source else None
-        candidate = _watermark_from_rpc(history) if last is None else initial_watermark(last.state)
-        initial = max((*history.states.values(), candidate), key=lambda state: state.hrs)
-        if initial == UNKNOWN:
-            unused = ", ".join(history.unused_states)
-            note = f". The state file on {unused} is at height 0, so it does not show what has been signed"
-            raise OperatorError(
-                f"cannot look up what the key for {history.key_id} has signed: {_describe_missing_rpc(history)}. "
-                "Alternatively, use --from PATH with the previous signer's state, --above now, or --never-signed for "
-                f"a new key{note if unused else ''}"
-            )
-        is_proven_by_chain = last is None and history.rpc_responds
-        is_proven_by_source = last is not None and last.is_proven and initial == candidate
-        if initial.sign_bytes is None and not (is_proven_by_chain or is_proven_by_source):
+        initial, is_proven = _highest_known_state(history, source)
+        if not is_proven:
             unproven_point = f"the unsigned state at {initial.hrs.words}"
     warnings = dict(_warnings(history, initial.hrs.height, above, unproven_point))
     if needs_wider_margin and history.request_age <= UNATTENDED_SECONDS:
@@ -124,6 +112,25 @@ def find(
         # By accepting the warning, the operator confirms that the key is new, so no height needs to be skipped.
         initial = starting_at(history.requested_height)
     return StartingPoint(initial, warnings)
+
+
+def _highest_known_state(history: KeyHistory, source: Sequence[str]) -> tuple[InitialWatermark, bool]:
+    """Return the highest state in the replicas' homes and in `source` or else `rpc`, and whether it is proven."""
+    last = _read_source(history, source) if source else None
+    candidate = _watermark_from_rpc(history) if last is None else initial_watermark(last.state)
+    highest = max((*history.states.values(), candidate), key=lambda state: state.hrs)
+    if highest == UNKNOWN:
+        unused = ", ".join(history.unused_states)
+        note = f". The state file on {unused} is at height 0, so it does not show what has been signed"
+        raise OperatorError(
+            f"cannot look up what the key for {history.key_id} has signed: {_describe_missing_rpc(history)}. "
+            "Alternatively, use --from PATH with the previous signer's state, --above now, or --never-signed for "
+            f"a new key{note if unused else ''}"
+        )
+    is_signed = highest.sign_bytes is not None
+    is_proven_by_chain = last is None and history.rpc_responds
+    is_proven_by_source = last is not None and last.is_proven and highest == candidate
+    return highest, is_signed or is_proven_by_chain or is_proven_by_source
 
 
 def _describe_missing_rpc(history: KeyHistory) -> str:

@@ -204,6 +204,7 @@ def history(servers: KeyServers, app_id: _AppId) -> None:
     Marks the revoked publications, and ends by saying, on standard error, which releases are in effect.
     """
     changes, access = servers.client().get_history_and_access(app_id)
+    # Each revoked publication's number maps to a suffix that names the servers, unless they all agree.
     revoked = dict(merge_by_server({server: report.revoked for server, report in access.items()}))
     for change in changes:
         publisher = to_base64(bytes.fromhex(change.by))

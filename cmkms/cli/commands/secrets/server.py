@@ -163,10 +163,12 @@ def serve(given: _ServeOptions, context: typer.Context) -> None:
     make_at = given.make_at
     if make_at and not re.fullmatch(r"[0-9]{1,10}", make_at):
         raise ConfigError(f"--dkg-at {make_at}: expected a Unix timestamp, as printed by `date +%s`, or 0")
+    # The other options have the same names in `Options`.
     excluded = {"url", *_Location.__struct_fields__}  # `_options` fills in the location.
     settings = {name: value for name, value in asdict(given).items() if name not in excluded}
     settings["make_at"] = int(make_at) if make_at else None
-    settings["registry"] = contract[1] if contract else ""
+    _, registry_address = contract or ("", "")
+    settings["registry"] = registry_address
     raise typer.Exit(run(_options(given, **settings), create_app))
 
 
@@ -258,11 +260,7 @@ def wait(
     has_explained = False
     while True:
         statuses = client.get_status()
-        findings = list[Finding]()
-        if servers.config and servers.config.is_file():
-            # Read it each time, because it may be the installed file, and be replaced while we wait.
-            service = read_service(servers.config, DEV_CHAIN, skip_unreadable=True)
-            findings += verify_access(_query_online_servers(client, service, statuses), service)
+        findings = _compare_with_file(client, servers.config, statuses)
         obstacles = _describe_unready(statuses)
         obstacles += [f"{finding.about}: {finding.text}" for finding in findings if finding.kind == "bad"]
         if not obstacles:
@@ -278,6 +276,17 @@ def wait(
         if finding.kind == "doubt":
             typer.echo(printable(f"warning: {finding.about}: {finding.text}"), err=True)
     typer.echo("All key servers have a share.")
+
+
+def _compare_with_file(
+    client: KMSClient, config: Path | None, statuses: Mapping[str, ServerStatus | str]
+) -> list[Finding]:
+    """Compare what the servers serve with what the configuration file allows, if there is one."""
+    if not (config and config.is_file()):
+        return []
+    # Read it each time, because it may be the installed file, and be replaced while we wait.
+    service = read_service(config, DEV_CHAIN, skip_unreadable=True)
+    return [*verify_access(_query_online_servers(client, service, statuses), service)]
 
 
 def _query_online_servers(client: KMSClient, service: Service, statuses: Mapping[str, ServerStatus | str]) -> Reports:
