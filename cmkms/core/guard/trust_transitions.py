@@ -11,7 +11,7 @@ from typing import assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.core.guard.block_watch import Watch
+from cmkms.core.guard.block_watch import NOT_BEGUN, Watch
 from cmkms.core.guard.observation import ChainObservation, Observation, with_node
 from cmkms.core.guard.trust import Trust
 
@@ -50,10 +50,17 @@ class NodeLost(Struct, frozen=True):
 
 
 class NodeFound(Struct, frozen=True):
-    """A replica is connected to a node."""
+    """A replica is connected to a node, or a request suggests that one is."""
 
 
 # ------------------------------------------------------------------------------------------------------------- evidence
+
+
+class NodeReported(Struct, frozen=True):
+    """A replica reports that it is connected to a node, which therefore cannot be using another signer.
+
+    A request does not show this, because the leader goes on retrying it for seconds after the node has left.
+    """
 
 
 class CaughtUp(Struct, frozen=True):
@@ -87,7 +94,7 @@ class VoteAllowed(Struct, frozen=True):
 
 Interruption = Interrupted | Vouched | StartingPointAdopted | WatermarkLowered | SignedElsewhere
 """Every interruption other than a reconnection of the node."""
-_Evidence = CaughtUp | TipSeen | Confirmed | Observed | VoteAllowed
+_Evidence = NodeReported | CaughtUp | TipSeen | Confirmed | Observed | VoteAllowed
 Event = Interruption | NodeLost | NodeFound | _Evidence
 
 
@@ -98,7 +105,7 @@ def advance(trust: Trust, event: Event, now: float) -> Trust:
     if isinstance(event, NodeFound):
         return _after_node_found(trust, now)
     if isinstance(event, Interruption):
-        return _with_doubts(_without_evidence(trust, now), event)
+        return _without_evidence(_with_doubts(trust, event), now)
     return _with_evidence(trust, event, now)
 
 
@@ -110,7 +117,8 @@ def _without_evidence(trust: Trust, now: float) -> Trust:
         may_have_lost_votes=trust.may_have_lost_votes,
         had_other_signer=trust.had_other_signer,
         has_node=trust.has_node,
-        watch=Watch(since=now),
+        interrupted_at=now,
+        watch=NOT_BEGUN if trust.had_other_signer else Watch(since=now),
         nodes=own_nodes,
     )
 
@@ -136,8 +144,8 @@ def _after_node_lost(trust: Trust, now: float) -> Trust:
     if not trust.has_node:
         return trust
     # Keep the oldest watch, so that a node that reconnects between any two blocks cannot prevent all proof.
-    earliest = min(trust.earlier_watch, trust.watch, key=lambda watch: watch.since)
-    return replace(_without_evidence(trust, now), has_node=False, earlier_watch=earliest)
+    oldest = _older(trust.earlier_watch, trust.watch)
+    return replace(_without_evidence(trust, now), has_node=False, earlier_watch=oldest)
 
 
 def _after_node_found(trust: Trust, now: float) -> Trust:
@@ -151,6 +159,8 @@ def _after_node_found(trust: Trust, now: float) -> Trust:
 
 def _with_evidence(trust: Trust, event: _Evidence, now: float) -> Trust:
     match event:
+        case NodeReported():
+            return replace(trust, watch=_older(trust.watch, Watch(since=now)))
         case CaughtUp():
             return replace(trust, may_have_lost_votes=False)
         case VoteAllowed():
@@ -166,3 +176,8 @@ def _with_evidence(trust: Trust, event: _Evidence, now: float) -> Trust:
         case _:
             # None of these is proof: a sentry's votes, a lagging tip, or a tip seen while the validator's node is away.
             return trust
+
+
+def _older(first: Watch, second: Watch) -> Watch:
+    """Return the watch that began earlier, or `first` if both began at once."""
+    return min(first, second, key=lambda watch: watch.since)

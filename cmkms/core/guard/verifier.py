@@ -30,6 +30,7 @@ from cmkms.core.guard.trust_transitions import (
     Interrupted,
     NodeFound,
     NodeLost,
+    NodeReported,
     Observed,
     SignedElsewhere,
     TipSeen,
@@ -77,8 +78,6 @@ class GuardVerifier:
         self._heartbeat_wall = clocks.wall()
         self._was_served = False
         """Whether any replica was connected to a node at the last `tick`."""
-        self._is_asked = False
-        """Whether a vote has been requested since the last `tick`."""
         self._node_assumed_until = -math.inf
         """The time until which a request counts as a sign that some replica serves a node."""
 
@@ -132,11 +131,10 @@ class GuardVerifier:
 
     def _notice_request(self, record: GuardRecord) -> None:
         """Bring the trust up to date, because a request can follow an interruption before any heartbeat does."""
-        self._is_asked = True
         self.check_clocks()
         self._notice_other_signer(record)
-        if not self._trust.has_node:
-            self.apply(NodeFound())
+        self.apply(NodeFound())
+        self._node_assumed_until = self._clocks.monotonic() + _REPORT_SECONDS
 
     def _recover_from_peers(self, record: GuardRecord, asked: AcceptRequest | None) -> Watermark | Refused | None:
         """End the doubt about lost votes if the guard has reached a majority of intact peers.
@@ -182,13 +180,10 @@ class GuardVerifier:
 
         Return the watermark to which the caller must raise the guard to catch up with its intact peers, if any.
         """
-        now = self._clocks.monotonic()
-        if self._is_asked:
-            self._is_asked = False
-            self._node_assumed_until = now + _REPORT_SECONDS
         if is_served:
             self.apply(NodeFound())
-        elif self._was_served or now >= self._node_assumed_until:
+            self.apply(NodeReported())
+        elif self._was_served or self._clocks.monotonic() >= self._node_assumed_until:
             self.apply(NodeLost())
         self._was_served = is_served
         self.sync_with_record(record)
@@ -221,7 +216,7 @@ class GuardVerifier:
         """Return False for a response from another chain, or one that may predate the last interruption."""
         if isinstance(observation, ChainObservation) and not signs_for(self._key_id, observation.chain_id):
             return False
-        return queried_at >= self._trust.watch.since
+        return queried_at >= self._trust.interrupted_at
 
     # ----------------------------------------------------------------------- vouching to the peers and the next process
 

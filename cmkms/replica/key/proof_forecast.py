@@ -150,7 +150,7 @@ class ProofForecast:
             return False
         if self._filters.height_of(Action.WAIT) is not None:
             return False  # A held vote makes its own queries.
-        waited = self._probed_at - trust.watch.since  # Waiting as long again doubles the interval.
+        waited = self._probed_at - trust.interrupted_at  # Waiting as long again doubles the interval.
         interval = min(max(waited, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
         return now >= self._probed_at + interval
 

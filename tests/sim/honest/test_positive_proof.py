@@ -124,6 +124,40 @@ def test_reclaim_voids_a_block_from_while_the_other_signer_had_the_key(tmp_path)
     assert not life.block()
 
 
+def reclaimed(tmp_path, size, threshold):
+    life = signing(tmp_path, size, threshold)
+    stop_node(life.cluster)
+    assert do(life, "leave")["ok"]
+    assert do(life, "come back")["ok"]
+    return life
+
+
+@DEPLOYMENTS
+@pytest.mark.parametrize("commit_seconds", [4, 7, 13])
+def test_reclaim_costs_one_block_although_the_held_vote_makes_the_node_reconnect(
+    tmp_path, size, threshold, commit_seconds
+):
+    """A node hangs up after waiting for 5 s, and each reconnection restarts the wait for a new block."""
+    life = reclaimed(tmp_path, size, threshold)
+    held = life.node.ask(prevote(4))
+    life.cluster.run(commit_seconds)
+    assert held.answer is None
+    life.chain.go_on()
+    life.cluster.run(1)
+    assert not held.signed
+    assert life.block()
+
+
+@DEPLOYMENTS
+def test_block_that_is_committed_while_the_node_is_away_is_no_proof_after_a_reclaim(tmp_path, size, threshold):
+    life = reclaimed(tmp_path, size, threshold)
+    assert not life.ask(prevote(4))
+    stop_node(life.cluster)
+    life.chain.go_on()
+    life.cluster.run(2)
+    assert [life.block(), life.block()] == [False, True]
+
+
 def test_every_transfer_interrupts_the_guard(tmp_path):
     life = signing(tmp_path, 1)
     guard = life.cluster.running[0].open_key.guard

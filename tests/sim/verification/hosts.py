@@ -327,6 +327,8 @@ class Process(OfflineHost):
             if self.imported.needs_reclaim and self.imported.reclaim(self.guard, self.roster, self._claims):
                 self._interrupt(HANDED_OVER)
         self._note_node(has_node=is_served)
+        if is_served:
+            self.ledger = self.ledger.with_reported_node(self.now)
         highest = self._vouched_watermark()
         for _ in range(3 if highest else 1):  # Raise the watermark, catch up, and write the marker.
             self.guard.tick(is_served=is_served)
@@ -432,7 +434,7 @@ class Process(OfflineHost):
             if is_stale and self.ledger.standing is SIGNING:
                 continue
             observe = verifier.observe_tip if is_for_other_key else verifier.observe
-            observe(name, shown, self.ledger.tips.since - 0.125 if is_stale else self.now)
+            observe(name, shown, self.ledger.interrupted_at - 0.125 if is_stale else self.now)
             if is_stale:
                 continue
             if isinstance(shown, VoteObservation):

@@ -4,6 +4,7 @@ This is the specification against which every answer is checked. It shares no co
 reads the guard's trust. The double-sign trials in turn check the specification against what the key has really signed.
 """
 
+import math
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -72,8 +73,8 @@ class Request(NamedTuple):
 class Ledger(Struct, frozen=True, cache_hash=True):
     """The fields from `tips` onward describe the time after the last interruption, except for `earlier_tips`.
 
-    Those began with the node's first connection, and outlast its reconnections. Without `has_filters`, only the proof
-    rule applies.
+    Those began with the node's first connection, and outlast its reconnections. After a handover, `tips` begin only
+    when a replica reports the node. Without `has_filters`, only the proof rule applies.
     """
 
     rpc: tuple
@@ -82,6 +83,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     has_node: bool = False
     endpoints: tuple = ()
     shown_vote: object = None
+    interrupted_at: float = 0
     tips: Tips = Tips()
     earlier_tips: Tips | None = None
     confirmed: int | None = None
@@ -106,7 +108,11 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     def interrupted(self, now, standing=None):
         standing = standing or (INTACT if self.standing is SIGNING else self.standing)
         endpoints = tuple((name, Endpoint(one.is_own, one.needs_key)) for name, one in self.endpoints)
-        return Ledger(self.rpc, self.has_filters, standing, self.has_node, endpoints, self.shown_vote, Tips(now))
+        tips = Tips(math.inf if standing is HANDED_OVER else now)
+        return Ledger(self.rpc, self.has_filters, standing, self.has_node, endpoints, self.shown_vote, now, tips)
+
+    def with_reported_node(self, now):
+        return replace(self, tips=Tips(now)) if self.tips.since == math.inf else self
 
     def with_node(self, now, *, has_node):
         """A confirmation survives the node's return. A reconnection loses no votes, so earlier tips keep counting."""

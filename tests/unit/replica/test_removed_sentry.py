@@ -35,6 +35,7 @@ async def served(tmp_path, url):
 def require_proof(served):
     served.open_key.export_key()
     served.open_key.reclaim_key()
+    served.open_key.guard.tick(is_served=True)  # The replica's next step starts the wait for a new block.
 
 
 def show(served, observation):

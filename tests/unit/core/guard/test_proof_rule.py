@@ -45,6 +45,12 @@ def unfiltered(kind, *nodes):
     return Scene(kind, *nodes, filters=NoFilters())
 
 
+def outlived_by_a_request(scene):
+    """Lose the node, and then receive the leader's retry of its last request."""
+    scene.tick(is_served=False).check()
+    return scene
+
+
 def test_guard_without_a_doubt_needs_no_proof():
     assert unfiltered(INTACT, SILENT).reconnect().check() is None
 
@@ -56,6 +62,29 @@ def test_only_proof_ends_a_doubt(kind, name):
     scene = happen(unfiltered(kind, NO_VOTE))
     is_allowed = scene.check(NEXT) is None
     assert is_allowed == scene.claim.is_sure == (kind in ended)
+
+
+@EITHER_DOUBT
+def test_request_does_not_show_that_the_node_has_stayed_away_from_another_signer(kind):
+    scene = outlived_by_a_request(unfiltered(kind, NO_VOTE)).show(NO_VOTE).block().tick()
+    assert (scene.check(NEXT) is None) is (kind is MAYBE_RESTORED)
+
+
+def test_block_from_before_the_report_is_no_proof_even_if_a_lagging_sentry_shows_it_later():
+    scene = outlived_by_a_request(unfiltered(UNPROVEN, NO_VOTE)).wait(1)
+    committed_at = scene.time
+    scene.wait(1).tick().show(NO_VOTE).block(made=committed_at)
+    assert scene.check(NEXT) is not None
+
+
+def test_block_after_the_report_is_proof_although_a_request_came_first():
+    scene = outlived_by_a_request(unfiltered(UNPROVEN, NO_VOTE)).wait(1).tick().show(NO_VOTE).block()
+    assert scene.check(NEXT) is None
+
+
+def test_response_to_a_query_from_before_the_report_still_counts():
+    scene = outlived_by_a_request(unfiltered(UNPROVEN, SILENT)).wait(1).tick().show(NEEDED, age=1)
+    assert scene.check() is None
 
 
 @EITHER_DOUBT
