@@ -51,12 +51,13 @@ class ActivationQueue:
 
     def _advance(self) -> None:
         """Advance the first few queued activations, and schedule the rest."""
-        batch = [*islice(self._queued, _ACTIVATIONS_AT_ONCE)]
+        batch = list(islice(self._queued, _ACTIVATIONS_AT_ONCE))
         for key_id in batch:
             del self._queued[key_id]
         if self._queued:
             self._environment.call_soon(self._advance)
         keys = [self._keys[key_id] for key_id in batch if key_id in self._keys]
+        # Use a list, because `any` would stop advancing the keys after the first one that has changed.
         changed = [key.continue_activation(self._key_rotation.predecessor(key)) for key in keys]
         self._voters.follow_rosters()
         if any(changed):

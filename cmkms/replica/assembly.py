@@ -138,18 +138,19 @@ def build_sharing(config: NodeConfig, key_id: KeyId, store: ShareStore, ports: P
         on_key=on_key,
         on_dealt=ports.supervisor.note,
     )
-    listed = SavedPeers(config.id, {peer.id: peer.identity for peer in config.peers}, store)
-    sharing = Sharing(key_id, listed, store, sharing_ports, config.renew_seconds)
+    saved_peers = SavedPeers(config.id, {peer.id: peer.identity for peer in config.peers}, store)
+    sharing = Sharing(key_id, saved_peers, store, sharing_ports, config.renew_seconds)
     sharing.recovery_key = config.recovery_key
     return sharing
 
 
 def authorities_of(config: NodeConfig, replica: Replica) -> tuple[Identity, ...]:
-    # A newly added host has only the current key, so that key's authority must come first and certify this replica.
-    chains = (replica.key_rotation.keys(chain_id) for chain_id in config.chain_ids)
-    in_use = [chain.in_use for chain in chains if chain is not None]
-    ordered_keys = dict.fromkeys([*in_use, *replica.keys.values()])
-    authorities = (authority_of(key.consensus_key) for key in ordered_keys)
+    """Return the certificate authorities derived from the consensus keys, in order of preference."""
+    # The first authority certifies this replica. It must be a current key's, because a new host has no other key.
+    keys_by_chain = (replica.key_rotation.keys(chain_id) for chain_id in config.chain_ids)
+    current_keys = [keys.in_use for keys in keys_by_chain if keys is not None]
+    other_keys = [key for key in replica.keys.values() if key not in current_keys]
+    authorities = (authority_of(key.consensus_key) for key in (*current_keys, *other_keys))
     return tuple(authority for authority in authorities if authority is not None)
 
 
@@ -163,7 +164,10 @@ def _tick(periodic: PeriodicWork, network: PeerNetwork) -> None:
 
 
 def _report_requests(replica: Replica, network: PeerNetwork, ports: Ports) -> None:
-    """Send the peers every request since the last call. They would count an omitted precommit as a missed block."""
+    """Send the peers the requests and measurements since the last call.
+
+    No request may be left out, because the peers would count a precommit that they never hear of as a missed block.
+    """
     network.settle_contacts()
     events, delays, timings = ports.recent.unsent.take_report()
     vitals = VitalsReport(ports.recent.writes.stall_seconds(replica.others.me), ports.recent.unsent.take_reaches())

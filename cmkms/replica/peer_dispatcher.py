@@ -88,19 +88,19 @@ class PeerDispatcher:
 
     def hello(self) -> Hello:
         info = self._replica.info
-        claims = tuple(key.guards.claim for key in self._keys.values())
+        guard_reports = tuple(key.guards.claim for key in self._keys.values())
         ttl_ms = round(info.ttl_seconds * 1000)
-        return Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, info.release, info.me, info.boot, ttl_ms, info.members, claims)
+        return Hello(
+            PROTOCOL_VERSION, PROTOCOL_VERSION, info.release, info.me, info.boot, ttl_ms, info.members, guard_reports
+        )
 
     def peer_up(self, member: str, identity: bytes, hello: Hello) -> None:
         replica = self._replica
         replica.voters.stopping.discard(member)
-        other = self._others.up(member, identity, replica.rollback_detector.accept_hello(hello))
+        current_hello = replica.rollback_detector.accept_hello(hello)
+        other = self._others.up(member, identity, current_hello)
         replica.compare_keys(other)
-        repeats = self._differences.setdefault(member, RepeatFilter())
-        for difference in other.differences:
-            if repeats.should_log(difference, self._clock()):
-                self._log.warning("replicas are configured differently", peer=member, difference=difference)
+        self._log_differences(member, other)
         self._check_claims(other, self._keys.values())
         replica.rollbacks.peer_up(member)
         replica.voters.follow_connections()
@@ -108,18 +108,30 @@ class PeerDispatcher:
             key.peer_up(member)
         for sharing in replica.sharings.values():
             sharing.peer_up(member, identity)
+        self._send_current_state(member)
+        replica.key_rotation.exchange.peer_up(member)
+        replica.reevaluate(self._keys.values())
+        replica.broadcast.repeat_activations()
+        replica.broadcast.announce()
+
+    def _log_differences(self, member: str, other: OtherReplica) -> None:
+        repeat_filter = self._differences.setdefault(member, RepeatFilter())
+        for difference in other.differences:
+            if repeat_filter.should_log(difference, self._clock()):
+                self._log.warning("replicas are configured differently", peer=member, difference=difference)
+
+    def _send_current_state(self, member: str) -> None:
+        """Send a newly connected peer the reports that the other peers have already received."""
+        replica = self._replica
         self._send(member, WatermarkUpdate())  # An empty update tells the peer that we accept them.
         self._send(member, PeerList(replica.info.members))
         self._send(member, replica.broadcast.proof_report)
         self._send(member, replica.broadcast.starting_guards)
         self._send(member, replica.broadcast.node_list)
         self._send(member, replica.meter.high)
-        if slow_write := self._recent.writes.stall_seconds(self._others.me):  # The next write may end this connection.
-            self._send(member, VitalsReport(slow_write))
-        replica.key_rotation.exchange.peer_up(member)
-        replica.reevaluate(self._keys.values())
-        replica.broadcast.repeat_activations()
-        replica.broadcast.announce()
+        # Report a slow disk right away, because the next slow write may end this connection.
+        if stall_seconds := self._recent.writes.stall_seconds(self._others.me):
+            self._send(member, VitalsReport(stall_seconds))
 
     def peer_down(self, member: str, why: str) -> None:  # noqa: ARG002 - the peer network logs it
         replica = self._replica
@@ -148,12 +160,14 @@ class PeerDispatcher:
         other = self._others.get(member)
         if other is None:
             if isinstance(message, SignedSequence):
-                # That peer is connected to a newer process with our identity, and is ignoring this one.
-                self._replica.sequences.store(member, b"", message)
+                # The sender is ignoring us, because it is connected to a newer process with our identity. It may be
+                # sending that process's statements, which would prove to us that we are the duplicate.
+                self._replica.sequences.store(member, identity=b"", message=message)
             return
         other.heard = self._clock()
         if not self._others.is_member(other) and isinstance(message, _MEMBERS_ONLY):
-            if isinstance(message, Forward):  # It may have just joined, and must retry once we have that roster.
+            if isinstance(message, Forward):
+                # The sender may have just joined under a roster that we do not have yet, so make it retry.
                 self._send(member, Forwarded(message.rpc, message.chain_id, NotLeader("", 0)))
             return
         match message:
@@ -236,10 +250,12 @@ class PeerDispatcher:
     def _apply_activation_progress(self, other: OtherReplica, progress: ActivationProgress) -> None:
         if (key := self._keys.get(progress.chain_id)) is not None:
             other.asked[progress.chain_id] = progress.asked
-            # Once any chain is active, a shorter peer list is merely out of date, and must not exclude anyone from an
-            # activation.
-            is_peer_list = self._replica.voters.has_roster and other.listed.keys() == {*progress.members}
-            key.handle_activation_progress(replace(progress, members=()) if is_peer_list else progress)
+            # A peer that names fewer members than we do normally means that its operator has excluded the rest. If
+            # another key is already active, however, the peer may only be repeating an outdated peer list.
+            repeats_peer_list = self._replica.voters.has_roster and other.listed.keys() == set(progress.members)
+            if repeats_peer_list:
+                progress = replace(progress, members=())
+            key.handle_activation_progress(progress)
 
     def _dispatch_to_key(
         self,
@@ -276,19 +292,25 @@ class PeerDispatcher:
         other.guards = {claim.chain_id: claim for claim in status.guards}
         if other.guards.keys() != former_guards.keys():
             replica.compare_keys(other)
-        changed = [key for key_id, key in self._keys.items() if other.guards.get(key_id) != former_guards.get(key_id)]
-        if changed:
-            self._check_claims(other, changed)
-        for key in changed:
+
+        # Notify only the keys whose guard on that peer has changed.
+        changed_keys = [
+            key for key_id, key in self._keys.items() if other.guards.get(key_id) != former_guards.get(key_id)
+        ]
+        if changed_keys:
+            self._check_claims(other, changed_keys)
+        for key in changed_keys:
             if former_status is not None and key.key_id not in former_guards:
                 key.transport.peer_up(other.member)  # It dropped our requests until it had opened the key.
             key.claim_changed(other.member)
+
+        # A new route to the leader affects every key.
         if former_status is None:
             replica.key_rotation.confirm_keys()
         if former_status is None or _has_routing_changed(former_status, status):
             replica.reevaluate(self._keys.values())
-        elif changed or former_status.able != status.able:
-            replica.reevaluate(changed)
+        elif changed_keys or former_status.able != status.able:
+            replica.reevaluate(changed_keys)
 
     def _apply_watermark_updates(self, other: OtherReplica, guards: tuple[GuardStatus, ...]) -> None:
         updates = [claim for claim in guards if claim.chain_id in other.guards]
@@ -296,6 +318,7 @@ class PeerDispatcher:
         self._replica.rollbacks.check_statuses(other, updates)
 
     def _check_claims(self, other: OtherReplica, keys: Iterable[OpenKey]) -> None:
+        """Check all of a peer's guards for a rollback, and log any change in its availability for `keys`."""
         self._replica.rollbacks.check_statuses(other, other.guards.values())
         for key in keys:
             key.availability.log_change_of(other)

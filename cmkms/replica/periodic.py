@@ -34,19 +34,25 @@ class PeriodicWork:
         election = replica.leadership.election
         ttl = replica.info.ttl_seconds
         max_stretch = inf
-        if isinstance(election.role, Follower) and (leader := replica.others.get(election.role.leader)):
-            ttl = max(ttl, min(leader.ttl, STANDARD_TTL_SECONDS))  # It determines how often heartbeats arrive.
+        leader = replica.others.get(election.role.leader) if isinstance(election.role, Follower) else None
+        if leader:
+            # The leader's lease determines how often its heartbeats arrive, so ours should not be shorter.
+            ttl = max(ttl, min(leader.ttl, STANDARD_TTL_SECONDS))
+            # Stretch no further than the leader needs, so that a slow follower does not delay a failover.
             if (leader_time := leader.signing_time) is not None:
                 max_stretch = Timing.of(ttl, leader_time.quorum, leader_time.host).stretch
+
         replica.meter.sessions = sessions
         round_trips = {member: session.round_trip or 0.0 for member, session in sessions.items()}
-        for member in election.followers:  # Acknowledgments show a slowdown first.
+        # A follower's acknowledgments reveal a slowdown sooner than the echoes do.
+        for member in election.followers:
             round_trips[member] = max(round_trips.get(member, 0.0), election.delays.get(member, 0.0))
         round_trip = replica.others.majority_round_trip(round_trips)
-        write = self._ports.recent.writes.local.high
-        if write == inf:  # No write has been measured yet.
-            write = 0.0
-        election.timing = Timing.of(ttl, round_trip, write, max_stretch)
+
+        write_seconds = self._ports.recent.writes.local.high
+        if write_seconds == inf:  # No write has been measured yet.
+            write_seconds = 0.0
+        election.timing = Timing.of(ttl, round_trip, write_seconds, max_stretch)
         return election.timing
 
     def tick(self) -> None:
@@ -60,6 +66,8 @@ class PeriodicWork:
         self._heartbeats += 1
         have_nodes_changed = replica.broadcast.recount_nodes()
         slowdown = replica.slowdown
+
+        # Step the keys that have work, and the idle ones whose turn it is.
         stepped = []
         for number, key in enumerate(replica.keys.values()):
             turn_seconds = 1 if key.is_active else slowdown
@@ -67,6 +75,8 @@ class PeriodicWork:
                 stepped.append(key)
         replica.broadcast.send_changes()
         self._update_unjoined()
+
+        # Exchange the less urgent state with the peers. Most of this happens only once a second.
         if self._is_turn(seconds=slowdown):
             replica.broadcast.repeat_activations()  # A peer ignores them until it has opened the key.
         if self._is_turn():
@@ -78,6 +88,8 @@ class PeriodicWork:
         self._step_sharings()
         if stepped:
             replica.reevaluate(stepped)
+
+        # Reconsider which replica should lead.
         if self._is_turn() or replica.change_count != self._changes_at_placement:
             self._changes_at_placement = replica.change_count
             replica.placement.update_successor()
@@ -87,19 +99,24 @@ class PeriodicWork:
         replica.offer_leadership()
 
     def _update_unjoined(self) -> None:
+        """Have the node connections reevaluated when the set of keys that exclude this new replica changes."""
         unjoined = {key_id for key_id, key in self._replica.keys.items() if not key.is_active and key.is_left_out}
         if unjoined != self._unjoined:
             self._unjoined = unjoined
             self._ports.nodes.membership_changed()
 
     def _step_sharings(self) -> None:
+        """Advance the key shares. A whole key has none yet, so it is checked only once a second."""
         for number, (key_id, sharing) in enumerate(self._replica.sharings.items()):
-            if not sharing.is_whole or self._is_turn(number):
-                key = self._replica.keys.get(key_id)
-                members = key.roster.members if key is not None and key.roster is not None else ()
-                changing = key is not None and key.roster_change.under_way
-                sharing.run_periodic([member.id for member in members], changing=changing)
+            if sharing.is_whole and not self._is_turn(number):
+                continue
+            key = self._replica.keys.get(key_id)
+            members = key.roster.members if key is not None and key.roster is not None else ()
+            is_changing = key is not None and key.roster_change.under_way
+            sharing.run_periodic([member.id for member in members], changing=is_changing)
 
     def _is_turn(self, number: int = 0, seconds: int = 1) -> bool:
         """Return True at one heartbeat in every `seconds`. Consecutive `number`s get different heartbeats."""
-        return (number + self._heartbeats) % (seconds * _HEARTBEATS_PER_SECOND) == 1
+        heartbeats_per_cycle = seconds * _HEARTBEATS_PER_SECOND
+        # Heartbeats are counted from 1, so number 0 gets the very first one.
+        return (number + self._heartbeats) % heartbeats_per_cycle == 1

@@ -33,6 +33,7 @@ class SigningMessages:
         self._send = send
 
     def serve_guard(self, member: str, message: Accept | Peek | Cosign) -> None:
+        """Pass a leader's request to the local guard of the key that it concerns, and send back the response."""
         request = message.about if isinstance(message, Cosign) else message
         if isinstance(request, SignRawBytesRequest):  # It carries the node's chain ID, not a key ID.
             keys = self._key_rotation.keys(chain_named(request.chain_id))
@@ -49,12 +50,14 @@ class SigningMessages:
             self._send(member, answer)
 
     def handle_guard_answer(self, other: OtherReplica, answer: Answered | Peeked | Cosigned) -> None:
+        """Deliver the response of a peer's guard to whoever requested it, unless that guard has been rolled back."""
         key = self._keys.get(answer.chain_id)
         if key is None:
             return
         guard_response = answer.answer if isinstance(answer, Cosigned) else answer
         if guard_response is not None and not self._rollbacks.check_response(other.member, key, guard_response):
             return
+        # A `Peek` without a term comes from the search for conflicting signers, not from the quorum.
         if isinstance(answer, Peeked) and answer.term == NO_TERM:
             key.on_chain.observe_watermark(other.member, answer)
         else:
@@ -65,7 +68,7 @@ class SigningMessages:
         if isinstance(message, Forwarded):
             if key is not None:
                 key.signer.answered(member, message)
-        elif key is None:
-            self._send(member, Forwarded(message.rpc, message.chain_id, NotLeader("", 0)))
+        elif key is None:  # We do not serve this key, so the sender must try elsewhere.
+            self._send(member, Forwarded(message.rpc, message.chain_id, NotLeader(leader="", term=0)))
         else:
             key.signer.serve(member, message)

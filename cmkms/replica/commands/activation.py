@@ -54,19 +54,25 @@ def activate(context: Context, request: Activate) -> KeyHistory:
 
 
 def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
+    """Collect what the replicas, the nodes and the chain know about a key, so that an operator can activate it."""
     replica = context.replica
     others = replica.others
     on_chain = open_key.on_chain.newest_report or OnChain(trouble="no RPC endpoint has been queried")
     guards = open_key.guards.all
-    current = current_keys(replica, open_key)
-    requested = (open_key.requested_hrs.height, *(other.asked.get(open_key.key_id, NEVER).height for other in others))
+    live_keys = current_keys(replica, open_key)
     outdated = [] if open_key.is_active else outdated_lists(replica)
     problems = context.process.node_problems(open_key.chain_id)
+
     nodes = open_key.nodes
-    foreign_node = node_served_elsewhere(nodes, 0)  # However briefly.
+    foreign_node = node_served_elsewhere(nodes, seconds=0)  # However briefly it has kept the replicas waiting.
     peer_node_count = sum(other.status.nodes for other in others if other.status is not None)
+
+    local_request_height = open_key.requested_hrs.height
+    peer_request_heights = [other.asked.get(open_key.key_id, NEVER).height for other in others]
+    highest_request = open_key.highest_request
+    is_request_new = local_request_height > highest_request.height
     # An on-chain signature implies that the node has moved on to the next height.
-    after_signed = on_chain.signed + 1 if on_chain.signed else 0
+    height_after_signature = on_chain.signed + 1 if on_chain.signed else 0
     return KeyHistory(
         key_id=open_key.key_id,
         is_active=open_key.is_active or any(guard.claim.phase is GuardPhase.ARMED for guard in guards.values()),
@@ -80,22 +86,20 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
         may_be_retrying=bool(foreign_node) and not node_served_elsewhere(nodes),
-        requested_height=max(open_key.highest_request.height, open_key.requested_hrs.height, after_signed),
-        is_requesting=any(requested),
+        requested_height=max(highest_request.height, local_request_height, height_after_signature),
+        is_requesting=bool(local_request_height) or any(peer_request_heights),
         latest_block=on_chain.height,
         rpc_responds=not on_chain.trouble or on_chain.is_behind,
         has_rpc=bool(open_key.config.rpc),
         rpc_lag=on_chain.trouble if on_chain.is_behind else "",
-        request_age=0.0
-        if open_key.requested_hrs.height > open_key.highest_request.height
-        else open_key.highest_request.seconds,
+        request_age=0.0 if is_request_new else highest_request.seconds,
         initial_watermarks={member: guard.claim.beyond for member, guard in guards.items()},
         guard_errors={member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
         highest_vote=open_key.guards.highest_vote,
         state_file=str(open_key.files.state_file),
-        skipped_height=max(key.skipped_heights.highest for key in current),
-        is_exported=any(key.custody.stopped_count for key in current),
-        is_taken=any(key.custody.is_taken for key in current),
+        skipped_height=max(key.skipped_heights.highest for key in live_keys),
+        is_exported=any(key.custody.stopped_count for key in live_keys),
+        is_taken=any(key.custody.is_taken for key in live_keys),
         node_problems=problems.connections,
         rpc_problems=problems.rpc,
         running_instead=problems.running_instead,

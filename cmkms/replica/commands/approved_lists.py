@@ -73,24 +73,28 @@ def list_differences(replica: Replica, key: OpenKey) -> list[ListDifference]:
         return []
     members = key.roster.members
     me = replica.others.me
-    lists = _peer_lists(replica)
+    lists_by_owner = _peer_lists(replica)
     if key.sharing is not None:
-        # A membership change updates these lists in place, whereas the others are only as recent as the last
-        # connection.
-        lists |= {me: key.sharing.peer_list.identities, **key.sharing.peer_list.reported_lists}
-    lines = {member.id: _line_of(member, replica.links.contacts()) for member in members}
+        # Prefer the lists that the share manager has. A membership change updates those in place, whereas the others
+        # are only as recent as the last connection.
+        lists_by_owner |= {me: key.sharing.peer_list.identities, **key.sharing.peer_list.reported_lists}
+    peer_lines = {member.id: _line_of(member, replica.links.contacts()) for member in members}
+    member_ids = peer_lines.keys()
+    local_first = sorted(lists_by_owner, key=lambda owner: (owner != me, owner))
+
     differences: list[ListDifference] = []
-    for owner in sorted(lists, key=lambda owner: (owner != me, owner)):
-        others = [member for member in members if member.id != owner]
-        is_member = owner in lines
-        if not is_member or not others:
+    for owner in local_first:
+        other_members = [member for member in members if member.id != owner]
+        if owner not in member_ids or not other_members:
             continue
-        approved = lists[owner]
-        unapproved = tuple(member.id for member in others if approved.get(member.id) != member.identity)
-        surplus = tuple(sorted(approved.keys() - lines.keys()))
+        approved = lists_by_owner[owner]
+        unapproved = tuple(member.id for member in other_members if approved.get(member.id) != member.identity)
+        surplus = tuple(sorted(approved.keys() - member_ids))
         if unapproved or surplus:
-            remedy = tuple(lines[member.id] for member in others)
-            differences.append(ListDifference(owner, owner == me, unapproved, surplus, remedy))
+            lines = tuple(peer_lines[member.id] for member in other_members)
+            differences.append(
+                ListDifference(owner, is_local=owner == me, unapproved=unapproved, surplus=surplus, lines=lines)
+            )
     return differences
 
 
@@ -109,15 +113,18 @@ def outdated_lists(replica: Replica) -> list[ListDifference]:
 
     A new chain has no roster yet, so the peer lists determine which replicas activate it.
     """
-    active = next((key for key in reversed(replica.keys.values()) if key.roster is not None), None)
-    if active is None or active.roster is None:
+    # Take the membership from the active key that was opened last.
+    active_key = next((key for key in reversed(replica.keys.values()) if key.roster is not None), None)
+    if active_key is None or active_key.roster is None:
         return []
-    members = frozenset(member.id for member in active.roster.members)
-    lists = {owner: frozenset(listed) for owner, listed in _peer_lists(replica).items() if owner in members}
-    have_diverged = len(set(lists.values())) > 1
+    members = frozenset(member.id for member in active_key.roster.members)
+    listed_ids = {owner: frozenset(listed) for owner, listed in _peer_lists(replica).items() if owner in members}
+    have_diverged = len(set(listed_ids.values())) > 1
     if not have_diverged:
         return []
-    return [difference for difference in list_differences(replica, active) if lists.get(difference.replica) != members]
+    # A list that names the right replicas is good enough here, even if it lacks their fingerprints.
+    differences = list_differences(replica, active_key)
+    return [difference for difference in differences if listed_ids.get(difference.replica) != members]
 
 
 def _peer_lists(replica: Replica) -> dict[str, Mapping[str, bytes]]:

@@ -23,6 +23,7 @@ from cmkms.replica.replica import Replica
 
 
 def export_key(context: Context, request: ExportKey) -> ExportReply:
+    """Stop signing with all of a chain's keys, or report why the export has to wait."""
     keys = _ChainKeys(context.replica, context.key(request))
     if serving := keys.in_use.serving_replicas:
         return ExportReply(stopped=keys.in_use.custody.stopped_count, serving=", ".join(serving))
@@ -46,6 +47,7 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
 
 
 def allow_height(context: Context, request: OpenHeight) -> SigningState:
+    """Pass the operator's confirmation that a height is unsigned to each of the chain's keys that can use it."""
     keys = _ChainKeys(context.replica, context.key(request))
     height = request.height
     unverified = [key for key in keys.usable if key.skipped_heights.is_confirmable]

@@ -75,11 +75,16 @@ def renew_guard(context: Context, request: RenewGuard) -> RenewGuardReply:
 
 
 def check_approvals(context: Context, request: CheckApprovals) -> Done:
+    """Raise `OperatorError` unless each host's peer list approves the key's members to hold its shares."""
     differences = list_differences(context.replica, context.key(request))
     if request.changing is not None:
+        # A membership change rewrites this host's list, so it matters only that the unaffected members are approved.
         changing = set(request.changing)
-        local = [difference for difference in differences if difference.is_local]
-        differences = [difference for difference in local if not changing.issuperset(difference.unapproved)]
+        differences = [
+            difference
+            for difference in differences
+            if difference.is_local and not changing.issuperset(difference.unapproved)
+        ]
     if differences:
         raise OperatorError(explain_differences(differences))
     return Done()
@@ -110,10 +115,12 @@ def _progress(key: OpenKey) -> Progress:
     roster_change = key.roster_change
     guards = key.guards.all
     members = [] if roster is None else [member.id for member in roster.members]
-    ready = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}
+    up_to_date = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}
+    lagging_members = [member for member in members if member not in up_to_date]
     sharing = key.sharing
     former_holders = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
-    approval = roster_change.approvals.leading_approval
+    approval = roster_change.approvals.most_supported_approval
+    lowers_to = None if approval is None else approval.lowers_to
     return Progress(
         key_id=key.key_id,
         is_under_way=approval is not None or key.guards.is_closed,
@@ -121,10 +128,10 @@ def _progress(key: OpenKey) -> Progress:
         generation=0 if roster is None else roster.number,
         members=members,
         quorum_size=0 if roster is None else roster.needed,
-        lagging=[*(member for member in members if member not in ready), *former_holders],
+        lagging=[*lagging_members, *former_holders],
         in_shares=sharing is not None,
         guards={member: _describe_guard(guard.claim) for member, guard in guards.items()},
-        lower_to=None if approval is None or approval.lowers_to is None else approval.lowers_to.height,
+        lower_to=None if lowers_to is None else lowers_to.height,
         approved_by=[] if approval is None else roster_change.approvals.approved_by(approval),
     )
 

@@ -59,23 +59,26 @@ def plan_change(replica: Replica, key: OpenKey, request: PlanChange) -> PlannedC
     lowers_to = _lowers_to(request)
     machines = _machines(replica, key, roster, request)
     approvals = key.roster_change.approvals
-    needed = request.threshold or approvals.quorum_size_for(machines)
-    if not majority(len(machines)) <= needed <= len(machines):
+    quorum_size = request.threshold or approvals.quorum_size_for(machines)
+    if not majority(len(machines)) <= quorum_size <= len(machines):
         raise OperatorError(f"the quorum size must be between {majority(len(machines))} and {len(machines)}")
+
+        # Work out what would change.
     roles = _roles(replica, key, roster, machines)
     new = [member for member, role in roles.items() if role is _Role.NEW]
     unavailable = [member for member, role in roles.items() if role is _Role.UNAVAILABLE]
     dropped = [member.id for member in roster.members if member.id not in roles]
-    changes_membership = bool(new or dropped) or needed != roster.needed
+    changes_membership = bool(new or dropped) or quorum_size != roster.needed
     has_effect = changes_membership or lowers_to is not None
     # With key shares, the command also updates this host's approved list, even if the peers have already completed the
     # change.
     must_have_effect = key.sharing is None and not request.allow_no_effect
     if must_have_effect and not has_effect:
         raise OperatorError(_explain_no_effect(replica, key, unavailable))
-    highest = key.guards.highest_vote
+    highest_vote = key.guards.highest_vote
     if lowers_to is not None:
-        _check_reset(lowers_to, highest, unavailable)
+        _check_reset(lowers_to, highest_vote, unavailable)
+
     summary = PlanReply(
         key_id=key.key_id,
         has_effect=has_effect,
@@ -86,10 +89,10 @@ def plan_change(replica: Replica, key: OpenKey, request: PlanChange) -> PlannedC
         new=new,
         unavailable=unavailable,
         dropped=dropped,
-        quorum_size=needed,
-        approvals=approvals.approvals_required_at(roster, machines, needed, lowers=lowers_to is not None),
+        quorum_size=quorum_size,
+        approvals=approvals.count_hosts_to_approve(roster, machines, quorum_size, lowers=lowers_to is not None),
         lowers_to=None if lowers_to is None else str(lowers_to),
-        watermark=str(highest),
+        watermark=str(highest_vote),
     )
     return PlannedChange(machines, lowers_to, summary)
 
@@ -115,9 +118,11 @@ def _check_reset(lowers_to: HRS, highest: HRS, unavailable: list[str]) -> None:
 def _current_roster(key: OpenKey) -> Roster:
     """Return the current roster, or raise `OperatorError` if this replica cannot change it."""
     if key.roster is None:
-        armed = [member.member_id for member in key.guards.all.values() if member.claim.phase is GuardPhase.ARMED]
-        if armed:
-            raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(armed)}")
+        active_members = [
+            member.member_id for member in key.guards.all.values() if member.claim.phase is GuardPhase.ARMED
+        ]
+        if active_members:
+            raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(active_members)}")
         raise OperatorError(f"chain {key.chain_id} is not active yet: {key.waiting_for}")
     if key.custody.stopped_count:
         raise OperatorError(ReclaimTakenKey(key.chain_id) if key.custody.is_taken else ReclaimExportedKey(key.chain_id))
@@ -144,22 +149,23 @@ def _roles(replica: Replica, key: OpenKey, roster: Roster, machines: Iterable[Ma
             roles[machine.id] = _role(machine, key, roster, is_connected=machine in connected)
         except OperatorError as error:
             errors.append(str(error))
-    errors += [
-        (
-            f"{member} has a guard that belongs, or belonged, to another cluster; if that cluster no longer "
-            f"signs, stop the replica, run `cmkms guard replace {quote(key.chain_id)}` there, restart it and "
-            "try again"
-        )
-        for member, role in roles.items()
-        if role is _Role.NEW and key.roster_change.is_foreign(member)
-    ]
+    for member, role in roles.items():
+        if role is _Role.NEW and key.roster_change.is_foreign(member):
+            errors.append(
+                f"{member} has a guard that belongs, or belonged, to another cluster; if that cluster no longer "
+                f"signs, stop the replica, run `cmkms guard replace {quote(key.chain_id)}` there, restart it and "
+                "try again"
+            )
     if errors:
         raise OperatorError("; ".join(errors))
     return roles
 
 
 def _role(machine: Machine, key: OpenKey, roster: Roster, *, is_connected: bool) -> _Role:
-    """Return a replica's role. A current member may stay although it is unavailable, but a new one raises."""
+    """Return a replica's role in the next roster.
+
+    A current member may stay although it is unavailable. For any other replica, that raises `OperatorError`.
+    """
     current_member = next((member for member in roster.members if Machine(member.id, member.identity) == machine), None)
     guard = key.guards.all.get(machine.id)
     is_joining = current_member is None and is_connected
@@ -174,11 +180,11 @@ def _role(machine: Machine, key: OpenKey, roster: Roster, *, is_connected: bool)
             f"{machine.id} is not connected; start it or, if it is already running, run this command on a replica "
             "listed in its `peer` setting"
         )
-    claim = guard.claim
-    if claim.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or claim.file_id == NO_FILE_ID:
+    report = guard.claim
+    if report.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or report.file_id == NO_FILE_ID:
         if current_member:
             return _Role.UNAVAILABLE
-        raise OperatorError(f"{machine.id} has an unusable guard: {claim.reason or claim.phase.name.lower()}")
+        raise OperatorError(f"{machine.id} has an unusable guard: {report.reason or report.phase.name.lower()}")
     return _Role.KEPT if guard.member == current_member else _Role.NEW
 
 
@@ -191,34 +197,36 @@ def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChang
     Raises:
         OperatorError: If an identity is unknown.
     """
-    current = {member.id: member.identity for member in roster.members}
-    wanted = _member_ids(replica, key, current, request)
-    requested = _identities(request)
-    listed = replica.listed_identities
+    current_identities = {member.id: member.identity for member in roster.members}
+    member_ids = _member_ids(replica, key, current_identities, request)
+    requested_identities = _identities(request)
+    listed_identities = replica.listed_identities
     guards = key.guards.all
 
     def identity(member: str) -> bytes:
-        if given := requested.get(member):
-            return given
+        """Return the identity that `member` will have, or empty if it is unknown."""
+        if requested := requested_identities.get(member):
+            return requested
         if key.sharing is not None:
             # The member will receive a share, so trust only an identity that was entered on this host.
-            return key.sharing.peer_list.identity_of(member) or listed.get(member, b"")
+            return key.sharing.peer_list.identity_of(member) or listed_identities.get(member, b"")
         connected = guards[member].identity if member in guards else b""
-        # An empty identity is unknown. A peer entry without a fingerprint admits whichever host has connected.
-        if connected and listed.get(member) in {connected, b""}:
+        # A peer entry without a fingerprint has an empty identity, and admits whichever host has connected.
+        if connected and listed_identities.get(member) in {connected, b""}:
             return connected
-        if member in current:
-            return current[member]
-        return listed.get(member) or connected
+        if member in current_identities:
+            return current_identities[member]
+        return listed_identities.get(member) or connected
 
-    machines = [Machine(member, identity(member)) for member in wanted]
+    machines = [Machine(member, identity(member)) for member in member_ids]
     if unknown := sorted(machine.id for machine in machines if not machine.identity):
         names = ", ".join(unknown)
         if key.sharing is not None:
             raise OperatorError(
                 f"{names}: fingerprint has not been approved on {replica.others.me}; run `cmkms cluster add LINE`"
             )
-        raise OperatorError(f"{names}: not in the peer list ({', '.join(sorted({**listed, **current}))})")
+        known_ids = sorted({*listed_identities, *current_identities})
+        raise OperatorError(f"{names}: not in the peer list ({', '.join(known_ids)})")
     return tuple(sorted(machines, key=lambda machine: machine.id))
 
 
@@ -226,18 +234,20 @@ def _member_ids(replica: Replica, key: OpenKey, current: Iterable[str], request:
     """Resolve `PlanChange.members` to a set of replica IDs."""
     entries = request.members
     if request.lower_to is not None:
-        return {*current}
+        return set(current)  # A watermark reset keeps the members.
     if entries is None:
-        former = {member.id for proof in key.roster_change.proofs for member in proof.before.members}
-        return {*current, *(replica.listed_identities.keys() - former)}
+        # By default, add every replica in the peer list, except those that were members once and have been removed.
+        past_members = {member.id for proof in key.roster_change.proofs for member in proof.before.members}
+        return {*current, *(replica.listed_identities.keys() - past_members)}
     has_duplicates = len(set(entries)) != len(entries)
     if has_duplicates or not 0 < len(entries) <= MAX_MEMBERS:
         raise OperatorError(_MALFORMED_MEMBERS)
-    if all(entry.startswith(("+", "!")) for entry in entries):
+    is_relative = all(entry.startswith(("+", "!")) for entry in entries)  # `+ID` adds a member and `!ID` removes one.
+    if is_relative:
         joining = {entry.removeprefix("+") for entry in entries if entry.startswith("+")}
         leaving = {entry.removeprefix("!") for entry in entries if entry.startswith("!")}
-        return ({*current} | joining) - leaving
-    return {*entries}
+        return (set(current) | joining) - leaving
+    return set(entries)
 
 
 def _identities(request: PlanChange) -> dict[str, bytes]:

@@ -28,7 +28,8 @@ def plan_rotation(context: Context, request: PlanRotation) -> RotationPlanReply:
 def rotate_key(context: Context, request: RotateKey) -> RotationProgress:
     rotation = context.replica.key_rotation
     keys = _keys(context.replica, request)
-    plan = rotation.plan(keys, shares=request.in_shares)  # Plan even for a pinned key, to validate the chain.
+    # Plan even if the request names the key, because planning also checks that this chain's key can be rotated.
+    plan = rotation.plan(keys, shares=request.in_shares)
     key_id = request.key_id or plan.key_id
     obstacle = rotation.advance(keys, key_id, shares=request.in_shares)
     new = keys.served.get(key_id)
@@ -41,12 +42,13 @@ def rotate_key(context: Context, request: RotateKey) -> RotationProgress:
 
 
 def abort_rotation(context: Context, request: AbortRotation) -> AbortRotationReply:
+    """Discard the key that the request names. If it names none, only report which key is pending."""
     keys = _keys(context.replica, request)
     if request.key_id:
         return AbortRotationReply(request.key_id, context.replica.key_rotation.abort(keys, request.key_id))
     if not keys.pending:
         raise OperatorError(f"nothing to abort: {keys.chain} has no pending key; see `cmkms key show`")
-    return AbortRotationReply(keys.pending, [])
+    return AbortRotationReply(keys.pending, pending_on=[])
 
 
 def _keys(replica: Replica, request: AnyRequest) -> ValidatorKeys:

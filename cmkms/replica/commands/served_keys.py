@@ -14,20 +14,20 @@ if TYPE_CHECKING:
 
 def served_keys(replica: Replica, in_use: OpenKey) -> list[ServedKey]:
     """Return a chain's live keys: the current key first, then the rest from oldest to newest."""
-    others = (key for key in replica.keys_of(in_use.chain_id) if key is not in_use)
+    other_keys = (key for key in replica.keys_of(in_use.chain_id) if key is not in_use)
     keys = replica.key_rotation.keys(in_use.chain_id)
-    signing = [] if keys is None else keys.in_state(KeyState.SIGNING)
+    signing_ids = [] if keys is None else keys.in_state(KeyState.SIGNING)
     return [
         ServedKey(
             key.key_id,
-            is_outgoing=key is not in_use and (key.key_id in signing or _is_abandoned(key)),
+            is_outgoing=key is not in_use and (key.key_id in signing_ids or _is_abandoned(key)),
             is_active=key.is_active,
             in_shares=key.sharing is not None,
             is_exported=key.custody.stopped_count > 0,
             is_taken=key.custody.is_taken,
             height=key.guards.highest_vote.height,
         )
-        for key in (in_use, *others)
+        for key in (in_use, *other_keys)
     ]
 
 

@@ -78,7 +78,7 @@ def _find(replica: Replica, request: AnyRequest) -> Sharing | OpenKey:
     Raises:
         OperatorError: If the key is unknown or can never be split.
     """
-    key_ids = list(dict.fromkeys([*replica.keys, *replica.sharings]))
+    key_ids = list(dict.fromkeys([*replica.keys, *replica.sharings]))  # A key can be in both.
     is_implied = request.chain is None and len(key_ids) == 1
     key_id = key_ids[0] if is_implied else key_named(request.chain or "")
     if (sharing := replica.sharings.get(key_id)) is not None:

@@ -37,9 +37,9 @@ def _connect(sock: socket.socket, name: str) -> None:
     try:
         sock.connect(name)
     except ConnectionRefusedError:
-        # A replica touches the file just before it restarts; see `ControlServer.stop`.
-        age = time.time() - Path(name).stat().st_mtime
-        if not 0 <= age < TIMEOUT_SECONDS:
+        # A replica touches the file just before it restarts, so a recent modification time means that it will be back.
+        seconds_since_touch = time.time() - Path(name).stat().st_mtime
+        if not 0 <= seconds_since_touch < TIMEOUT_SECONDS:
             raise
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while sock.connect_ex(name) != 0:

@@ -50,6 +50,7 @@ class Request(Struct, Generic[ReplyT_co], tag_field="do", frozen=True, kw_only=T
 
     @classmethod
     def reply_type(cls) -> type[ReplyT_co]:
+        """Return the type parameter of the base class, such as `StatusReply` for a `Request[StatusReply]`."""
         (base,) = vars(cls)["__orig_bases__"]
         return cast("type[ReplyT_co]", get_args(base)[0])
 

@@ -81,7 +81,8 @@ class ControlServer:
                 self._path.unlink(missing_ok=True)
                 sock.bind(name)
             self._path.chmod(0o600)
-            os.utime(self._path, (0, 0))  # If we are killed, clients must not wait for a restart; see `stop`.
+            # Clients take a recent modification time to mean a restart, and would wait for us even if we were killed.
+            os.utime(self._path, (0, 0))
             sock.listen(BACKLOG)
             sock.setblocking(False)  # noqa: FBT003 - the socket API takes it positionally
             self._server = await asyncio.start_unix_server(self._serve, sock=sock, limit=MAX_LINE_BYTES)
@@ -118,4 +119,4 @@ class ControlServer:
 
 def _is_owner(sock: socket.socket) -> bool:
     _, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
-    return uid in {0, os.geteuid()}
+    return uid in {0, os.geteuid()}  # Root may connect too.

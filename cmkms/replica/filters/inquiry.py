@@ -34,16 +34,17 @@ class Inquiry(Struct, frozen=True, kw_only=True):
     withheld: int | None = None
 
     def interrupted(self) -> Inquiry:
-        """Return what outlasts an interruption. A vote that was shown stays signed."""
+        """Return the inquiry after an interruption. It keeps any vote that was shown, since that stays signed."""
         return Inquiry(shown_vote=self.shown_vote, withheld=self.withheld)
 
     def reconnected(self, *, has_node: bool) -> Inquiry:
-        """Return what outlasts the loss of the node, or its return."""
+        """Return the inquiry after the node was lost or has returned. This interruption keeps the confirmed height."""
         # A repeated request can arrive before the report that its node has connected.
         repeated = self.repeated_height if has_node else None
         return replace(self.interrupted(), confirmed_height=self.confirmed_height, repeated_height=repeated)
 
     def with_votes(self, name: str, shown: VoteObservation) -> Inquiry:
+        """Return the inquiry updated with the votes that the sentry `name` has shown."""
         inquiry = replace(self, positions=with_node(self.positions, name, shown.position))
         if shown.voted is not None and (self.shown_vote is None or shown.voted > self.shown_vote):
             # A sentry that shows a new vote has evidently recovered, and may show more.

@@ -101,6 +101,8 @@ RULES: Final = (
 
 
 def judge(case: Case) -> Ruling:
-    """Return the first row that applies. A vote that the proof rule forbids always gets a row that says why."""
+    """Return the first rule that applies to the vote."""
+    # If the proof rule forbids the vote, skip the rules that would verify the guard, so that the ruling gives a reason
+    # for the objection.
     rows = (row for row in RULES if case.is_allowed or row.action is not Action.VERIFY)
     return Ruling(next(row for row in rows if row.applies(case)), case.asked)

@@ -47,23 +47,24 @@ class Case:
         self.is_intact: Final = not trust.has_doubt
         self.is_allowed: Final = may_accept(trust, asked.height, local.endpoints)
         self.seconds_waited: Final = now - dict(self.inquiry.first_requested_at).get(asked.height, now)
+        # After a watermark reset, ignore any node that may still be following the old chain.
         self._nodes = {
             name: node
             for name, node in local.nodes
             if local.reset is None or not local.reset.may_be_on_old_chain(node, asked.height)
         }
         self.sentries: Final = frozenset(local.endpoints) - {name for name, node in local.nodes if node.is_own}
-        """The validator's own node is blocked on this very request, so no vote waits for it."""
-        # A position is a height and a round.
-        rounds = {
+        """The endpoints other than the validator's own node, which is blocked on this very request."""
+        # Find the round of each sentry that is at the requested height. A position is a `(height, round)` pair.
+        sentry_rounds = {
             name: position[1]
             for name, position in self.inquiry.positions
             if position is not None and position[0] == asked.height
         }
-        self.may_be_halted: Final = bool(rounds)
+        self.may_be_halted: Final = bool(sentry_rounds)
         """Whether a sentry shows the chain at this height."""
         self.silent_sentries: Final = self.sentries - {
-            name for name, reached in rounds.items() if reached >= asked.round
+            name for name, sentry_round in sentry_rounds.items() if sentry_round >= asked.round
         }
         """The sentries that do not show the votes: they have not responded, are behind or are on another chain."""
         self.have_all_responded: Final = bool(self.sentries) and not self.silent_sentries
@@ -83,11 +84,14 @@ class Case:
 
     @property
     def has_unknown_vote(self) -> bool:
-        """Whether the key has just cast a vote that suggests another signer, in which case new blocks prove nothing."""
-        seen = self.inquiry.shown_vote
-        if seen is None or seen <= self._last_vote:
+        """Whether a node shows a vote that the guards do not have, at most one height before this request.
+
+        That suggests another signer, in which case new blocks prove nothing.
+        """
+        shown_vote = self.inquiry.shown_vote
+        if shown_vote is None or shown_vote <= self._last_vote:
             return False
-        return self.asked.height <= seen.height + 1
+        return self.asked.height <= shown_vote.height + 1
 
     @property
     def is_committed(self) -> bool:
@@ -129,18 +133,19 @@ class Case:
 
     @property
     def continues_record(self) -> bool:
-        """Whether the request continues where the key left off. A key that has never signed can start anywhere.
-
-        If another signer had the key, only a repeated request for the last vote suggests that there is no later one.
-        Before the first block there is none to repeat, so the height is given up only if the chain can do without it.
-        """
-        last = self._last_vote.height
+        """Whether the request continues where the key left off, so that no signed height can lie in between."""
+        last_height = self._last_vote.height
         height = self.asked.height
-        if height <= last or height == self.inquiry.confirmed_height:
+        if height <= last_height or height == self.inquiry.confirmed_height:
             return True
-        if last not in {height - 1, NEVER.height}:
+        # Otherwise it must be the next height, except that a key that has never signed can start anywhere.
+        if last_height not in {height - 1, NEVER.height}:
             return False
-        if not self.trust.had_other_signer or self.inquiry.repeated_height == last:
+        # Another signer may have signed past our record. Only a node that has requested our last vote again suggests
+        # that there is no later one.
+        if not self.trust.had_other_signer or self.inquiry.repeated_height == last_height:
             return True
-        is_launch = last == NEVER.height
+        # At a chain's launch there is no vote to repeat, so give up the height only if the chain can do without the
+        # key.
+        is_launch = last_height == NEVER.height
         return is_launch and all(node.needs_key is not False for node in self._nodes.values())

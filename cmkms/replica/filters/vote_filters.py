@@ -95,6 +95,7 @@ class VoteFilters:
         """Update the filters after one of the guard's events. `trust` is the guard's state after that event."""
         had_node = self._trust.has_node
         self._trust = trust
+        # Decide whether the event makes the guard unverified again, or is evidence for a guard that already is.
         if trust.has_node != had_node:
             self._restart(self._inquiry.reconnected(has_node=trust.has_node))
         elif isinstance(event, Vouched | WatermarkLowered):
@@ -105,6 +106,7 @@ class VoteFilters:
         elif not self.is_verified:
             self._note_evidence(event)
 
+        # Keep each node's latest blocks, whether or not the guard is verified.
         match event:
             case Observed(node=name, observation=ChainObservation() as node):
                 self._nodes = with_node(self._nodes, name, node)
@@ -115,7 +117,8 @@ class VoteFilters:
         """Make the guard unverified again, keeping only `inquiry` and what outlasts an interruption."""
         self.is_verified = False
         self._inquiry = inquiry
-        # Remember that the chain needed the key, so that a vote is held rather than refused if the sentries are down.
+        # Forget each node's blocks, but remember whether the chain needed the key. If it did, a vote is then held
+        # rather than refused while the sentries are down.
         self._nodes = tuple(
             (name, ChainObservation(node.chain_id, 0, is_own=node.is_own, needs_key=node.needs_key))
             for name, node in self._nodes
@@ -124,7 +127,7 @@ class VoteFilters:
             self.ruling = None  # A refusal stays in the status, because the chain may be halted by it.
 
     def _note_evidence(self, event: Event) -> None:
-        """Update the inquiry. Once there is proof, no height is `withheld` for an operator to confirm."""
+        """Add an event to the inquiry. An event that supplies proof clears `withheld`, since no operator is needed."""
         inquiry = self._inquiry
         match event:
             case Observed(node=name, observation=VoteObservation() as shown):
@@ -149,7 +152,7 @@ class VoteFilters:
         """Gather evidence for a requested vote before the guard decides on it."""
         if self.is_verified:
             return
-        if asked.height == record.hrs.height:
+        if asked.height == record.hrs.height:  # The node is still at the height of our last vote.
             self.note_repeat(asked.height)
         if record.custody.is_ours and asked > record.hrs:
             self._host.ask_nodes(asked.height)
@@ -161,13 +164,16 @@ class VoteFilters:
         case = self.case(record, asked)
         ruling = judge(case)
         rule = ruling.rule
-        before = self.ruling
+        previous_ruling = self.ruling
         self.ruling = ruling
         self.is_verified = rule.action is Action.VERIFY
         self._inquiry = Inquiry() if self.is_verified else _after_objection(case, ruling)
         if rule.action is Action.WAIT:
             return Objection(rule.name, is_final=False)
-        is_repeat = before is not None and (before.rule, before.hrs.height) == (rule, asked.height)
+        is_repeat = previous_ruling is not None and (previous_ruling.rule, previous_ruling.hrs.height) == (
+            rule,
+            asked.height,
+        )
         if not is_repeat:
             self._host.decided(ruling)
         self._host.status_changed()
@@ -223,15 +229,17 @@ class VoteFilters:
 
 
 def _reached_by(peers: tuple[ObservedGuard, ...], roster: Roster) -> HRS | None:
-    """Return the highest HRS that enough intact peers report for one of them to be honest."""
+    """Return the highest HRS that `roster.min_reports` intact peers have reached, or None if too few are intact."""
     watermarks = sorted(report.hrs for report in intact_reports(roster, peers))
     return watermarks[-roster.min_reports] if len(watermarks) >= roster.min_reports else None
 
 
 def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
-    """Return the inquiry after a vote was held or refused."""
+    """Return the inquiry after a vote was held or refused. It tracks the wait, and any height to be confirmed."""
     before = case.inquiry
     height = case.asked.height
+
+    # Time the wait at this height, and note the sentries that are not worth waiting for at the next.
     requested = before.first_requested_at
     if height not in dict(requested):
         requested = (*requested, (height, case.now))
@@ -242,6 +250,8 @@ def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
     if ruling.rule is LAST_RESORT:
         return replace(inquiry, skipped=height, withheld=None)
 
+    # Decide which height, if any, an operator would have to confirm. There is none during the first, routine wait for
+    # a sentry's response.
     is_brief_wait = ruling.rule is AWAITING_SENTRY and len(requested) == 1
     if is_brief_wait or not case.needs_proof:
         return inquiry

@@ -28,8 +28,10 @@ class WatermarkReset(Struct, frozen=True):
 
     def may_be_on_old_chain(self, node: ChainObservation, height: int) -> bool:
         """Return True if the node has committed `height`, and is not known to have done so after the reset."""
-        # The old chain may have kept going, so the latest block is a last resort. An upper bound needs it, because the
-        # block before `height` can be older than our last vote.
+        # The best evidence is the time of a block below `height`, because the old chain may have kept producing blocks
+        # after the reset. If we have only an upper bound on the reset's time, even a block on the new chain can be
+        # older than that, so we resort to the node's latest block.
         earlier_block_time = node.made if node.dated < height else None
-        timestamp = earlier_block_time if self.is_exact else node.newest_at
-        return node.newest >= height and (timestamp is None or timestamp < self.at + 1)
+        block_time = earlier_block_time if self.is_exact else node.newest_at
+        may_predate_reset = block_time is None or block_time < self.at + 1
+        return node.newest >= height and may_predate_reset

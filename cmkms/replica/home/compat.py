@@ -14,7 +14,7 @@ from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
 
 
 def open_marker(home: Home, member_id: str, file_id: bytes) -> LivenessMarker:
-    """Open a liveness marker. An earlier release's has no time, so date it by the stop in that release's history."""
+    """Open a liveness marker. If an earlier release left one without a time, date it by that release's last stop."""
     marker = LivenessMarker(file_id)
     if marker.found is not None and marker.found.at is None and (stopped := _stopped_at(home, member_id)):
         # Convert the Unix time of the stop to the monotonic clock.

@@ -32,6 +32,7 @@ class GuardIndex:
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             return
         chain_ids = (key_id, chain_of(key_id))
+        # Read the directories that are not indexed yet, and the indexed ones that belong to this chain.
         candidates = names - self._indexed
         for chain_id in chain_ids:
             candidates |= self._by_chain[chain_id]
@@ -40,7 +41,8 @@ class GuardIndex:
             record = readable_record(path) if os.path.lexists(path) else None
             if record is None:
                 continue
-            if path == home.guard_file(record.chain_id):
+            is_in_own_directory = path == home.guard_file(record.chain_id)
+            if is_in_own_directory:
                 self._indexed.add(name)
                 self._by_chain[record.chain_id].add(name)
                 self._by_chain[chain_of(record.chain_id)].add(name)

@@ -85,7 +85,7 @@ def open_guard(
     files: GuardFiles,
     disk: Disk,
     host: GuardHost,
-    tell: Callable[[str], object],
+    notify: Callable[[str], object],
     *,
     clocks: GuardClocks = SYSTEM_CLOCKS,
     random: Callable[[int], bytes] = random_bytes,
@@ -93,7 +93,7 @@ def open_guard(
 ) -> VotingGuard:
     """Open the guard for `files`, creating its file if necessary.
 
-    `tell` receives notices for the operator. A caller that opens many guards in one home should pass the same `index`
+    `notify` receives notices for the operator. A caller that opens many guards in one home should pass the same `index`
     each time.
 
     Returns:
@@ -106,7 +106,7 @@ def open_guard(
     """
     disabled_state = DisabledState(disk, files.home.disabled_file(files.key_id))
     if disabled_state.disabled is not None:
-        return VotingGuard(files, None, disabled_state, clocks, host)
+        return VotingGuard(files, None, disabled_state, clocks, host)  # A disabled guard's file is never opened.
     marker = read_expected_guard(files.marker_file)
     proofs = _read_proofs(files)
     try:
@@ -121,8 +121,9 @@ def open_guard(
         disabled_state.disable(str(error), clocks.wall())
         return VotingGuard(files, None, disabled_state, clocks, host)
     try:
-        marker = _repaired_marker(files, disk, file, marker, proofs, tell)
-        return _resume(files, VotingGuard(files, file, disabled_state, clocks, host), file.record, marker, proofs, tell)
+        marker = _repaired_marker(files, disk, file, marker, proofs, notify)
+        guard = VotingGuard(files, file, disabled_state, clocks, host)
+        return _resume(files, guard, file.record, marker, proofs, notify)
     except BaseException:
         file.close()
         raise
@@ -156,15 +157,15 @@ def _repaired_marker(
     file: GuardFile,
     marker: ExpectedGuard | None,
     proofs: tuple[MembershipProof, ...],
-    tell: Callable[[str], object],
+    notify: Callable[[str], object],
 ) -> ExpectedGuard | None:
-    """Return the marker, recreating it if it is missing.
+    """Check that the guard may be used, and return its activation marker, which is recreated if it is missing.
 
     Raises:
         GuardRefusedError: If the guard must not sign.
     """
     for damage in file.damage:
-        tell(f"repaired a damaged copy of the guard record from the intact one ({damage})")
+        notify(f"repaired a damaged copy of the guard record from the intact one ({damage})")
     if objections := _objections(files, file.record, marker, proofs):
         raise GuardRefusedError(objections[0])
     if marker is not None:
@@ -172,7 +173,7 @@ def _repaired_marker(
     marker = reconstruct_marker(files, file.record, proofs)
     if marker is not None:
         write_expected_guard(files, disk, file.record, marker.link, marker.members)
-        tell(f"{files.marker_file} was missing and has been recreated")
+        notify(f"{files.marker_file} was missing and has been recreated")
     return marker
 
 
@@ -182,7 +183,7 @@ def _resume(
     record: GuardRecord,
     marker: ExpectedGuard | None,
     proofs: tuple[MembershipProof, ...],
-    tell: Callable[[str], object],
+    notify: Callable[[str], object],
 ) -> VotingGuard:
     """Resume a guard whose process may have crashed between any two writes.
 
@@ -193,17 +194,18 @@ def _resume(
     3. Neither: the guard is between two rosters and keeps its promises, or it has not been activated yet.
     """
     if _finish_installing(guard, record, proofs):
-        tell(f"ready: membership version {guard.record.roster_id if guard.record else record.roster_id}")
+        notify(f"ready: membership version {guard.record.roster_id if guard.record else record.roster_id}")
         return guard
     if marker is not None and marker.roster_id == record.roster_id:
         if not record.armed:
             # Rewrite the marker, because it may have reached only the page cache.
             guard.resume(last_known_signature(files, record))
-            tell(f"ready: membership version {record.roster_id}, watermark {record.hrs}")
+            notify(f"ready: membership version {record.roster_id}, watermark {record.hrs}")
             return guard
-        if (beyond := last_known_signature(files, record)) != UNKNOWN:
-            guard.raise_to(beyond.hrs, beyond.sign_bytes, elsewhere=True)
-            tell(f"{SIGNED_ELSEWHERE} ({beyond.hrs})")
+        # The state file may show that another signer has signed past the guard.
+        if (later_signature := last_known_signature(files, record)) != UNKNOWN:
+            guard.raise_to(later_signature.hrs, later_signature.sign_bytes, elsewhere=True)
+            notify(f"{SIGNED_ELSEWHERE} ({later_signature.hrs})")
         return guard
     if guard.closed is None and record.roster_id.number > FIRST_ROSTER:
         # The guard has promised or voted, but no file records for what, so it could contradict itself.
@@ -320,7 +322,8 @@ def _marker_objection(files: GuardFiles, record: GuardRecord, marker: ExpectedGu
     # A guard that has left the marker's roster for a later one, but is not yet active in it, differs only in its roster
     # ID.
     is_between_rosters = not record.armed and record.roster_id.number > marker.roster_id.number
-    mismatch = marker.mismatch(replace(record, roster_id=marker.roster_id) if is_between_rosters else record)
+    comparable = replace(record, roster_id=marker.roster_id) if is_between_rosters else record
+    mismatch = marker.mismatch(comparable)
     if not mismatch:
         return None
     return MarkerMismatch(files.path, files.marker_file, str(mismatch), recovery_hint(files))
@@ -335,9 +338,8 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
     """
     if not files.alone:
         return _unlisted_founders(files)
-    if not (others := _others_that_sign(files, proofs)):
-        return None
-    return PeerListShortened(files.member_id, others, files.key_id, files.chain_id)
+    others = _others_that_sign(files, proofs)
+    return PeerListShortened(files.member_id, others, files.key_id, files.chain_id) if others else None
 
 
 def _unlisted_founders(files: GuardFiles) -> Problem | None:
@@ -381,8 +383,8 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
     if not discrepancy:
         return None
     if state.signature is not None and state.hrs > record.hrs:
-        return None
-    # The peers are unaware of that signature and would sign the same heights again.
+        return None  # The signature proves the height, so the guard is simply raised.
+    # A cluster needs different advice, because the peers are unaware of the file and would sign the same heights again.
     problem_type = StateAhead if files.alone else StateAheadOfCluster
     return problem_type(files.state_file, state.hrs, str(discrepancy), files.home.path, files.chain_id)
 
@@ -414,11 +416,14 @@ def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) ->
     record = readable_record(files.path)
     if marker is None and record is not None:
         marker = reconstruct_marker(files, record, proofs)
+
+    # Collect the members of the guard's last roster, or of its unfinished activation, and of all later rosters.
     last_active_number = 0 if marker is None else marker.roster_id.number
     members = members_in(files.founders_file, None) if marker is None else marker.members
     members += _members_since(files, last_active_number, proofs)
     if others := {member.id for member in members} - {files.member_id}:
         return tuple(sorted(others))
+
     # The guard may have joined, or been activated with, other members that no file in this home names anymore.
     if record is not None and record.roster_id.number > last_active_number:
         standalone_roster = first_roster(files.key_id, files.key_hash, files.member(record))
@@ -504,7 +509,7 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
         damage = copies.damage
         if record is not None:
             proofs = _read_proofs(files)
-            successors = _successors(files, record, proofs)
+            successors = _members_after_removal(files, record, proofs)
             problems.append(_why_not_armed(files, record, successors))
             problems += _objections(files, record, marker, proofs)
         if copies.corruption:
@@ -518,10 +523,14 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
     return GuardReport(files.key_id, files.path, record, disabled, damage, reported, members, successors)
 
 
-def _successors(files: GuardFiles, record: GuardRecord, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
+def _members_after_removal(
+    files: GuardFiles, record: GuardRecord, proofs: tuple[MembershipProof, ...]
+) -> tuple[str, ...]:
     """Return the current members if this replica has been removed, otherwise an empty tuple."""
-    members = tuple(member.id for member in proofs[-1].roster.members) if proofs else ()
-    return () if record.armed or files.member_id in members else members
+    if record.armed or not proofs:
+        return ()
+    current_members = tuple(member.id for member in proofs[-1].roster.members)
+    return () if files.member_id in current_members else current_members
 
 
 def _why_not_armed(files: GuardFiles, record: GuardRecord, successors: tuple[str, ...]) -> Problem | None:

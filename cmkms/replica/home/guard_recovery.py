@@ -81,12 +81,12 @@ def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
     """
     state = read_state(files, path)
     with _opened(files, disk, "cmkms state import") as guard:
-        before = _record_of(guard).hrs
-        moved = guard.raise_to(state.hrs, state.sign_bytes, elsewhere=True)
-        after = _record_of(guard)
-        if state.signature is not None and state.hrs == after.hrs:
-            store_last_issued(files, disk, replace(state, roster_number=after.roster_id.number))
-    return WatermarkChange(before, after.hrs, sealed=after.sign_bytes is None, moved=moved)
+        hrs_before = _record_of(guard).hrs
+        has_moved = guard.raise_to(state.hrs, state.sign_bytes, elsewhere=True)
+        record = _record_of(guard)
+        if state.signature is not None and state.hrs == record.hrs:
+            store_last_issued(files, disk, replace(state, roster_number=record.roster_id.number))
+    return WatermarkChange(hrs_before, record.hrs, sealed=record.sign_bytes is None, moved=has_moved)
 
 
 def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
@@ -105,7 +105,7 @@ def explain_limits(files: GuardFiles) -> Problem | None:
 def refuse_export(files: GuardFiles) -> None:
     """Raise `GuardRefusedError` if there is nothing to export. Works whether or not the replica is running."""
     report = inspect_guard(files)
-    if report.successors:
+    if report.successors:  # This replica has been removed, and the first problem names the current members.
         raise GuardRefusedError(f"{report.problems[0]}; run `cmkms state export` there")
     if report.disabled is None and not may_have_been_active(files):
         raise GuardRefusedError(f"this replica has not signed for chain {files.key_id}: {report.problems[0]}")
@@ -136,9 +136,9 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
     if issued is not None and _predates_reset(issued, record):
         issued = None
     states = (issued, home_state(files))
-    if later := [state for state in states if state is not None and state.hrs >= record.hrs]:
+    if current_states := [state for state in states if state is not None and state.hrs >= record.hrs]:
         # A signature can be ahead of the guard if the peers signed without it or a state file has not been applied yet.
-        return max(later, key=lambda state: state.hrs)
+        return max(current_states, key=lambda state: state.hrs)
     return _state_from_record(files, record, key)
 
 
@@ -153,14 +153,14 @@ def _state_from_record(files: GuardFiles, record: GuardRecord, key: ConsensusKey
     if record.sign_bytes is None or not files.alone or marker is None:
         return SignState(record.hrs)
     roster = roster_of(files, marker, proofs)
+    # Offline commands have no event loop, so even a key in an HSM signs synchronously, and the callback runs at once.
     results: list[bytes | Unsignable] = []
-    # Offline commands have no event loop, so even a key in an HSM signs synchronously here.
-    guarded = GuardedKey(key_hash(key.type_name, key.pub_key), lambda message, done: done(key.sign(message)))
-    guarded.sign_vote(granted_by(record, record.sign_bytes, roster), results.append)
+    guarded_key = GuardedKey(key_hash(key.type_name, key.pub_key), lambda message, done: done(key.sign(message)))
+    guarded_key.sign_vote(granted_by(record, record.sign_bytes, roster), results.append)
     (signature,) = results
-    return (
-        SignState(record.hrs, record.sign_bytes, signature) if isinstance(signature, bytes) else SignState(record.hrs)
-    )
+    if not isinstance(signature, bytes):
+        return SignState(record.hrs)
+    return SignState(record.hrs, record.sign_bytes, signature)
 
 
 def mark_exported(files: GuardFiles, disk: Disk) -> None:
@@ -263,15 +263,15 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
     _refuse_if_busy(files, disk)
     may_have_signed = may_have_been_active(files)
     if files.alone and (may_have_signed or others_that_sign(files)):
-        _require_standalone(files)
+        _require_standalone(files)  # This raises a more specific error if the peer list was merely shortened.
         raise GuardRefusedError(f"there are no other guards to join; run {recovery_hint(files)}")
     if may_have_signed:
         write_joins_note(files, disk, roster)
     # Rename the rosters last. If the marker describes a standalone replica, they are the only evidence that others may
     # be signing.
     disabled_file = files.home.disabled_file(files.key_id)
-    old = (files.path, disabled_file, files.marker_file, files.change_file, files.rosters_file)
-    return tuple(_set_aside(disk, path, "given-up") for path in old if path.exists() or path.is_symlink())
+    guard_files = (files.path, disabled_file, files.marker_file, files.change_file, files.rosters_file)
+    return tuple(_set_aside(disk, path, "given-up") for path in guard_files if path.exists() or path.is_symlink())
 
 
 def restart_activation(files: GuardFiles, disk: Disk) -> Path:
@@ -350,31 +350,34 @@ def plan_replacement(files: GuardFiles, source: Path | int, *, lowers: bool = Fa
     state = None
     if isinstance(source, Path):
         state = read_state(files, source)
-        seal = state.hrs
+        starting_hrs = state.hrs
         origin = f"{source.name} (at {state.hrs})"
     else:
         _check_height(source, lowest=0 if lowers else 1)
-        seal = end_of(source)
+        starting_hrs = end_of(source)
         origin = f"the height given by the operator (--above {source})"
-    readable = readable_record(files.path)
+    old_record = readable_record(files.path)
     issued = load_last_issued(files)
     if lowers:
         check_may_lower(files.state_file)
-        return Replacement(source, readable, seal, origin, lowers=True, state=state)
-    if seal == NEVER:
+        return Replacement(source, old_record, starting_hrs, origin, lowers=True, state=state)
+    if starting_hrs == NEVER:
         raise GuardRefusedError(
             f"{origin} claims that the key has never signed, which cannot be true of an activated guard"
         )
-    bounds = {"the old guard's record is still readable and has the watermark": readable.hrs if readable else NEVER}
-    # A signature is proof that the key signed there, regardless of the guard's record.
-    bounds[f"{files.home.last_issued_file(files.key_id)} holds a signature at"] = issued.hrs if issued else NEVER
-    for what, hrs in bounds.items():
-        if hrs > seal:
+    # The new guard must not start below anything that this home proves was accepted or signed.
+    issued_file = files.home.last_issued_file(files.key_id)
+    lower_bounds = {
+        "the old guard's record is still readable and has the watermark": old_record.hrs if old_record else NEVER,
+        f"{issued_file} holds a signature at": issued.hrs if issued else NEVER,
+    }
+    for evidence, hrs in lower_bounds.items():
+        if hrs > starting_hrs:
             raise GuardRefusedError(
-                f"{what} {hrs}, which is above {seal}; the starting point is too low, and more may have been signed "
-                "since. Choose a height above the chain's latest block"
+                f"{evidence} {hrs}, which is above {starting_hrs}; the starting point is too low, and more may have "
+                "been signed since. Choose a height above the chain's latest block"
             )
-    return Replacement(source, readable, seal, origin, state=state)
+    return Replacement(source, old_record, starting_hrs, origin, state=state)
 
 
 def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) -> GuardRecord:
@@ -387,19 +390,25 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         _refuse_if_busy(files, disk)
         # Validate again, because the signer may have kept signing while the operator was reading the plan.
         plan = plan_replacement(files, plan.source, lowers=plan.lowers)
+
+        # Elect a roster whose only member is the new guard file.
         marker = readable_expected_guard(files.marker_file)
         record = new_record(files)
-        proof = _successor(files, marker, plan, files.member(record), sign)
+        proof = _elect_successor(files, marker, plan, files.member(record), sign)
         store_rosters(files, disk, (proof,))
         roster = proof.roster
+
+        # Complete the new guard's record, and write the marker that expects it.
         lowered_at = int(time.time()) if plan.lowers else 0
         record = replace(record, roster_id=roster.id, armed=True, hrs=plan.seal, accepted_at=lowered_at)
-        if (former := readable_record(files.path)) is not None and former.key_hash == record.key_hash:
-            record = replace(record, custody=former.custody)  # Replacing a guard does not reclaim its key.
+        old_record = readable_record(files.path)
+        if old_record is not None and old_record.key_hash == record.key_hash:
+            record = replace(record, custody=old_record.custody)  # Replacing a guard does not reclaim its key.
         if not plan.lowers:
             # The key may have signed past the file or the given height.
             record = record.unproven_if_ours()
         write_expected_guard(files, disk, record, roster.link, roster.members)
+
         issued_file = files.home.last_issued_file(files.key_id)
         disabled_file = files.home.disabled_file(files.key_id)
         if plan.lowers and issued_file.exists():
@@ -407,6 +416,8 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
             _set_aside(disk, issued_file, "replaced")
         if plan.state is not None and plan.state.signature is not None:
             store_last_issued(files, disk, replace(plan.state, roster_number=roster.number))
+
+        # Only now replace the guard file itself.
         disk.make_dir(files.path.parent)
         _keep_a_copy(files.path, disk)
         GuardFile.create(disk, files.path, record, lowers=plan.lowers)
@@ -419,7 +430,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         return record
 
 
-def _successor(
+def _elect_successor(
     files: GuardFiles, marker: ExpectedGuard | None, plan: Replacement, member: Member, sign: Sign
 ) -> MembershipProof:
     """Return the proof of a roster that succeeds the lost guard's roster and contains only the new guard."""
@@ -430,8 +441,8 @@ def _successor(
         before = max((proof.roster for proof in proofs), key=lambda roster: roster.number)
     else:
         # No file describes the lost roster, so build a stand-in from whatever the old record still shows.
-        lost = plan.readable.roster_id if plan.readable else NO_ROSTER
-        before = Roster(files.key_id, files.key_hash, lost.number, lost.hash, members=(member,), needed=1)
+        lost_id = plan.readable.roster_id if plan.readable else NO_ROSTER
+        before = Roster(files.key_id, files.key_hash, lost_id.number, lost_id.hash, members=(member,), needed=1)
     begins = Watermark(plan.seal)
     roster = Roster(
         files.key_id,
@@ -448,7 +459,8 @@ def _successor(
     approval = Approval(
         before.id.hash, (Machine(member.id, member.identity),), needed=1, at=int(time.time()), lowers_to=plan.seal
     )
-    return MembershipProof(before, roster, FIRST_BALLOT, (vote,), (sign(approval),) if plan.lowers else ())
+    approvals = (sign(approval),) if plan.lowers else ()
+    return MembershipProof(before, roster, FIRST_BALLOT, (vote,), approvals)
 
 
 def _keep_a_copy(path: Path, disk: Disk) -> None:

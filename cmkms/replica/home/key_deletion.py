@@ -63,8 +63,9 @@ def delete_key(
                 f"key {address_of(pub_key)} was not deleted because it still signs for {', '.join(users)}; keep it "
                 "and its backups until you have rotated that chain's key too, or removed the chain"
             )
-        stored = read_rotated_keys(config.home)
-        key_ids = [key_id for key_id, entry in stored.items() if entry.pub_key == pub_key.hex() or key_id == discarded]
+        # A retired or discarded key may also have left key shares behind.
+        entries = read_rotated_keys(config.home)
+        key_ids = [key_id for key_id, entry in entries.items() if entry.pub_key == pub_key.hex() or key_id == discarded]
         shares = [file for key_id in key_ids for file in share_files(config.home, key_id)]
         files = [*_copies_of(pub_key, config.home), *shares]
         delete = overwrite

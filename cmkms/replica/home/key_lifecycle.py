@@ -59,11 +59,13 @@ def key_states(
     """
     entries = {key_id: stored.get(key_id, RotatedKey()) for key_id in keys_of(chain, {*heights, *stored})}
     eligible = [key_id for key_id, entry in entries.items() if not entry.has_ended and not entry.is_discarded]
+    # The oldest eligible key signs until it is retired. A later key joins it once that key has voted at a greater
+    # height.
     incumbent = eligible[0] if eligible else None
-    last_vote = 0 if incumbent is None else heights.get(incumbent, 0)
+    incumbent_height = 0 if incumbent is None else heights.get(incumbent, 0)
     states: dict[KeyId, KeyState] = {}
     for key_id, entry in entries.items():
-        has_taken_over = heights.get(key_id, 0) > last_vote and not entry.is_foreign
+        has_taken_over = heights.get(key_id, 0) > incumbent_height and not entry.is_foreign
         if entry.has_ended:
             states[key_id] = KeyState.DELETED if entry.is_deleted else KeyState.RETIRED
         elif key_id == incumbent or has_taken_over:

@@ -77,8 +77,8 @@ def open_shares(config: NodeConfig, key_id: KeyId) -> ShareStore | None:
     if marker is None:
         return None
     open_store = partial(ShareStore, config.home, key_id, marker)
-    source = config.shares_sealed_by or str(config.key_stores.get("encrypted-file"))
-    cache_key = (config.home.path, config.id, key_id, source)
+    passphrase_source = config.shares_sealed_by or str(config.key_stores.get("encrypted-file"))
+    cache_key = (config.home.path, config.id, key_id, passphrase_source)
     if cache_key in _SEALERS:
         with suppress(OperatorError):  # The file may have changed since we cached the passphrase.
             return open_store(sealer=_SEALERS[cache_key])
@@ -135,9 +135,9 @@ def load_key(
     May raise `OperatorError`, `UnavailableError` or `KeyNotGeneratedError`.
     """
     key, notice = _load_key(config, key_config, log, ask=ask, waits=waits, former=former)
-    default_state = default_state_file(
-        config.home, key_config.key, key_config.id if len(config.chain_ids) > 1 else None
-    )
+    # Each chain has its own default state file, unless it is the only one.
+    state_key_id = key_config.id if len(config.chain_ids) > 1 else None
+    default_state = default_state_file(config.home, key_config.key, state_key_id)
     identity = load_identity(config.home.identity_file)
     files = GuardFiles(
         home=config.home,
@@ -166,16 +166,18 @@ def begin_loading(config: NodeConfig, key_config: ChainConfig, load: Callable[[]
 
     Otherwise, or if a prompt may need the terminal, it runs on this thread.
     """
+    # Find where the secret comes from: the passphrase of an encrypted file or share, or else the key itself.
     passphrase = config.key_stores.get("encrypted-file", {}).get("passphrase", "")
     if os.path.lexists(config.home.shares_marker(key_config.id)):
-        source = config.shares_sealed_by or passphrase
+        secret_location = config.shares_sealed_by or passphrase
     elif key_config.key.store == FILE:
         return in_foreground(load)
     elif key_config.key.store == "encrypted-file":
-        source = passphrase
+        secret_location = passphrase
     else:
-        source = key_config.key.place
-    is_in_store = bool(source) and not is_source(source)
+        secret_location = key_config.key.place
+    # A "source" is a local one, such as a file or a systemd credential. Anything else names a key store.
+    is_in_store = bool(secret_location) and not is_source(secret_location)
     may_prompt = any("prompt" in table.values() for table in config.key_stores.values())
     if is_in_store and not may_prompt:
         return in_background("key load", load)
@@ -239,26 +241,29 @@ def _load_key(
     config: NodeConfig, key_config: ChainConfig, log: KeyLog | None, *, ask: bool, waits: bool, former: LoadedKey | None
 ) -> tuple[ConsensusKey, str]:
     """Return the key and its `LoadedKey.notice`, which is empty if there is nothing to warn about."""
-    if (marker := read_key_marker(config.home, key_config.id)) is not None:
+    marker = read_key_marker(config.home, key_config.id)
+    if marker is not None:  # The key is split into shares, and the marker holds its public key.
         if not marker.key:
             raise KeyNotGeneratedError(
                 f"this replica has no key for chain {key_config.id} yet; the replicas generate it once they are all "
                 "connected. If they have already generated it, run `cmkms shares show`"
             )
         return KeyInShares(marker.key), ""
+    # Reuse a working key whose location has not changed, because its store may have gone offline since.
     if former is not None and former.config.key == key_config.key and not key_problem(former.key):
         return former.key, former.notice
     if key_config.key.path is not None and is_missing(key_config.key.path):
         raise SecretFileError(_explain_missing_file(config, key_config))
     stores = KeyStores(config.home.path, config.key_stores, log or SILENT)
     owner = Owner(config.id, key_config.id)
-    if log is not None:
+    if log is not None:  # Only the daemon passes a log.
         return stores.load_for_service(key_config.key, owner, waits=waits)
     key = stores.check(key_config.key, owner) if ask else stores.defer(key_config.key, owner)
     return key, ""
 
 
 def _explain_missing_file(config: NodeConfig, key_config: ChainConfig) -> str:
+    """Return the error message for a missing key file. Shares that belong to no chain suggest that it was renamed."""
     stray_markers = set(config.home.shares_marker(key_config.id).parent.glob("*.shares"))
     if stray_markers:
         stray_markers -= {config.home.shares_marker(key.id) for key in config.chains}

@@ -33,19 +33,20 @@ def check_with_chains(config: NodeConfig, key_id: KeyId, pub_key: bytes) -> str 
         KeyInUseError: If any chain needs the key.
     """
     stored = read_rotated_keys(config.home)
-    entries = {
+    entries_by_chain = {
         chain_of(stored_id): entry
         for stored_id, entry in stored.items()
         if stored_id == key_id or entry.pub_key == pub_key.hex()
     }
-    reports = _query(config, pub_key)
-    for chain, usages in reports.items():
-        _refuse_if_needed(chain, pub_key, usages, entries.get(chain, RotatedKey()))
-    doubts = (_doubt(config, chain, entry, reports.get(chain, [])) for chain, entry in entries.items())
-    return "; ".join(filter(None, doubts)) or None
+    usages_by_chain = _query(config, pub_key)
+    for chain, usages in usages_by_chain.items():
+        _refuse_if_needed(chain, pub_key, usages, entries_by_chain.get(chain, RotatedKey()))
+    doubts = (_doubt(config, chain, entry, usages_by_chain.get(chain, [])) for chain, entry in entries_by_chain.items())
+    return "; ".join(doubt for doubt in doubts if doubt) or None
 
 
 def _query(config: NodeConfig, pub_key: bytes) -> dict[ChainId, list[KeyUsage]]:
+    """Ask all endpoints of all chains at once whether they need the key, and return their responses by chain."""
     with ThreadPoolExecutor(_THREADS) as pool:
         queries: dict[ChainId, list[Future[KeyUsage]]] = {}
         for chain in config.chain_ids:
@@ -57,7 +58,9 @@ def _query(config: NodeConfig, pub_key: bytes) -> dict[ChainId, list[KeyUsage]]:
 
 
 def _refuse_if_needed(chain: ChainId, pub_key: bytes, usages: list[KeyUsage], entry: RotatedKey) -> None:
-    # A lagging node still shows a retired key at the heights that it signed, which a current node can overrule.
+    """Raise `KeyInUseError` if any of a chain's endpoints shows that the key is still needed."""
+    # A lagging node still shows a retired key at the heights that it once signed. Such a report is ignored if another
+    # node confirms that the key is unused.
     is_reported_unused = any(isinstance(usage, Unused) for usage in usages)
     ignored_up_to = entry.last_height if is_reported_unused else 0
     for usage in usages:
@@ -87,7 +90,8 @@ def _doubt(config: NodeConfig, chain: ChainId, entry: RotatedKey, usages: list[K
         reasons = "; ".join(usage.reason for usage in usages if isinstance(usage, Unknown))
         return f"no endpoint in `rpc` can report whether {chain} needs it: {reasons}"
     if entry.is_discarded:
-        # An inactive validator's key is not in the set either, so the set must show which key the validator has.
+        # A discarded key's transaction may have reached the chain. If the validator is inactive, the key would be
+        # absent from the set all the same, so its absence counts only if the set has another of the validator's keys.
         pub_keys = [public_key_of(config, key) for key in config.keys_of(chain)]
         own_addresses = {address_of(pub_key) for pub_key in pub_keys if pub_key}
         if all(own_addresses.isdisjoint(validators) for validators in validator_sets):

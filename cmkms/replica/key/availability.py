@@ -68,7 +68,8 @@ class Availability:
             return False
         responding = [member.id for member in roster.members if not unresponsive.get(member.id)]
         available = [member for member in responding if not self._guard_problem(member)]
-        if self._sharing is not None:  # With a whole key, only the leader's copy has to work.
+        # A signature needs every signer's key share. With a whole key, only the leader's copy has to work.
+        if self._sharing is not None:
             available = [member for member in available if not self._key_problem(member)]
         return len(available) >= self.needed
 
@@ -90,13 +91,16 @@ class Availability:
 
     @property
     def shown(self) -> tuple[Participant, ...]:
-        """Like `participants`, but for display: it uses relayed reports, and flags the guards that await proof."""
+        """The state of each replica for display, which also covers relayed reports and guards that await proof."""
         return self._for_display(self.participants)
 
     @property
     def self_reported(self) -> tuple[Participant, ...]:
-        """Like `shown`, but without the latest refusals, which only the leader knows and only another vote clears."""
-        return self._for_display(self._participants({}))
+        """The state of each replica for display, leaving out the guards' failures to accept the latest vote.
+
+        Only the leader knows of those failures, and they remain on record until the next vote.
+        """
+        return self._for_display(self._participants(unresponsive={}))
 
     def _participants(self, unresponsive: Mapping[str, str]) -> tuple[Participant, ...]:
         roster = self._guards.roster
@@ -113,30 +117,35 @@ class Availability:
         )
 
     def _for_display(self, participants: tuple[Participant, ...]) -> tuple[Participant, ...]:
-        unproven = {
+        """Flag the guards that are waiting for proof, and fill in the relayed reports of disconnected replicas."""
+        awaiting_proof = {
             member: GuardAwaitsProof(guard.claim.skipped)
             for member, guard in self._guards.all.items()
             if guard.claim.awaits_proof and not self._guard_problem(member)
         }
-        return tuple(
-            replace(member, guard=unproven[member.replica]) if member.replica in unproven else self._as_relayed(member)
-            for member in participants
-        )
+        displayed: list[Participant] = []
+        for participant in participants:
+            if participant.replica in awaiting_proof:
+                displayed.append(replace(participant, guard=awaiting_proof[participant.replica]))
+            else:
+                displayed.append(self._as_relayed(participant))
+        return tuple(displayed)
 
     def log_change_of(self, other: OtherReplica) -> None:
         """Log when a connected peer's guard drops out of or rejoins the quorum, which changes the fault tolerance."""
         self._last_reports[other.member] = other
-        claim = other.guards.get(self._guards.key_id)
-        if self._guards.roster is None or claim is None:
+        report = other.guards.get(self._guards.key_id)
+        if self._guards.roster is None or report is None:
             return  # Activation and configuration mismatches are reported elsewhere.
         # A working guard may briefly have another roster during a membership change, which is not worth a warning.
-        is_working = claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not claim.reason
+        is_working = report.phase in {GuardPhase.BOUND, GuardPhase.ARMED} and not report.reason
         member = other.member
         problem = None if is_working else self._guard_problem(other.member)
         if problem == self._logged_problems.get(member):
             return
         self._logged_problems[member] = problem
-        if not self._log_limits.setdefault(member, RepeatFilter()).should_log(problem, self._others.clock()):
+        repeat_filter = self._log_limits.setdefault(member, RepeatFilter())
+        if not repeat_filter.should_log(problem, self._others.clock()):
             return
         if problem:
             self._log.warning(
@@ -152,8 +161,8 @@ class Availability:
         """Return True if the replica disconnected only a moment ago."""
         if self._others.get(member):
             return False
-        seen = self._last_reports.get(member)
-        return seen is not None and self._others.clock() - seen.heard < ELSEWHERE_SECONDS
+        last_report = self._last_reports.get(member)
+        return last_report is not None and self._others.clock() - last_report.heard < ELSEWHERE_SECONDS
 
     def _key_problem(self, member: str) -> Problem | None:
         """Return the problem, if any, with a replica's key or key share."""
@@ -177,50 +186,52 @@ class Availability:
             return self._guards.refusal or self._reported_problem(member, self._guards.claim)
         if (other := others.get(member)) is None:
             return Offline()
-        if (claim := other.guards.get(key_id)) is None:
+        if (report := other.guards.get(key_id)) is None:
             return ChainNotServed()
         if others.is_silent(other):
             return Silent()
-        if not others.trusts(member, key_id, claim.file_id):
+        if not others.trusts(member, key_id, report.file_id):
             return PeerGuardRolledBack(member)
-        return self._reported_problem(member, claim)
+        return self._reported_problem(member, report)
 
-    def _as_relayed(self, member: Participant) -> Participant:
+    def _as_relayed(self, participant: Participant) -> Participant:
         """Describe a disconnected replica by the report that another peer has relayed, if there is one."""
-        relayed = self._others.reported(member.replica)
+        relayed = self._others.reported(participant.replica)
         if relayed is None:
-            return member
-        _, distant = relayed
-        claim = distant.guards.get(self._guards.key_id)
-        if claim is None:
-            return member
-        return replace(member, guard=self._reported_problem(member.replica, claim), is_offline=False)
+            return participant
+        _, peer = relayed
+        report = peer.guards.get(self._guards.key_id)
+        if report is None:
+            return participant
+        return replace(participant, guard=self._reported_problem(participant.replica, report), is_offline=False)
 
-    def _reported_problem(self, member: str, claim: GuardStatus) -> Problem | None:
+    def _reported_problem(self, member: str, report: GuardStatus) -> Problem | None:
         """Return the reason, if any, why a guard's own report excludes it from the quorum."""
         roster = self._guards.roster
-        has_our_roster = roster is None or claim.roster_id == roster.id
-        if claim.phase is GuardPhase.ARMED and has_our_roster:
-            if claim.is_ours:
+        has_our_roster = roster is None or report.roster_id == roster.id
+        if report.phase is GuardPhase.ARMED and has_our_roster:
+            if report.is_ours:
                 return None
-            return GuardTaken() if claim.custody and claim.custody.holder is Holder.TAKEN else GuardExported()
-        if claim.phase is GuardPhase.UNBOUND:
+            is_taken = report.custody is not None and report.custody.holder is Holder.TAKEN
+            return GuardTaken() if is_taken else GuardExported()
+        if report.phase is GuardPhase.UNBOUND:
             return Inactive() if roster is None else self._why_not_admitted(member, roster)
-        if claim.phase is GuardPhase.DISABLED:
-            return PeerGuardDisabled(member, claim.reason)
-        if claim.reason:
-            return Verbatim(claim.reason)
-        # The cluster may have moved on to a roster that lists a different guard file for this replica.
-        is_outside = roster is not None and all(listed.file_id != claim.file_id for listed in roster.members)
-        if is_outside or claim.phase is GuardPhase.ARMED:
+        if report.phase is GuardPhase.DISABLED:
+            return PeerGuardDisabled(member, report.reason)
+        if report.reason:
+            return Verbatim(report.reason)
+        # The guard is on another roster than ours. It is outdated if our roster does not list its file, or if it is
+        # still active under that other roster.
+        is_unlisted = roster is not None and all(listed.file_id != report.file_id for listed in roster.members)
+        if is_unlisted or report.phase is GuardPhase.ARMED:
             return PeerHomeOutdated(member)
-        return PeerHasOtherRoster(claim.roster_id.number)
+        return PeerHasOtherRoster(report.roster_id.number)
 
     def _why_not_admitted(self, member: str, roster: Roster) -> Problem:
-        """Describe a new guard. A replica can renew its own only if the roster still lists its identity."""
+        """Return why a new guard is not in the roster: either its whole home is new, or only the guard file is."""
         guard = self._guards.all.get(member)
-        is_stranger = guard is not None and all(listed.identity != guard.identity for listed in roster.members)
-        return HomeIsNew(member) if is_stranger else GuardIsNew(member)
+        has_new_identity = guard is not None and all(listed.identity != guard.identity for listed in roster.members)
+        return HomeIsNew(member) if has_new_identity else GuardIsNew(member)
 
 
 def _verbatim(reported: str | None) -> Problem | None:

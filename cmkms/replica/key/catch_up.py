@@ -46,7 +46,7 @@ class CatchUp:
         guard = self._guards.local
         record = self._current_record()
         with suppress(DiskError):
-            self._look_for_a_state_file(guard, record)
+            self._import_state_file(guard, record)
             if record is not None:
                 self._raise_to_last_signature(guard)
 
@@ -61,6 +61,7 @@ class CatchUp:
         return guard.record
 
     def _raise_to_last_signature(self, guard: Guard) -> None:
+        """Raise the guard to the cluster's last signature, if it was issued under the guard's roster."""
         issued = self._signatures.last
         record = guard.record
         if issued is None or record is None:
@@ -73,44 +74,47 @@ class CatchUp:
             # If the guard holds a different, never-signed vote at this HRS, the HRS becomes blocked.
             guard.raise_to(issued.hrs, issued.sign_bytes)
 
-    def _look_for_a_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
+    def _import_state_file(self, guard: Guard, record: GuardRecord | None) -> None:
         """Apply the state file and rename it once a majority of guards reflect it, or report why we cannot.
 
         `record` is None unless the guard is active under the current roster.
         """
-        event = "found a state file"
         self._guards.announcement.unapplied_state = None
+        log_event = "found a state file"
         problem: Problem | None = None
         try:
             state = home_state(self._guards.files)
             if state is None:
                 return
             if record is None:
-                event = "cannot apply the state file, because this replica has no active guard"
+                log_event = "cannot apply the state file, because this replica has no active guard"
                 problem = StateAtNonMember()
             elif problem := state_objection(self._guards.files, record):
-                event = "the state file in this home was not applied to the guard"
-            elif not self._apply_state(state, guard, record):
+                log_event = "the state file in this home was not applied to the guard"
+            elif self._apply_state(state, guard, record):
+                # A majority of the guards now reflect the file, so it is no longer needed.
+                notice = set_state_file_aside(self._guards.files, self._disk, guard.record or record)
+                if notice:
+                    self._warn(log_event, str(notice))
+            else:
                 problem = StateUnknownToMost()
-            elif imported := set_state_file_aside(self._guards.files, self._disk, guard.record or record):
-                self._warn(event, str(imported))
         except OperatorError as error:
             # The file may be incomplete because it is still being copied.
-            event = "the state file in this home cannot be used"
+            log_event = "the state file in this home cannot be used"
             problem = problem_of(error)
         if problem:
             # Announce this to the peers too, since an operator may check any replica before starting a node.
             self._guards.announcement.unapplied_state = StateUnapplied(problem)
-            self._warn(event, str(problem))
+            self._warn(log_event, str(problem))
 
     def _apply_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
         """Raise the local guard to `state`, tell the peers, and return True once a majority of guards reflect it."""
-        beyond = last_known_signature(self._guards.files, record)
-        if beyond != UNKNOWN:
-            guard.raise_to(beyond.hrs, beyond.sign_bytes, elsewhere=True)
-            self._log.warning(SIGNED_ELSEWHERE, chain=self._guards.files.key_id, signed_at=str(beyond.hrs))
+        later_signature = last_known_signature(self._guards.files, record)
+        if later_signature != UNKNOWN:
+            guard.raise_to(later_signature.hrs, later_signature.sign_bytes, elsewhere=True)
+            self._log.warning(SIGNED_ELSEWHERE, chain=self._guards.files.key_id, signed_at=str(later_signature.hrs))
         self._custody.note_import(Watermark(state.hrs, state.sign_bytes))
-        record = guard.record or record
+        record = guard.record or record  # Raising the guard has replaced its record.
         if state.signature is not None and state.hrs == record.hrs:
             # Peers treat this like any other signature and raise their guards. Announce it even if our guard was
             # already raised, which happens at startup or on activation.
@@ -123,8 +127,8 @@ class CatchUp:
         if roster is None or self._custody.has_unshared_import:
             return False
         members = [guard for guard in self._guards.all.values() if roster.has(guard.member)]
-        knowing = sum(guard.claim.is_active_under(roster.id) and self._knows(guard, state) for guard in members)
-        return knowing >= majority(len(roster.members))
+        informed_count = sum(guard.claim.is_active_under(roster.id) and self._knows(guard, state) for guard in members)
+        return informed_count >= majority(len(roster.members))
 
     def _knows(self, guard: ObservedGuard, state: SignState) -> bool:
         """Return True if a guard is past `state`, or has that vote and has also adopted our custody."""

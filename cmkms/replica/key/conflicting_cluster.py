@@ -46,7 +46,7 @@ class ConflictingCluster:
     def recheck(self, peers: Mapping[str, ObservedGuard]) -> bool:
         """Update `foreign_peers`, and return True if this replica is standalone and must stop because of them.
 
-        That stop must be durable, because the replica may not reach that signer again after a restart.
+        The caller must record that stop on disk. After a restart, this replica may not reach the other signer again.
         """
         foreign = self._foreign_among(peers)
         if not foreign:
@@ -64,21 +64,21 @@ class ConflictingCluster:
     def _foreign_among(self, peers: Mapping[str, ObservedGuard]) -> list[str]:
         return sorted(member for member, guard in peers.items() if self._is_foreign(member, guard.claim))
 
-    def _is_foreign(self, member: str, claim: GuardStatus) -> bool:
+    def _is_foreign(self, member: str, report: GuardStatus) -> bool:
         """Return True if a peer's guard is signing with our key under a roster that this cluster has never had."""
         roster = self._guards.membership.roster
         change = self._change
-        if roster is None or claim.roster_id == roster.id:
+        if roster is None or report.roster_id == roster.id:
             return False
-        if claim.key_hash != self._guards.files.key_hash:
+        if report.key_hash != self._guards.files.key_hash:
             return False
         if self._guards.is_closed or change.under_way:
-            return False
+            return False  # The members switch rosters at slightly different times during a change.
         if change.is_followed_by(member, roster):
             return False  # A membership change removed its guard, which still reports the old roster.
-        if claim.phase is not GuardPhase.ARMED or not claim.is_ours:
+        if report.phase is not GuardPhase.ARMED or not report.is_ours:
             return False
-        return (claim.roster_id.number, claim.roster_id.hash) not in self._lineage(roster)
+        return (report.roster_id.number, report.roster_id.hash) not in self._lineage(roster)
 
     def _lineage(self, roster: Roster) -> set[tuple[int, bytes]]:
         """Return the number and hash of every roster that this cluster is known to have had."""

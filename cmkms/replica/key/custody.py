@@ -77,8 +77,9 @@ class KeyCustody:
         # Count down from all members, because one that has not reported may still be signing.
         possible_signers = len(roster.members)
         for custody in custodies:
-            after_reclaims = next_custody(custody, reclaims, min_reports=roster.min_reports, is_served=False)
-            if not after_reclaims.is_ours:
+            # A member that has stopped will resume if the others report a later reclaim.
+            eventual_custody = next_custody(custody, reclaims, min_reports=roster.min_reports, is_served=False)
+            if not eventual_custody.is_ours:
                 possible_signers -= 1
         return possible_signers >= roster.needed
 
@@ -93,17 +94,19 @@ class KeyCustody:
             confirmations += 1
         return confirmations < roster.min_reports
 
-    def _confirms_reclaim(self, claim: GuardStatus) -> bool:
-        if not claim.is_ours:
+    def _confirms_reclaim(self, report: GuardStatus) -> bool:
+        """Return True if a peer is signing because of a reclaim, and not because it has missed the last export."""
+        if not report.is_ours:
             return False
-        custody = claim.custody or NEVER_TRANSFERRED
-        return claim.announces_reclaim or custody >= self.own
+        custody = report.custody or NEVER_TRANSFERRED
+        return report.announces_reclaim or custody >= self.own
 
     @property
     def would_export_be_undone(self) -> bool:
-        """Whether a peer that runs an earlier release is still announcing the last reclaim."""
-        claims = self._peer_reports.values()
-        return self.own.is_ours and any(claim.announces_reclaim and claim.custody is None for claim in claims)
+        """Whether a peer with an earlier release is still announcing the last reclaim, which would undo an export."""
+        reports = self._peer_reports.values()
+        # Only an earlier release reports no custody.
+        return self.own.is_ours and any(report.announces_reclaim and report.custody is None for report in reports)
 
     def is_reclaimed_by(self, member: str) -> bool:
         """Return True if a peer reports a reclaim that the local guard has not adopted."""
@@ -136,7 +139,7 @@ class KeyCustody:
         self._announce(claims)
 
     def node_disconnected(self) -> None:
-        """Follow the next reclaim again, even if the node is back before `follow` can notice its absence."""
+        """Allow a peer's reclaim to interrupt the guard again. `follow` may never see that the node was gone."""
         self._has_interrupted = False
 
     def follow(self, roster: Roster, peers: Mapping[str, ObservedGuard], *, is_served: bool) -> None:
@@ -146,14 +149,15 @@ class KeyCustody:
         if not is_served:
             self._has_interrupted = False
         has_state_file = self._has_state_file
-        self._has_state_file = False
+        self._has_state_file = False  # `note_import` sets this again for as long as the file is there.
         if before == NEVER_TRANSFERRED and not any(peer.claim.reports_transfer for peer in peers.values()):
             return  # Most keys never change hands, and this runs every second for each of them.
         claims = _claims_of_members(roster, peers)
         reported = self._uncounted.interpret(before, claims)
         min_reports = reports_needed(before, roster, claims.values(), has_state_file=has_state_file)
         custody = next_custody(before, reported, min_reports=min_reports, is_served=is_served)
-        # Each reclaim costs a block, so a lying peer could otherwise keep a validator from signing for good.
+        # Adopting a reclaim while the validator is signing costs a block. A lying peer could repeat that to keep it
+        # from signing for good, so we allow only one such interruption until the node reconnects.
         is_interruption = is_served and before.is_ours
         is_repeated_interruption = is_interruption and self._has_interrupted
         may_adopt = guard.phase is GuardPhase.ARMED and not is_repeated_interruption
@@ -169,7 +173,7 @@ class KeyCustody:
 
     @property
     def has_unshared_import(self) -> bool:
-        """Whether the key has yet to be reclaimed on account of an imported vote."""
+        """Whether a state file was imported here, and the reclaim that makes the other guards unproven is still due."""
         return self._imported_vote.needs_reclaim
 
     def note_import(self, vote: Watermark) -> None:
@@ -191,7 +195,7 @@ class KeyCustody:
         return self._imported_vote.reclaim(self._guards.local, roster, self._peer_reports.values())
 
     def has_followed(self, guard: ObservedGuard) -> bool:
-        """Return True unless a member's guard can be expected to adopt the local guard's custody, and has not yet."""
+        """Return True if a member's guard has caught up with the local guard's custody, or has no way to report it."""
         peer = self._guards.others.get(guard.member_id)
         if peer is not None and may_lack_custody_counter(peer):
             return True
@@ -200,6 +204,7 @@ class KeyCustody:
     # -------------------------------------------------------------------------------------------------------- reporting
 
     def _note_new_holder(self) -> None:
+        """Log who holds the key now. After a reclaim, also note that the other members have yet to learn of it."""
         key_id = self._guards.key_id
         roster = self._guards.roster
         me = self._guards.files.member_id

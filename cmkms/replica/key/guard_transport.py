@@ -79,15 +79,15 @@ class GuardTransport:
 
     def ask(self, member: str, request: Accept | Peek) -> bool:
         """Send a request to a member's guard, which may be the local one. The response is never synchronous."""
-        return self._send(
-            member, request if self._shared_key is None else self._shared_key.with_share_request(member, request)
-        )
+        if self._shared_key is None:
+            return self._send(member, request)
+        return self._send(member, self._shared_key.with_share_request(member, request))
 
     def _send(self, member: str, request: Accept | Peek | Cosign) -> bool:
-        """Send a request to a guard, preserving the order of local and remote requests.
+        """Send a request to a guard. Return False if it is already known that the member is not connected.
 
-        The local guard's disk write is the slowest step, so it runs only after the earlier messages have gone out.
-        Later messages wait until that write is done, since the quorum does not need them.
+        The local guard's disk write blocks the event loop, so it is deferred until the requests sent so far have gone
+        out. Any request that follows it is deferred too, which keeps the order, since the quorum can do without it.
         """
         if member == self._me:
             self._queued_for_own_guard += 1

@@ -39,15 +39,16 @@ class ImportedVote:
             self.is_pending = True
 
     def compare(self, record: GuardRecord, peers: Collection[GuardStatus]) -> None:
-        """Update `needs_reclaim` from the reports of the other members."""
+        """Set `needs_reclaim` if another member's report shows that it has not been affected by the import."""
         if not record.is_unproven:
             self._finish()  # The guard has had proof since, or the key must be reclaimed anyway.
         if self._vote is None or not self.is_pending:
             return
         for peer in peers:
+            # A peer whose custody is behind ours will adopt ours, and become unproven without another reclaim.
             has_reclaim_coming = (peer.custody or NEVER_TRANSFERRED) < record.custody
             lacks_vote = not peer.knows(self._vote.hrs, self._vote.sign_bytes)
-            # A restart can come between passing on the signature and the reclaim.
+            # A peer can have the vote but no doubt if we passed on the signature, and restarted before reclaiming.
             lacks_doubt = peer.is_sure and peer.hrs == self._vote.hrs
             if (lacks_vote or lacks_doubt) and not has_reclaim_coming:
                 self.needs_reclaim = True
@@ -70,14 +71,16 @@ class ImportedVote:
 
 
 def reports_needed(own: Custody, roster: Roster, peers: Collection[GuardStatus], *, has_state_file: bool) -> int:
-    """Return how many peers must report a reclaim. The one that follows an import has only a single report at first.
+    """Return how many peers must report a reclaim before the local guard adopts it.
 
-    Where the roster requires two, a guard that adopts a false report would supply the second one itself. It may do so
-    only if the reclaim cannot undo an export, or if its own operator has supplied a state file too.
+    That is normally `Roster.min_reports`, which may be two. The reclaim that follows an import, however, starts with a
+    single report, and a guard that adopted a false one would supply the second report itself. One report is therefore
+    enough only if the reclaim cannot undo an export, or if the local operator has supplied a state file too.
     """
     if not _is_ours_by_quorum(own, roster, peers):
         return roster.min_reports
-    # If every member has reached our counter, any export from now on gets at least the next one, and wins a tie.
+    # If every member is at our custody counter or one ahead, any export from now on gets a counter at least as high as
+    # the reclaim's. An export wins a tie, so the reclaim cannot undo it.
     is_everyone_connected = 1 + len(peers) == len(roster.members)
     counter_leads = {(peer.custody or NEVER_TRANSFERRED).counter - own.counter for peer in peers}
     loses_to_any_export = is_everyone_connected and counter_leads <= {0, 1}

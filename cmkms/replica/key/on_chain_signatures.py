@@ -45,7 +45,7 @@ NO_TERM: Final = 0
 """The term of a `Peek` that does not come from a leader, and therefore outranks nobody."""
 CONFIRMING_SECONDS: Final = 10
 """How long votes are held after the first conflicting height, while we check the next blocks."""
-_AGAIN_SECONDS: Final = 2
+_POLL_SECONDS: Final = 2
 """How often the nodes are polled during that time."""
 _MAX_UNCHECKED: Final = 64
 _JAIL_DELAY: Final = 2
@@ -88,6 +88,7 @@ _NOTHING: Final = Findings()
 
 
 def _as_behind(node: str, report: OnChain) -> OnChain:
+    """Replace the report of a node whose blocks look old by our clock with one that marks the node as behind."""
     return OnChain(report.height, trouble=str(ClockAheadOfChain(node, duration(report.clock_ahead))), is_behind=True)
 
 
@@ -148,10 +149,12 @@ class OnChainSignatures:
 
     @property
     def newest_report(self) -> OnChain | None:
-        """Like `monitored_report`, but for decisions: a node with old blocks is behind even if its height rises."""
-        return self._newest(
-            _as_behind(node, report) if report.clock_ahead else report for node, report in self._reports.items()
-        )
+        """The report from the node with the highest block, for use in decisions. None if no node has been polled.
+
+        A node whose blocks look old by our clock counts as behind, even if its height is rising.
+        """
+        reports = self._reports.items()
+        return self._newest(_as_behind(node, report) if report.clock_ahead else report for node, report in reports)
 
     @property
     def monitored_report(self) -> OnChain | None:
@@ -172,8 +175,9 @@ class OnChainSignatures:
         return self._guards.claim.custody or NEVER_TRANSFERRED
 
     def _newest(self, reports: Iterable[OnChain]) -> OnChain | None:
-        """Return the highest report, preferring those without errors, and corrected by what else is known."""
-        newest = max(reports, key=lambda reported: (not reported.trouble, reported.height), default=None)
+        """Return the best report, corrected by our own votes and by the last known jail status."""
+        # A report without an error beats any report with one. Among equals, the highest block wins.
+        newest = max(reports, key=lambda report: (not report.trouble, report.height), default=None)
         if newest is None:
             return None
         if newest.is_outside and self._voted_height > newest.height:
@@ -182,27 +186,29 @@ class OnChainSignatures:
 
     def _with_jail_status(self, report: OnChain) -> OnChain:
         """Return the report with the most recent jail status that any node has shown."""
-        last = self._jail_report
-        if report.has_record and report.height >= last.height:
+        known = self._jail_report
+        has_latest_jail_status = report.has_record and report.height >= known.height
+        if has_latest_jail_status:
             return report
-        if not last.is_jailed and not report.is_jailed:
+        if not known.is_jailed and not report.is_jailed:
             return report
-        # A report that is older or has no jail status must not clear the last known one. Only a return to the set does.
+        # This report is older or has no jail status, so the known status applies. Only a return to the validator set
+        # shows that the validator has been unjailed since.
         if self._has_returned_to_set(report):
-            last = OnChain()
+            known = OnChain()  # An empty report means "not jailed".
         return replace(
-            report, is_jailed=last.is_jailed, jailed_until=last.jailed_until, is_tombstoned=last.is_tombstoned
+            report, is_jailed=known.is_jailed, jailed_until=known.jailed_until, is_tombstoned=known.is_tombstoned
         )
 
     def _has_returned_to_set(self, report: OnChain) -> bool:
         """Return True if the validator was outside the set in the last jail report, and has been in it since."""
-        last = self._jail_report
-        if not last.is_outside:
+        jail_report = self._jail_report
+        if not jail_report.is_outside:
             return False
         is_in_set = report.shows_set and not report.is_outside
-        if is_in_set and report.height > last.height:
+        if is_in_set and report.height > jail_report.height:
             return True
-        return self._voted_height >= last.height + _JAIL_DELAY
+        return self._voted_height >= jail_report.height + _JAIL_DELAY
 
     @property
     def penalties(self) -> tuple[bool, bool]:
@@ -212,7 +218,9 @@ class OnChainSignatures:
     def observe_node(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Record a node's report and this key's recent precommits, given as `(sign_bytes, signature)` pairs."""
         if reported.clock_ahead and self._voted_height > reported.height + MAX_LAG_BLOCKS:
-            reported = _as_behind(node, reported)  # Our own votes show that the node is at fault, not the clock.
+            # We have voted far above the node's height, so its blocks look old because it lags, not because of our
+            # clock.
+            reported = _as_behind(node, reported)
         self._reports[node] = reported
         self._stuck_nodes.pop(node, None)
         if not reported.trouble:
@@ -228,14 +236,15 @@ class OnChainSignatures:
 
     def _track_tip(self, node: str, tip: Tip) -> None:
         """Notice a node that is stuck, or whose chain has been reset."""
-        before = self._tips.get(node)
-        has_moved = before is None or tip.height != before.height
-        # The first vote may be at any height, since a chain reports a tip of 0 until its first block.
+        previous_tip = self._tips.get(node)
+        has_moved = previous_tip is None or tip.height != previous_tip.height
+        # Count our votes from the time when the tip last moved. If we had not voted by then, count from our first vote,
+        # which may be at any height, since a chain reports a tip of 0 until its first block.
         if has_moved or not self._voted_at_tip[node]:
             self._voted_at_tip[node] = self._voted_height
         elif self._voted_height > max(self._voted_at_tip[node], tip.height) + _STUCK_BLOCKS:
             self._stuck_nodes[node] = NodeStuck(node, tip.height)
-        if before is not None and is_reset(before, tip):
+        if previous_tip is not None and is_reset(previous_tip, tip):
             self._jail_report = OnChain()
         self._tips[node] = tip
 
@@ -247,9 +256,10 @@ class OnChainSignatures:
         self._jail_report = OnChain()
 
     def disregard(self, contradicted: Mapping[str, str]) -> None:
-        """Stop following these nodes in the status. The last known jail status may have come from one of them."""
-        if contradicted.keys() - self._contradicted.keys():
-            self._jail_report = OnChain()
+        """Keep the status from following these nodes, each of which is mapped to a node that contradicts it."""
+        newly_contradicted = contradicted.keys() - self._contradicted.keys()
+        if newly_contradicted:
+            self._jail_report = OnChain()  # The last known jail status may have come from one of them.
         self._contradicted = contradicted
 
     def share_included(self, node: str, included: Mapping[int, bytes]) -> None:
@@ -286,8 +296,9 @@ class OnChainSignatures:
         elif issued_bytes is not None:
             self._record_foreign_vote(hrs)
         elif not self._unchecked_sightings or hrs > self._unchecked_sightings[-1].hrs:
-            self._unchecked_sightings.append(_Sighting(hrs, sign_bytes, self._others.clock(), self._guards.roster))
-            self._ask_lagging_guards(self._unchecked_sightings[-1])
+            sighting = _Sighting(hrs, sign_bytes, seen_at=self._others.clock(), roster=self._guards.roster)
+            self._unchecked_sightings.append(sighting)
+            self._ask_lagging_guards(sighting)
 
     def _resolve_warning(self, hrs: HRS) -> None:
         """End the warning if our own precommit at `hrs` follows both the other signer's last vote and a reclaim."""
@@ -300,23 +311,27 @@ class OnChainSignatures:
             self._last_resolved_vote = self._last_foreign_vote
 
     def _predates_roster(self, hrs: HRS) -> bool:
-        """Return True if `hrs` predates the current roster, which may follow a reset that this home has no record of.
+        """Return True if an on-chain precommit at `hrs` should be attributed to an earlier roster, and so ignored.
 
-        After a known reset, the new chain reuses those heights, so `_predates_reset` decides by time instead.
+        That is the case if our last signature is from an earlier roster, and is at or above `hrs`. The current roster
+        may have started with a watermark reset that this home has no record of.
         """
-        last = self._signatures.last
-        is_reset = self._guards.membership.reset is not None
-        if is_reset or last is None:
+        last_signature = self._signatures.last
+        # After a known reset, the new chain reuses the old heights, so `_predates_reset` decides by time instead.
+        has_known_reset = self._guards.membership.reset is not None
+        if has_known_reset or last_signature is None:
             return False
-        return last.hrs >= hrs and last.roster_number < self._signatures.roster_number
+        return last_signature.hrs >= hrs and last_signature.roster_number < self._signatures.roster_number
 
     def _predates_reset(self, sign_bytes: bytes) -> bool:
-        """Return True if the precommit predates a watermark reset.
-
-        If only an upper bound on its time is known, that bound is fixed, so an active signer is noticed all the same.
-        """
+        """Return True if a precommit is dated before the last watermark reset, and so belongs to the old chain."""
         reset = self._guards.membership.reset
-        return reset is not None and reset.is_after(parse_sign_bytes(sign_bytes).timestamp.seconds)
+        if reset is None:
+            return False
+        # If the reset's time was not recorded, `reset` has a somewhat later one, and a few precommits on the new chain
+        # may be ignored too. A conflicting signer that keeps running soon signs after that time, and is still detected.
+        signed_at = parse_sign_bytes(sign_bytes).timestamp.seconds
+        return reset.is_after(signed_at)
 
     def recheck(self) -> Findings:
         """Evaluate the precommits that have been observed. Each finding is returned only once."""
@@ -330,7 +345,11 @@ class OnChainSignatures:
         return Findings(unknown_vote, is_taken)
 
     def _compare_with_guards(self) -> Watermark | None:
-        """Return the newest precommit that has had time to settle, unless a majority of guards have reached it."""
+        """Check the newest queued precommit against the guards' watermarks, and return it if it is unknown to them.
+
+        A precommit is checked only after `SETTLED_SECONDS`, and the result also disposes of all older ones. If the
+        guards prove that the cluster cannot have signed it, it is recorded as another signer's vote.
+        """
         roster = self._guards.roster
         now = self._others.clock()
         if not self._unchecked_sightings or roster is None:
@@ -340,9 +359,9 @@ class OnChainSignatures:
         if not settled:
             return None
         sighting = settled[-1]
-        claims = self._conclusive_reports(sighting, roster)
+        reports = self._conclusive_reports(sighting, roster)
         needed = majority(len(roster.members))
-        if len(claims) < needed:
+        if len(reports) < needed:
             return None  # Try again once more guards have responded.
         for _ in settled:
             self._unchecked_sightings.popleft()
@@ -350,44 +369,49 @@ class OnChainSignatures:
         was_reset_since = roster.lowered and roster != sighting.roster
         if was_reset_since or self._predates_roster(sighting.hrs):
             return None
-        reached = [claim for claim in claims if claim.is_sure and claim.hrs >= sighting.hrs]
-        if len(reached) >= needed:
-            return None
-        if self._is_denied(sighting.hrs, claims, roster):
+        guards_at_vote = [report for report in reports if report.is_sure and report.hrs >= sighting.hrs]
+        if len(guards_at_vote) >= needed:
+            return None  # A majority has reached this vote, so it may well be our own.
+        if self._is_denied(sighting.hrs, reports, roster):
             self._record_foreign_vote(sighting.hrs)
         return Watermark(sighting.hrs, sighting.sign_bytes)
 
     def _conclusive_reports(self, sighting: _Sighting, roster: Roster) -> list[GuardStatus]:
+        """Return the reports of the active guards for which we can tell whether they had reached the sighted vote."""
         guards = self._guards
-        of_peers = [self._conclusive_report(sighting, member, guard.claim) for member, guard in guards.peers.items()]
-        return [claim for claim in (guards.claim, *of_peers) if claim is not None and claim.is_active_under(roster.id)]
+        peer_reports = [self._conclusive_report(sighting, peer, guard.claim) for peer, guard in guards.peers.items()]
+        reports = [guards.claim, *peer_reports]
+        return [report for report in reports if report is not None and report.is_active_under(roster.id)]
 
-    def _is_denied(self, hrs: HRS, claims: list[GuardStatus], roster: Roster) -> bool:
+    def _is_denied(self, hrs: HRS, reports: list[GuardStatus], roster: Roster) -> bool:
         """Return True if so many guards have not accepted a vote that the rest cannot have formed a quorum."""
-        below = [claim for claim in claims if claim.is_sure and claim.hrs < hrs]
-        # A peer that was quicker to detect the other signer has raised its watermark since, but still denies the vote.
-        custodies = [claim.custody for claim in claims if claim.custody]
-        stopped = [custody for custody in custodies if custody > self._custody and custody.holder is Holder.TAKEN]
+        guards_below = [report for report in reports if report.is_sure and report.hrs < hrs]
+        # A peer that detected the other signer before we did has raised its watermark since, so it is no longer below
+        # the vote. Its report that the key was taken counts as a denial instead.
+        custodies = [report.custody for report in reports if report.custody]
+        takeovers = [custody for custody in custodies if custody > self._custody and custody.holder is Holder.TAKEN]
         denials_needed = len(roster.members) - roster.needed + 1
         if self._in_shares:
-            denials_needed += 1  # Allow for one that lies.
-        return len(below) + len(stopped) >= denials_needed
+            denials_needed += 1  # With key shares, allow for one member that lies.
+        return len(guards_below) + len(takeovers) >= denials_needed
 
-    def _conclusive_report(self, sighting: _Sighting, member: str, claim: GuardStatus) -> GuardStatus | None:
+    def _conclusive_report(self, sighting: _Sighting, member: str, report: GuardStatus) -> GuardStatus | None:
         """Return a peer's report if it tells whether the guard has accepted the sighted vote, and otherwise None.
 
         A report of a lower watermark may predate the vote, however recently it arrived, because a slow link or disk can
         delay it by seconds. Only the response to a later request proves that the guard was still below the vote.
         """
-        if claim.hrs >= sighting.hrs:
-            return claim
+        if report.hrs >= sighting.hrs:
+            return report
         peeked = self._peer_watermarks.get(member)
+        # The request ID (`rpc`) encodes the time of the request, so this discards a response to an earlier one.
         if peeked is None or peeked.rpc < _request_id(sighting.seen_at):
             return None
-        is_same_guard = peeked.usable and (peeked.roster_id, peeked.file_id) == (claim.roster_id, claim.file_id)
-        return replace(claim, hrs=peeked.hrs) if is_same_guard else None
+        is_same_guard = peeked.usable and (peeked.roster_id, peeked.file_id) == (report.roster_id, report.file_id)
+        return replace(report, hrs=peeked.hrs) if is_same_guard else None
 
     def _ask_lagging_guards(self, sighting: _Sighting) -> None:
+        """Request a fresh watermark from each peer whose last report does not tell whether it has reached the vote."""
         for member, guard in self._guards.peers.items():
             if self._conclusive_report(sighting, member, guard.claim) is None:
                 self._send_to(member, Peek(_request_id(self._others.clock()), NO_TERM, self._guards.key_id))
@@ -400,11 +424,13 @@ class OnChainSignatures:
             self._environment.log.critical(
                 "another signer uses this key", chain=self._guards.key_id, signed_at=str(hrs)
             )
-        if not self.signed_elsewhere and position > self._last_resolved_vote:
+        is_new_incident = not self.signed_elsewhere and position > self._last_resolved_vote
+        if is_new_incident:
             self._custody_at_warning = self._custody
             self._confirming_until = now + CONFIRMING_SECONDS
-            for seconds in range(_AGAIN_SECONDS, CONFIRMING_SECONDS, _AGAIN_SECONDS):
-                self._environment.timer(seconds, lambda: self._ask_nodes(LATEST_BLOCKS))
+            # Poll the nodes repeatedly while the votes are held, to find a second conflict quickly.
+            for delay in range(_POLL_SECONDS, CONFIRMING_SECONDS, _POLL_SECONDS):
+                self._environment.timer(delay, lambda: self._ask_nodes(LATEST_BLOCKS))
         self._foreign_heights.add(hrs.height)
         self._foreign_vote_seen_at = now
         self._last_foreign_vote = max(self._last_foreign_vote, position)
@@ -425,4 +451,6 @@ class OnChainSignatures:
     def signed_elsewhere(self) -> int:
         """The last height signed by another signer, or 0 if none was seen recently or a reclaim has succeeded."""
         is_recent = self._others.clock() < self._foreign_vote_seen_at + WARNING_SECONDS
-        return self._last_foreign_vote.height if is_recent and self._last_foreign_vote > self._last_resolved_vote else 0
+        if is_recent and self._last_foreign_vote > self._last_resolved_vote:
+            return self._last_foreign_vote.height
+        return 0

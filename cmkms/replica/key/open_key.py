@@ -137,21 +137,27 @@ def open_key(loaded: LoadedKey, context: KeyContext, sharing: Sharing | None, *,
     ports = context.ports
     rpc = context.ports.rpc(loaded)
     host = ReplicaHost(
-        loaded.config.id,
-        context.others,
-        Membership(),
-        Signatures(),
-        rpc,
-        context.announce,
-        partial(ports.synced, loaded.config.chain_id),
-        context.on_disabled,
-        ports.environment.log,
-        ports.environment.clock,
+        key_id=loaded.config.id,
+        others=context.others,
+        membership=Membership(),
+        signatures=Signatures(),
+        rpc=rpc,
+        status_changed=context.announce,
+        synced=partial(ports.synced, loaded.config.chain_id),
+        on_disabled=context.on_disabled,
+        log=ports.environment.log,
+        clock=ports.environment.clock,
     )
     opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
         key = OpenKey(loaded, context, host, opened, rpc, sharing, never_signed=never_signed)
-        rpc.start(RpcListener(key.observe_report, key.observe, lambda: key.is_active, key.on_chain.share_included))
+        listener = RpcListener(
+            report=key.observe_report,
+            observe=key.observe,
+            is_active=lambda: key.is_active,
+            included=key.on_chain.share_included,
+        )
+        rpc.start(listener)
     except BaseException:
         rpc.close()
         opened.guard.close()
@@ -288,11 +294,13 @@ class OpenKey:
         )
         self.signer.refuse_after = _REFUSE_AFTER[loaded.config.on_outage]
         self.transport.raw_bytes.ids = loaded.config.raw_bytes
-        for name in self.rpc.use(loaded.config.rpc):
+        removed_endpoints = self.rpc.use(loaded.config.rpc)
+        for name in removed_endpoints:
             self._forget_endpoint(name)
         signing_key = self.transport.key
         if isinstance(signing_key, UnsharedKey) and loaded.key is not self.consensus_key:
-            self.consensus_key = self.availability.key = loaded.key
+            self.consensus_key = loaded.key
+            self.availability.key = loaded.key
             signing_key.use(loaded.key)
             self.signer.restart_pending()  # The previous key store may never respond.
 
@@ -300,6 +308,7 @@ class OpenKey:
         """Discard what an endpoint has shown. It may have been removed for being on another chain, or for lying."""
         self.on_chain.forget(name)
         self.proof_forecast.forget(name)
+        # The verifier keeps each endpoint's latest observations, so overwrite them with empty ones.
         verifier = self.guard.verifier
         for empty_observation in (ChainObservation(self.chain_id, 0), VoteObservation()):
             verifier.apply(Observed(name, empty_observation))
@@ -333,9 +342,9 @@ class OpenKey:
     @property
     def rpc_problems(self) -> tuple[Problem, ...]:
         ruling = self.filters.ruling
-        is_awaited = ruling is not None and ruling.rule.action in {Action.WAIT, Action.SKIP}
-        problems = [*self.rpc.problems(is_awaited=is_awaited), *self.on_chain.unreliable.values()]
-        return tuple(dict.fromkeys(problems))
+        is_vote_obstructed = ruling is not None and ruling.rule.action in {Action.WAIT, Action.SKIP}
+        problems = [*self.rpc.problems(is_awaited=is_vote_obstructed), *self.on_chain.unreliable.values()]
+        return tuple(dict.fromkeys(problems))  # Drop duplicates, but keep the order.
 
     @property
     def key_notice(self) -> Problem | None:
@@ -350,7 +359,8 @@ class OpenKey:
     @property
     def key_silent_since(self) -> float | None:
         """The Unix time at which the consensus key stopped working on this replica, or None if it works."""
-        return self.consensus_key.problem_since if is_async(self.consensus_key) and self.consensus_key.problem else None
+        key = self.consensus_key
+        return key.problem_since if is_async(key) and key.problem else None
 
     @property
     def activation_progress(self) -> ActivationProgress | None:
@@ -381,8 +391,14 @@ class OpenKey:
             hears=self.guards.others.hears,
             passed=self._quorum_watermark,
         )
-        if precondition is None and (unproven := self.skipped_heights.quorum_problem(view.participants, view.needed)):
-            return replace(view, precondition=unproven, is_able=False)
+        if precondition is None:
+            proof_problem = self.skipped_heights.quorum_problem(view.participants, view.needed)
+            if proof_problem:
+                return replace(view, precondition=proof_problem, is_able=False)
+        return self._with_leader(view)
+
+    def _with_leader(self, view: ClusterView) -> ClusterView:
+        """Add to `view` who the leader is, whether it can sign, and any problem with its key."""
         match self.guards.others.route():
             case LocalLeader():
                 is_able = self.is_able and self.signer.majority is not None
@@ -397,10 +413,12 @@ class OpenKey:
                 return replace(view, why_no_leader=why)
 
     def _can_leader_sign(self, leader: str, via: str) -> bool:
-        """Return the leader's own answer or, failing that, ours or that of the peer that forwards our requests."""
+        """Return True if the leader can sign with this key. `via` is the peer to which we send our requests."""
         others = self.guards.others
-        if (reported := others.is_able(leader, self.key_id)) is not None:
-            return reported
+        leaders_report = others.is_able(leader, self.key_id)
+        if leaders_report is not None:
+            return leaders_report
+        # The leader has not reported, so assume that it can sign if this replica or the intermediary could.
         return self.is_able or bool(others.is_able(via, self.key_id))
 
     @property
@@ -454,14 +472,17 @@ class OpenKey:
 
     @property
     def _quorum_watermark(self) -> HRS:
-        """The highest HRS that a quorum of guards has reached, below which nothing can be signed anymore."""
+        """The HRS below which the cluster can sign nothing anymore, because too few guards are still below it."""
         if self.roster is None:
             return NEVER
         watermarks = sorted(
             guard.claim.hrs for guard in self.guards.all.values() if guard.claim.is_active_under(self.roster.id)
         )
-        needed = self.roster.needed
-        return watermarks[needed - 1] if len(watermarks) >= needed else max(watermarks, default=NEVER)
+        quorum_size = self.roster.needed
+        if len(watermarks) < quorum_size:
+            return max(watermarks, default=NEVER)
+        # The guards with the lowest watermarks are the quorum that could sign the earliest vote.
+        return watermarks[quorum_size - 1]
 
     @property
     def waiting_for(self) -> Problem | None:
@@ -514,8 +535,8 @@ class OpenKey:
             return True
         # The guard is superseded if a membership change gave this replica a different guard file.
         roster = self.roster
-        listed = None if roster is None else roster.member(self.files.member_id)
-        return listed is not None and listed.file_id != self.guards.own.claim.file_id
+        roster_entry = None if roster is None else roster.member(self.files.member_id)
+        return roster_entry is not None and roster_entry.file_id != self.guards.own.claim.file_id
 
     # ------------------------------------------------------------------------------------------------------- activation
 
@@ -529,7 +550,8 @@ class OpenKey:
         if self.is_active or guard.record is None:
             raise BrokenInvariantError(f"the guards of {self.key_id} were activated twice, or without the local guard")
         roster_id = guard.record.roster_id
-        self._apply_roster(roster_of(self.files, ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members), ()))
+        expected = ExpectedGuard(roster_id, NO_ROSTER.hash, guard.members)  # A first roster has no predecessor.
+        self._apply_roster(roster_of(self.files, expected, proven=()))
         # The guard may have been activated above a new state file that the peers do not have, so tell them.
         self._catch_up.raise_guard()
 
@@ -547,28 +569,33 @@ class OpenKey:
         guard = self.guard
         record = guard.record
         proofs = self.roster_change.proofs
-        newest = proofs[-1].roster if proofs else None
+        newest_proven = proofs[-1].roster if proofs else None
         if marker is None:
             marker = self._marker_from_guard()
         if marker is not None:
-            marked = roster_of(self.files, marker, proofs)
             # The marker holds the local guard's last roster. The cluster may have moved on to one that excludes it.
-            self._apply_roster(marked if newest is None or newest.number < marked.number else newest)
+            roster = roster_of(self.files, marker, proofs)
+            if newest_proven is not None and newest_proven.number >= roster.number:
+                roster = newest_proven
+            self._apply_roster(roster)
             if record is not None and record.armed:
-                # Peers may not have finished this activation yet, and would otherwise start below this guard's height.
-                with suppress(OperatorError):
-                    state = home_state(self.files)
-                    self.guards.announcement.later_signature = UNKNOWN if state is None else initial_watermark(state)
+                self._announce_state_file()
             if guard.closed is not None:
                 self.signer.pause(_CHANGING)
         elif guard.joins:
-            to_join = newest or roster_to_join(self.files)
+            to_join = newest_proven or roster_to_join(self.files)
             if to_join is not None:
                 self._apply_roster(to_join)
             self.activation.report_waiting(LocalGuardIsNew(self.files.member_id), is_routine=False)
         else:
             # Do this before sending any report, because the next guard to be activated depends on it.
             self.activation.read_home(guard)
+
+    def _announce_state_file(self) -> None:
+        """Announce the signature in the home's state file, so that peers that are still activating start above it."""
+        with suppress(OperatorError):
+            state = home_state(self.files)
+            self.guards.announcement.later_signature = UNKNOWN if state is None else initial_watermark(state)
 
     def _marker_from_guard(self) -> ExpectedGuard | None:
         """Return a stand-in for a missing marker, if the guard is active and knows its members."""
@@ -587,7 +614,8 @@ class OpenKey:
     def tick(self, *, is_turn: bool) -> bool:
         """Handle a heartbeat, and return True if the key was stepped.
 
-        An idle key is stepped only when it is its turn. Some conditions, such as a silent peer, depend only on time.
+        A key with pending work is stepped at once. An idle key is stepped only when `is_turn` is set, which is still
+        necessary because some conditions, such as a silent peer, arise from time alone.
         """
         self.guard.verifier.check_clocks()
         saw_state_file = self._sees_state_file
@@ -606,7 +634,8 @@ class OpenKey:
             return True
         if self._sees_state_file != saw_state_file:
             return True
-        if self._sees_state_file and self.is_active:  # An inactive key's file may be there for days.
+        # An active key applies its state file at once. An inactive key's file may be there for days, and is no work.
+        if self._sees_state_file and self.is_active:
             return True
         is_holding_vote = self.filters.height_of(Action.WAIT) is not None
         if is_holding_vote or self.guard.closed is not None:
@@ -682,33 +711,34 @@ class OpenKey:
         self.custody.node_disconnected()
         self._context.announce_lost_node()
 
-    def observe(self, node: str, shown: Observation, queried_at: float) -> None:
-        """Handle an endpoint's response about this key. Its tip also serves the chain's other keys."""
-        self.guard.verifier.observe(node, shown, queried_at)
-        if isinstance(shown, ChainObservation):
-            self._note_tip(node, shown)
+    def observe(self, node: str, observation: Observation, queried_at: float) -> None:
+        """Handle an endpoint's response about this key, and pass its latest block on to the chain's other keys."""
+        self.guard.verifier.observe(node, observation, queried_at)
+        if isinstance(observation, ChainObservation):
+            self._note_tip(node, observation)
             for key in self._context.keys_of(self.chain_id):
                 if key is not self:
-                    key.guard.verifier.observe_tip(node, shown, queried_at)
+                    key.guard.verifier.observe_tip(node, observation, queried_at)
 
-    def observe_relay(self, node: str, shown: ChainObservation) -> None:
+    def observe_relay(self, node: str, observation: ChainObservation) -> None:
         """Handle a relay's report about its node, which it sends as soon as it has it."""
         verifier = self.guard.verifier
         verifier.apply(NodeFound())  # A relay talks to the replicas only while it has a node.
-        verifier.observe(node, shown, self._context.ports.environment.clock())
-        self._note_tip(node, shown)
+        verifier.observe(node, observation, self._context.ports.environment.clock())
+        self._note_tip(node, observation)
 
-    def _note_tip(self, node: str, shown: ChainObservation) -> None:
-        if signs_for(self.key_id, shown.chain_id):
-            self.proof_forecast.saw_tip(node, shown.newest, None if shown.is_lagging else shown.newest_at)
+    def _note_tip(self, node: str, observation: ChainObservation) -> None:
+        if signs_for(self.key_id, observation.chain_id):
+            block_time = None if observation.is_lagging else observation.newest_at
+            self.proof_forecast.saw_tip(node, observation.newest, block_time)
 
     def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
         self.on_chain.observe_node(node, reported, precommits)
-        if reported.is_behind or not reported.trouble:
-            self.proof_forecast.saw_tip(
-                node, reported.height, None if reported.is_behind else unix(reported.block_time)
-            )
+        has_height = reported.is_behind or not reported.trouble  # A failed query reports no height.
+        if has_height:
+            block_time = None if reported.is_behind else unix(reported.block_time)
+            self.proof_forecast.saw_tip(node, reported.height, block_time)
         if self.on_chain.is_confirming:
             self._is_step_due = True
 
@@ -719,7 +749,10 @@ class OpenKey:
             self._is_step_due = True
 
     def observe_included(self, height: int, sign_bytes: bytes) -> None:
-        """Handle a peer's report of a final commit, which counts only if it has a precommit that the cluster issued."""
+        """Handle a peer's report that the commit at `height` includes our precommit, which saves us from reading it.
+
+        The report counts only if the cluster did issue that precommit.
+        """
         if self.signatures.has_first_round_precommit(height, sign_bytes):
             self.rpc.skip(height)
             self.on_chain.read_by_peer = height
@@ -753,12 +786,12 @@ class OpenKey:
             return True
         if self._local_guard_would_reject(hrs, sign_bytes):
             return True
-        peers = {member: guard.claim for member, guard in self.guards.peers.items()}
-        rejecting = {member: claim for member, claim in peers.items() if claim.would_reject(hrs, sign_bytes)}
+        peer_reports = {member: guard.claim for member, guard in self.guards.peers.items()}
+        rejecting = {member: report for member, report in peer_reports.items() if report.would_reject(hrs, sign_bytes)}
         if len({*rejecting, leader}) >= majority(len(self.roster.members)):
             return True
-        accepting_count = 1 + len(peers) - len(rejecting)  # This includes the local guard.
-        is_skipped = any(hrs.height <= claim.skipped for claim in rejecting.values())
+        accepting_count = 1 + len(peer_reports) - len(rejecting)  # The 1 is the local guard.
+        is_skipped = any(hrs.height <= report.skipped for report in rejecting.values())
         return is_skipped and accepting_count < self.roster.needed
 
     def _local_guard_would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
@@ -767,8 +800,9 @@ class OpenKey:
         return hrs.height == self.filters.height_of(Action.SKIP) or self.guards.claim.would_reject(hrs, sign_bytes)
 
     def _with_threshold(self, roster: Roster) -> Roster:
-        """Fill in the key share threshold, which the hash of a first roster does not cover."""
-        # Only a first roster has no starting watermark (`begins`).
+        """Return the roster with its quorum size set to the key share threshold, if it does not record one yet."""
+        # A first roster, which is recognizable by having no starting watermark (`begins`), is rebuilt from its members
+        # alone, and its hash does not cover the threshold.
         lacks_threshold = roster.begins is None and not roster.epoch
         if self.sharing is None or not lacks_threshold:
             return roster
@@ -786,6 +820,7 @@ class OpenKey:
             self.sharing.serve(roster)
         if transport.quorum is not None:
             transport.quorum.step_down()
+
         self._rosters_applied += 1
         quorum = MajorityQuorum(
             context.info.me,
@@ -799,6 +834,8 @@ class OpenKey:
         )
         transport.quorum = quorum
         self.signer.majority = quorum
+
+        # Bring the new quorum up to date with the connections and the leadership.
         self.signatures.follow(roster.number)
         for other in context.others:
             quorum.peer_up(other.member)
@@ -810,13 +847,14 @@ class OpenKey:
     def lead(self, term: int | None) -> None:
         """Query the guards as the leader of `term`, or step down if `term` is None."""
         quorum = self.transport.quorum
-        if quorum is None:
+        if quorum is None:  # The key is not active yet.
             self.signer.route_changed()
         elif term is None:
             self.signer.route_changed()
             quorum.step_down()
         else:
-            if quorum.term != term:
+            is_new_term = quorum.term != term
+            if is_new_term:
                 self._arbiter.lead(term)
                 quorum.lead(term)
             self.signer.route_changed()

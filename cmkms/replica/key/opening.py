@@ -145,7 +145,7 @@ def open_for_replica(
         )
         return OpenedGuard(refused_guard(files, disk, host, error), marker, last_issued)
     try:
-        mark = guard.load_liveness(ports.liveness)
+        liveness_mark = guard.load_liveness(ports.liveness)
         if guard.phase in {GuardPhase.ARMED, GuardPhase.DISABLED}:
             if never_signed:
                 log.warning(
@@ -156,16 +156,19 @@ def open_for_replica(
             _log_guard(guard, host.filters, files, log)
             _log_members(guard, files, log)
             if last_issued is not None and guard.record is not None and last_issued.hrs < guard.record.hrs:
-                # The process was killed before it saved its last signature, and older requests are no longer served.
+                # The guard has accepted a later vote, so the process was killed before it saved its last signature.
+                # The saved one is useless, because requests below the watermark are no longer served.
                 last_issued = None
         # A guard that was stopped during a membership change also needs its marker to finish the change.
-        return OpenedGuard(guard, readable_expected_guard(files.marker_file), last_issued, _reason(guard, mark))
+        return OpenedGuard(
+            guard, readable_expected_guard(files.marker_file), last_issued, _proof_reason(guard, liveness_mark)
+        )
     except BaseException:
         guard.close()
         raise
 
 
-def _reason(guard: Guard, mark: Mark | None) -> ProofReason:
+def _proof_reason(guard: Guard, mark: Mark | None) -> ProofReason:
     """Return why the guard would need proof, judging by the liveness `mark` that the last process left."""
     if guard.phase is GuardPhase.UNBOUND:
         return ProofReason.MEMBERSHIP
@@ -175,7 +178,7 @@ def _reason(guard: Guard, mark: Mark | None) -> ProofReason:
 
 
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:
-    watermark = _position(guard)
+    watermark = _describe_watermark(guard)
     hint = str(recovery_hint(files))
     fields = {"chain": files.key_id, "reason": reason, "last_readable": watermark, "what_to_do": hint}
     standalone = "GUARD DISABLED: this standalone replica cannot sign"
@@ -183,13 +186,13 @@ def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -
     log.critical(standalone if files.alone else clustered, **fields)
 
 
-def _position(guard: Guard) -> str:
+def _describe_watermark(guard: Guard) -> str:
     return str(NEVER if guard.record is None else guard.record.hrs)
 
 
 def _log_guard(guard: Guard, filters: VoteFilters, files: GuardFiles, log: Log) -> None:
     status = guard_status(guard, filters)
-    watermark = _position(guard)
+    watermark = _describe_watermark(guard)
     if status.fuse is not None:
         log_disabled_guard(guard, files, status.fuse.reason, log)
         return

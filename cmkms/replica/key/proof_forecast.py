@@ -74,21 +74,24 @@ class ProofForecast:
         self._reason = reason
         self._tips: dict[str, _Tip] = {}
         self._probed_at = -math.inf
-        self._withheld_since = math.inf
+        self._awaiting_proof_since = math.inf
         self.reported: UnverifiedGuard | None = None
         """The local guard as of the last `update`, or None if it has lost no votes."""
 
     # ----------------------------------------------------------------------------------------------------------- events
 
     def saw_tip(self, node: str, height: int, block_time: float | None) -> None:
-        """Note an endpoint's latest block. `block_time` is None if it is unknown, or if the endpoint is behind."""
-        before = self._tips.get(node)
+        """Note an endpoint's latest block, and estimate since when it has been the latest.
+
+        `block_time` is None if it is unknown, or if the endpoint is behind.
+        """
+        previous_tip = self._tips.get(node)
         now = self._clock()
-        if before is not None and height == before.height:
+        if previous_tip is not None and height == previous_tip.height:
             return
         if block_time is None:
-            since = -math.inf
-        elif before is not None and height > before.height:
+            since = -math.inf  # Such a block never counts as recent.
+        elif previous_tip is not None and height > previous_tip.height:
             since = now  # We have seen the chain advance, so the block's timestamp is not needed.
         else:
             block_age = max(0.0, self._wall() - block_time)
@@ -102,7 +105,7 @@ class ProofForecast:
         self._reason = ProofReason.UNKNOWN_VOTE
 
     def update(self) -> None:
-        """Bring `reported` up to date."""
+        """Update `reported`, which tells the peers why the local guard needs proof and at which height."""
         trust = self._verifier.trust
         record = self._guards.local.record
         if not trust.has_doubt:
@@ -110,7 +113,7 @@ class ProofForecast:
             self._reason = ProofReason.MEMBERSHIP  # Only a membership change can make it lose votes from now on.
             return
         if record is None or self._guards.local.phase is not GuardPhase.ARMED or not record.custody.is_ours:
-            self.reported = None
+            self.reported = None  # The guard would accept no vote even with proof.
             return
         is_handed_over = trust.had_other_signer and self._reason is not ProofReason.UNKNOWN_VOTE
         case = self._next_case(record)
@@ -128,19 +131,27 @@ class ProofForecast:
         Without that query, an operator could be invited to confirm a height at which a sentry shows a lost vote.
         """
         now = self._clock()
-        is_withheld = any(guard.claim.awaits_proof for guard in self._guards.all.values())
-        self._withheld_since = min(self._withheld_since, now) if is_withheld else math.inf
+        awaits_proof = any(guard.claim.awaits_proof for guard in self._guards.all.values())
+        if awaits_proof:
+            self._awaiting_proof_since = min(self._awaiting_proof_since, now)
+        else:
+            self._awaiting_proof_since = math.inf  # No guard is waiting.
         record = self._guards.local.record
-        if record is None or not self._is_probe_due(now):
-            return
+        if record is not None and self._is_probe_due(now):
+            self._probe(record, now)
+
+    def _probe(self, record: GuardRecord, now: float) -> None:
+        """Ask the endpoints for the key's votes at the height in progress, unless all of them are too far ahead."""
+        guard_height = record.hrs.height
         tips = [tip.height for tip in self._tips.values()]
         # After a reset, an endpoint that is ahead may be on the old chain, whose votes would block the new one.
-        latest = record.hrs.height if self._guards.membership.reset else max([record.hrs.height, *tips])
-        # An endpoint shows the votes at a height only until it has committed that height.
-        highest_useful_tip = latest if self.needs_operator else record.hrs.height
+        last_height = guard_height if self._guards.membership.reset else max([guard_height, *tips])
+        # An endpoint shows the votes at a height only until it has committed that height. Once all are past the guard's
+        # height, the query matters only if an operator may have to confirm the next one.
+        highest_useful_tip = last_height if self.needs_operator else guard_height
         if min(tips, default=0) <= highest_useful_tip:
             self._probed_at = now
-            self._rpc.ask(min(latest + 1, MAX_HEIGHT))
+            self._rpc.ask(min(last_height + 1, MAX_HEIGHT))
 
     def _is_probe_due(self, now: float) -> bool:
         trust = self._verifier.trust
@@ -150,8 +161,9 @@ class ProofForecast:
             return False
         if self._filters.height_of(Action.WAIT) is not None:
             return False  # A held vote makes its own queries.
-        waited = self._probed_at - trust.interrupted_at  # Waiting as long again doubles the interval.
-        interval = min(max(waited, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
+        # Back off exponentially: after each probe, wait as long again as the guard had waited for proof until then.
+        waited_seconds = self._probed_at - trust.interrupted_at
+        interval = min(max(waited_seconds, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
         return now >= self._probed_at + interval
 
     # ---------------------------------------------------------------------------------------------------------- queries
@@ -164,38 +176,47 @@ class ProofForecast:
 
     @property
     def needs_operator(self) -> bool:
-        """Whether guards that need proof cannot expect it from the chain."""
-        overdue_at = self._withheld_since + max(_OVERDUE_BLOCKS * self._block_seconds(), _OVERDUE_SECONDS)
+        """Whether an operator must supply the proof, because the chain is halted or has not supplied it in time."""
+        overdue_at = self._awaiting_proof_since + max(_OVERDUE_BLOCKS * self._block_seconds(), _OVERDUE_SECONDS)
         return not self.is_advancing or self._clock() >= overdue_at
 
     @property
     def unverified(self) -> dict[str, UnverifiedGuard]:
         """The guards that may have lost votes, by replica."""
-        guards = {member: self._of_peer(member, guard.claim) for member, guard in self._guards.peers.items()}
+        guards = {
+            member: self._unverified_guard_of(member, guard.claim) for member, guard in self._guards.peers.items()
+        }
         guards[self._guards.others.me] = self.reported
         return {member: guard for member, guard in guards.items() if guard is not None}
 
-    def _of_peer(self, member: str, claim: GuardStatus) -> UnverifiedGuard | None:
+    def _unverified_guard_of(self, member: str, report: GuardStatus) -> UnverifiedGuard | None:
+        """Return why a peer's guard needs proof, or None if it needs none."""
         other = self._guards.others.get(member)
-        if other is None or claim.phase is not GuardPhase.ARMED or claim.is_sure:
+        if other is None or report.phase is not GuardPhase.ARMED or report.is_sure:
             return None
         if other.proof_report is None:
-            return self.reported  # An earlier release does not tell, but has usually seen what this replica has.
-        return next((guard for guard in other.proof_report.guards if guard.key_id == claim.chain_id), None)
+            # An earlier release sends no such report, so assume that its guard is in the same state as ours.
+            return self.reported
+        return next((guard for guard in other.proof_report.guards if guard.key_id == report.chain_id), None)
 
     def _next_case(self, record: GuardRecord) -> Case:
-        """Return the facts about the vote that a node would request next, above any lost vote that a sentry shows."""
-        last = record.hrs
-        tip = max((tip.height for tip in self._tips.values()), default=None)
-        # A height that the chain has not committed may need another round, even after our precommit.
-        is_finished = last.step is Step.PRECOMMIT and tip != last.height - 1
-        next_for_guard = last.height + 1 if is_finished else last.height
-        next_for_chain = 1 if tip is None else tip + 1
-        height = min(max(next_for_guard, next_for_chain), MAX_HEIGHT)
-        case = self._filters.case(record, HRS(height, 0, Step.PREVOTE))
-        if case.inquiry.shown_vote is None or not case.has_unknown_vote:
+        """Predict which vote a node will request next, and return the facts on which the filters would decide it."""
+        watermark = record.hrs
+        chain_height = max((tip.height for tip in self._tips.values()), default=None)
+        # Our precommit ends a height, unless the chain has yet to commit that height and may need another round.
+        is_height_finished = watermark.step is Step.PRECOMMIT and chain_height != watermark.height - 1
+        next_for_guard = watermark.height + 1 if is_height_finished else watermark.height
+        next_for_chain = 1 if chain_height is None else chain_height + 1
+        case = self._filters.case(record, _first_prevote(max(next_for_guard, next_for_chain)))
+        shown_vote = case.inquiry.shown_vote
+        if shown_vote is None or not case.has_unknown_vote:
             return case
-        return self._filters.case(record, HRS(min(case.inquiry.shown_vote.height + 1, MAX_HEIGHT), 0, Step.PREVOTE))
+        # A sentry shows a vote that the guard does not have, so only the following height could be signed.
+        return self._filters.case(record, _first_prevote(shown_vote.height + 1))
+
+
+def _first_prevote(height: int) -> HRS:
+    return HRS(min(height, MAX_HEIGHT), 0, Step.PREVOTE)
 
 
 def last_vote_time(record: GuardRecord) -> int:
@@ -213,9 +234,10 @@ def last_vote_time(record: GuardRecord) -> int:
 
 
 def _would_need_proof(case: Case) -> bool:
-    """Return True unless the guard has proof, or the chain needs its key and every sentry is showing the votes."""
+    """Return True if the guard would hold this vote for lack of proof."""
     if not case.needs_proof or case.is_confirmed:
         return False
-    showing = {name for name, position in case.inquiry.positions if position is not None}
-    is_exempt = case.chain_needs_key and case.sentries <= showing
+    # No proof is needed if the chain cannot advance without the key, provided that every sentry shows its votes.
+    responding_sentries = {name for name, position in case.inquiry.positions if position is not None}
+    is_exempt = case.chain_needs_key and case.sentries <= responding_sentries
     return not is_exempt

@@ -48,9 +48,9 @@ class SkippedHeights:
         self._others = guards.others
         self._send_to = send
         self._verifier = guards.local.verifier
-        self._given_up_height = 0
-        """The height that the guards have been skipping since `_given_up_at`, or 0 if there is none."""
-        self._given_up_at = 0.0
+        self._skipped_height = 0
+        """The height that the guards have been skipping since `_skipping_since`, or 0 if there is none."""
+        self._skipping_since = 0.0
         self._repeated_heights: dict[str, int] = {}
         self._confirmations: dict[str, _Confirmation] = {}
         """The confirmations that are waiting for a second one, by replica."""
@@ -61,19 +61,21 @@ class SkippedHeights:
 
     @property
     def is_confirmable(self) -> bool:
-        """Whether any guard has a use for an operator's confirmation."""
-        return bool(self.highest) or any(claim.is_ours and not claim.is_sure for claim in self._active_claims)
+        """Whether an operator's confirmation would help, because a guard is skipping a height or has a doubt."""
+        if self.highest:
+            return True
+        return any(report.is_ours and not report.is_sure for report in self._active_reports)
 
     def is_plausible(self, height: int) -> bool:
         """Return False if every guard has voted above `height`, or if it is too far ahead to be signed."""
-        lowest = min((claim.hrs.height for claim in self._active_claims), default=0)
-        if not lowest:
+        lowest_watermark = min((claim.hrs.height for claim in self._active_reports), default=0)
+        if not lowest_watermark:
             return height >= 1  # A key that has never signed can start anywhere.
-        highest = max(lowest, self.highest) + MAX_HEIGHT_JUMP
-        return lowest <= height <= highest
+        max_plausible = max(lowest_watermark, self.highest) + MAX_HEIGHT_JUMP
+        return lowest_watermark <= height <= max_plausible
 
     @property
-    def _active_claims(self) -> list[GuardStatus]:
+    def _active_reports(self) -> list[GuardStatus]:
         return [guard.claim for guard in self._guards.all.values() if guard.claim.phase is GuardPhase.ARMED]
 
     def confirm_unsigned(self, height: int) -> None:
@@ -88,7 +90,7 @@ class SkippedHeights:
         return self._others.me in self._confirmations
 
     def note_repeated_request(self, height: int) -> None:
-        """Handle a node that repeats its last request, which was already signed at `height`."""
+        """Handle a node's repeated request for its vote at `height`, which suggests that no later height is signed."""
         if not all(guard.claim.is_sure for guard in self._guards.all.values()):
             self._filters.note_repeat(height)
             self._broadcast(UnsignedHeight(self._guards.key_id, height + 1))
@@ -98,17 +100,18 @@ class SkippedHeights:
             self._send_to(other.member, unsigned)
 
     def observe_remote(self, member: str, unsigned: UnsignedHeight) -> None:
-        """Record a peer's report. It takes effect once the reporting replicas must include an honest one."""
+        """Handle a peer's report that a height is unsigned. It takes effect once enough replicas have reported it."""
         if unsigned.by_operator:
             self._count_confirmation(member, unsigned.height)
-        elif unsigned.round == MAX_ROUND:  # The peer's node has repeated its last request; see `note_repeated_request`.
+        elif unsigned.round == MAX_ROUND:
+            # The peer's node has repeated its last request, and the peer reports the height after that one.
             self._repeated_heights[member] = unsigned.height
             matching_reports = list(self._repeated_heights.values()).count(unsigned.height)
             if self._are_enough_reports(matching_reports):
                 self._filters.note_repeat(unsigned.height - 1)
 
     def _count_confirmation(self, member: str, height: int) -> None:
-        """Apply the confirmations once there are enough. Each is used only once, so that a voided one stays void."""
+        """Record an operator's confirmation on `member`, and apply it once enough replicas have a valid one."""
         now = self._others.clock()
         claim = self._guards.claim
         scope = claim.roster_id, claim.custody
@@ -119,6 +122,7 @@ class SkippedHeights:
             if now < confirmation.expires and confirmation.scope == scope
         ]
         if self._are_enough_reports(len(valid_heights)):
+            # Use each confirmation only once, so that one that an interruption has voided cannot take effect again.
             self._confirmations.clear()
             self._confirm(max(valid_heights))
 
@@ -134,27 +138,28 @@ class SkippedHeights:
     # ----------------------------------------------------------------------------------------------------------- status
 
     def quorum_problem(self, participants: Sequence[Participant], needed: int) -> QuorumAwaitsBlock | None:
-        """Return a problem if there would be a quorum but for the guards that are waiting for proof."""
-        heights = [member.guard.height for member in participants if isinstance(member.guard, GuardAwaitsProof)]
-        usable = [member for member in participants if not member.guard]  # `guard` is the guard's problem.
+        """Return a problem if the quorum is incomplete only because some guards are waiting for proof."""
+        # A participant's `guard` field holds the problem with its guard, if there is one.
+        held_heights = [member.guard.height for member in participants if isinstance(member.guard, GuardAwaitsProof)]
+        usable = [member for member in participants if not member.guard]
         shortfall = needed - len(usable)
-        if shortfall <= 0 or shortfall > len(heights):
+        if shortfall <= 0 or shortfall > len(held_heights):
             return None
         if not self._proof.needs_operator:
             return QuorumAwaitsBlock()
-        return QuorumAwaitsProof(self._guards.chain_id, max(heights))
+        return QuorumAwaitsProof(self._guards.chain_id, max(held_heights))
 
     def forecast(self, available: Collection[str], needed: int) -> ConfirmationNeeded | None:
         """Return a problem if the `available` members would hold the next vote until an operator confirms it."""
         unverified = self._proof.unverified
-        guards = [unverified[member] for member in available if member in unverified]
-        heights = [guard.needs_proof_at for guard in guards if guard.needs_proof_at]
-        if not heights:
+        unverified_guards = [unverified[member] for member in available if member in unverified]
+        held_heights = [guard.needs_proof_at for guard in unverified_guards if guard.needs_proof_at]
+        if not held_heights:
             return None
-        has_quorum_without_them = len(available) - len(heights) >= needed
+        has_quorum_without_them = len(available) - len(held_heights) >= needed
         if has_quorum_without_them or not self._proof.needs_operator:
             return None
-        return ConfirmationNeeded(self._guards.chain_id, max(heights))
+        return ConfirmationNeeded(self._guards.chain_id, max(held_heights))
 
     @property
     def silent_sentries_problem(self) -> SentriesSilent | None:
@@ -170,28 +175,29 @@ class SkippedHeights:
     def highest(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
         held = self._filters.height_of(Action.WAIT) or 0
-        skipped = [claim.skipped for claim in self._active_claims if claim.is_ours]
+        skipped = [claim.skipped for claim in self._active_reports if claim.is_ours]
         return max([held, *skipped])
 
     def recheck(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> None:
         """Record when the guards started to skip their current height."""
-        height = _given_up(own, peers)
-        if height != self._given_up_height:
-            self._given_up_height = height
-            self._given_up_at = self._others.clock()
+        height = _highest_skipped_height(own, peers)
+        if height != self._skipped_height:
+            self._skipped_height = height
+            self._skipping_since = self._others.clock()
 
     @property
     def blocking_height(self) -> int:
         """The skipped height if the chain appears to be halted there, otherwise 0."""
-        height = self._given_up_height
-        if not height or self._others.clock() < self._given_up_at + STANDING_SECONDS:
+        height = self._skipped_height
+        if not height or self._others.clock() < self._skipping_since + STANDING_SECONDS:
             return 0
-        is_still_skipped = height == _given_up(self._guards.claim, self._guards.peers)
+        is_still_skipped = height == _highest_skipped_height(self._guards.claim, self._guards.peers)
         return height if is_still_skipped else 0
 
 
-def _given_up(own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:
-    """Return the highest height that a guard has given up in order to sign the next one, or 0."""
-    claims = [own, *[guard.claim for guard in peers.values()]]
-    heights = [claim.skipped for claim in claims if claim.is_ours and not claim.awaits_proof]
+def _highest_skipped_height(own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:
+    """Return the highest height that a guard is skipping in order to sign the next one, or 0 if there is none."""
+    reports = [own, *(guard.claim for guard in peers.values())]
+    # A guard that awaits proof reports a skipped height too, but would not sign the next one either.
+    heights = [report.skipped for report in reports if report.is_ours and not report.awaits_proof]
     return max(heights, default=0)

@@ -56,7 +56,7 @@ class HighestRequest:
 
     @property
     def seconds(self) -> float:
-        """Seconds since the height was first requested. An old signer may since have served another node."""
+        """Seconds since the height was first requested. The older the request, the further the chain may have moved."""
         return self._clock() - self._since
 
 
@@ -137,7 +137,10 @@ class Activation:
             self.members = remaining
 
     def follow_peer_list(self) -> None:
-        """Adopt a new peer list, so that the peers do not mistake the old one for an operator's choice of members."""
+        """Adopt a new peer list as the members to activate, unless the members have already been determined.
+
+        We announce these members to the peers, which would otherwise mistake the old list for an operator's choice.
+        """
         if not self._is_rotated and not self._guards.local.members:
             self.members = self._others.members
 
@@ -161,14 +164,16 @@ class Activation:
             self.members = tuple(sorted(member for member, _ in predecessor.founders))
             if not self.members:
                 return self._wait_and_announce(PredecessorInactive())
-        changed = self.read_home(guard)
+        has_changed = self.read_home(guard)
         for _ in range(_MAX_STEPS):
             if self._announcement.refused or self._guards.is_active:
                 break
-            if not self._execute(guard, self._next_step(guard)):
+            step = self._next_step(guard)
+            has_advanced = self._execute(guard, step)
+            if not has_advanced:
                 break
-            changed = True
-        return changed
+            has_changed = True
+        return has_changed
 
     def cancel(self) -> None:
         """Abandon the activation because the peers are already active. The local guard will join them later."""
@@ -177,7 +182,8 @@ class Activation:
         announcement.later_signature = UNKNOWN
         announcement.refused = None
         announcement.proposed_digest = b""
-        self._takes_part = self.is_blocked = False
+        self._takes_part = False
+        self.is_blocked = False
 
     def report_waiting(self, reason: Problem, *, is_routine: bool) -> None:
         """Log a new reason for waiting, at debug level if it will resolve without an operator."""
@@ -190,9 +196,9 @@ class Activation:
             log("waiting for activation", chain=self._guards.key_id, waiting_for=str(reason))
 
     def read_home(self, guard: Guard) -> bool:
-        """Reread the sign state from the home directory. Return True if the local status changed.
+        """Reread the previous signer's state file, and update what we announce. Return True if that has changed.
 
-        The height never decreases, because a file may be missing briefly while it is being replaced.
+        The announced signature never moves backward, because a file may be missing briefly while it is being replaced.
         """
         record = guard.record
         if record is None or not self._takes_part:
@@ -201,11 +207,11 @@ class Activation:
         announcement = self._announcement
         before = copy(announcement)
         try:
-            announcement.later_signature = merge_watermarks(
-                (announcement.later_signature, last_known_signature(files, record))
-            )
+            found_signature = last_known_signature(files, record)
+            announcement.later_signature = merge_watermarks((announcement.later_signature, found_signature))
             announcement.refused = None
             if guard.phase is GuardPhase.UNBOUND and announcement.later_signature == UNKNOWN:
+                # The home shows no signature, so its state file is either missing or unused.
                 announcement.refused = missing_state(files)
                 state = home_state(files)
                 announcement.has_unused_state = state is not None and state.hrs.height == 0
@@ -221,19 +227,21 @@ class Activation:
         return has_changed
 
     def _next_step(self, guard: Guard) -> NextStep:
+        """Ask the activation rules for the next step. This also updates `members` and `_has_heard_operator`."""
         key_id = self._guards.key_id
-        others = self._guards.peers
-        missing = absent(self._others, key_id)
+        peers = self._guards.peers
+        absence_reasons = absent(self._others, key_id)
         if self._predecessor is not None and not guard.members:
             # A rotated key admits only the hosts that are members for the current key.
             founders = self._predecessor.founders
-            others = {member: other for member, other in others.items() if (member, other.identity) in founders}
-        if guard.members:
+            peers = {member: peer for member, peer in peers.items() if (member, peer.identity) in founders}
+        if guard.members:  # The guard is bound, so its members can no longer change.
             self.members = tuple(member.id for member in guard.members)
-        claims = [observed.claim for observed in (self._guards.own, *others.values())]
-        if any(claim.phase is GuardPhase.UNBOUND and claim.initial != UNKNOWN for claim in claims):
+        # A guard that is not bound yet can have an initial watermark only because its operator has supplied one.
+        reports = [observed.claim for observed in (self._guards.own, *peers.values())]
+        if any(report.phase is GuardPhase.UNBOUND and report.initial != UNKNOWN for report in reports):
             self._has_heard_operator = True
-        return next_step(key_id, self.members, self._guards.own, others, known=guard.members, absent=missing)
+        return next_step(key_id, self.members, self._guards.own, peers, known=guard.members, absent=absence_reasons)
 
     def _execute(self, guard: Guard, step: NextStep) -> bool:
         """Execute one step. Return True if the local status changed, in which case another step may follow."""
@@ -254,8 +262,8 @@ class Activation:
                     return True
                 case Arm(members=members, above=above):
                     guard.activate(members, [other.claim for other in self._guards.all.values()])
-                    # Keep announcing this, since a guard that activates later may not hear it from the replica that
-                    # found it.
+                    # Keep announcing the signature above which we activated. A guard that activates later may not be
+                    # connected to the replica that found it.
                     self._announcement.later_signature = merge_watermarks((self._announcement.later_signature, above))
                     hrs = self._guards.own.claim.hrs
                     replicas = ", ".join(self.members)
@@ -270,15 +278,23 @@ class Activation:
 
     @property
     def _may_repeat_activation(self) -> bool:
-        """Whether the hosts may have been restored to the middle of an activation, and have signed since."""
-        is_predecessor_sure = self._predecessor is None or not self._predecessor.verifier.trust.has_doubt
-        return not (self._has_heard_operator and is_predecessor_sure)
+        """Whether the hosts may have been restored to the middle of an activation, and have signed since.
+
+        We can rule that out only if this process has seen an operator supply the starting point and, for a rotated key,
+        the current key's guard has no doubt about its own record.
+        """
+        is_predecessor_intact = self._predecessor is None or not self._predecessor.verifier.trust.has_doubt
+        return not (self._has_heard_operator and is_predecessor_intact)
 
     def _wait_and_announce(self, reason: Problem, digest: bytes = b"", *, is_routine: bool = True) -> bool:
-        """Report `reason` and announce `digest`, or no digest if it is empty. Return True if that digest is new."""
+        """Report `reason` for waiting, and announce `digest` to the peers. Return True if the announcement changed.
+
+        An empty digest means that this replica proposes no activation.
+        """
         is_bound = self._guards.own.claim.phase is GuardPhase.BOUND
-        has_begun = bool(digest) or is_bound
-        self.report_waiting(reason, is_routine=is_routine and has_begun)
+        # Waiting is routine only once an activation is under way. Until then, it is worth a warning.
+        is_under_way = bool(digest) or is_bound
+        self.report_waiting(reason, is_routine=is_routine and is_under_way)
         has_changed = digest != self._announcement.proposed_digest
         self._announcement.proposed_digest = digest
         return has_changed

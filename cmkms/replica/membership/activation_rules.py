@@ -126,25 +126,27 @@ def next_step(
         known: The members that the local guard is bound to, if known (`Guard.members`).
         absent: Why each missing member is not connected, for display.
     """
-    claim = mine.claim
-    claims = _Claims(key_id, members, mine, others, absent or {})
-    match claim.phase:
+    own_report = mine.claim
+    snapshot = _GuardSnapshot(key_id, members, mine, others, absent or {})
+    match own_report.phase:
         case GuardPhase.ARMED:
             return Activated()
         case GuardPhase.REFUSED | GuardPhase.DISABLED:
-            return Blocked(claims.explain_unusable(claim))
-        case GuardPhase.BOUND if claims.has_active_member(claim.roster_id):
-            return claims.activation_step(known)
-    if problem := claims.why_incompatible() or claims.why_left_out():
+            return Blocked(snapshot.explain_unusable(own_report))
+        case GuardPhase.BOUND if snapshot.has_active_member(own_report.roster_id):
+            return snapshot.activation_step(known)  # No member activates before all are bound.
+    if problem := snapshot.why_incompatible() or snapshot.why_left_out():
         return Blocked(problem)
-    if problem := claims.why_waiting():
-        # A missing member may already be active, which would let a bound guard activate too. Starting over would
-        # forfeit that.
+    if problem := snapshot.why_waiting():
+        # Wait rather than advise starting over. A missing member may already be active, in which case a bound guard can
+        # still activate once that member reconnects.
         return Wait(problem)
-    return claims.step_if_bound(known) if claim.phase is GuardPhase.BOUND else claims.step_if_unbound()
+    if own_report.phase is GuardPhase.BOUND:
+        return snapshot.step_if_bound(known)
+    return snapshot.step_if_unbound()
 
 
-class _Claims:
+class _GuardSnapshot:
     """A snapshot of all guard statuses. `_present` holds this replica and the connected members, in order."""
 
     def __init__(
@@ -175,19 +177,21 @@ class _Claims:
         """Return the next step for an unbound local guard, given that all members are connected and usable."""
         if problem := self._contradiction():
             return Blocked(problem)
-        bound = self.in_phase(GuardPhase.BOUND)
-        # Once any guard is bound, its watermark wins. Guards that have a later signature bind to that watermark too,
-        # and then all of them activate above the signature.
-        deciding = bound or self.in_phase(GuardPhase.UNBOUND)
-        initial = merge_watermarks(claim.initial for claim in deciding.values())
+        # Choose the initial watermark. Once any guard is bound, only the bound guards count. A guard that has found a
+        # later signature binds to their watermark too, and then all guards activate above that signature.
+        deciding_reports = self.in_phase(GuardPhase.BOUND) or self.in_phase(GuardPhase.UNBOUND)
+        initial = merge_watermarks(report.initial for report in deciding_reports.values())
         if initial == UNKNOWN:
             return Wait(NotActivated(self._key_id))
+
+        # Bind only once every peer announces the digest of the same activation.
         digest = activation_digest(self._roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
         if problem := self._conflicting_binding(self._roster_id, digest):
             return Blocked(problem)
-        others = {member: guard for member, guard in self._present.items() if guard is not self._local_guard}
-        if late := [member for member, guard in others.items() if guard.claim.agrees != digest]:
-            return Announce(digest, AwaitingAgreement(tuple(late), str(initial)))
+        peers = {member: guard for member, guard in self._present.items() if guard is not self._local_guard}
+        yet_to_agree = tuple(member for member, guard in peers.items() if guard.claim.agrees != digest)
+        if yet_to_agree:
+            return Announce(digest, AwaitingAgreement(yet_to_agree, str(initial)))
         return Bind(self._roster_id, self._members, initial, Agreed(tuple(self._present), str(initial)))
 
     def step_if_bound(self, bound_members: tuple[Member, ...]) -> NextStep:
@@ -195,13 +199,13 @@ class _Claims:
 
         The guard can only ever complete the activation that it is bound to.
         """
-        claim = self._local_guard.claim
-        if problem := self._conflicting_binding(claim.roster_id, claim.agrees):
+        own_report = self._local_guard.claim
+        if problem := self._conflicting_binding(own_report.roster_id, own_report.agrees):
             return Blocked(problem)
-        if self._roster_id != claim.roster_id:
+        if self._roster_id != own_report.roster_id:
             return Blocked(self._unfinishable(GuardFileChanged()))
-        if late := self.in_phase(GuardPhase.UNBOUND):
-            return Wait(AwaitingBinding(tuple(late)))
+        if unbound := self.in_phase(GuardPhase.UNBOUND):
+            return Wait(AwaitingBinding(tuple(unbound)))
         return self.activation_step(bound_members)
 
     def activation_step(self, bound_members: tuple[Member, ...]) -> NextStep:
@@ -210,16 +214,16 @@ class _Claims:
         # The guard's record has only the roster's hash, so look for the list of members that matches it.
         for members in (bound_members, self._members):
             if self._roster_of(members) == roster_id:
-                reported = (guard.claim.beyond for guard in self._present.values())
-                above = merge_watermarks(
-                    watermark for watermark in reported if not watermark_defect(watermark, self._key_id)
-                )
-                return Arm(roster_id, members, above)
-        return (
-            Wait(RosterForgotten(roster_id, self._describe_missing()))
-            if self._missing
-            else Blocked(RosterLost(roster_id))
-        )
+                return Arm(roster_id, members, above=self._latest_state_file_signature())
+        if self._missing:
+            # The list may yet match once the missing members have connected.
+            return Wait(RosterForgotten(roster_id, self._describe_missing()))
+        return Blocked(RosterLost(roster_id))
+
+    def _latest_state_file_signature(self) -> InitialWatermark:
+        """Return the latest valid signature that any member has found in a previous signer's state file."""
+        reported = (guard.claim.beyond for guard in self._present.values())
+        return merge_watermarks(watermark for watermark in reported if not watermark_defect(watermark, self._key_id))
 
     # ------------------------------------------------------------------------------------------ obstacles to activation
 
@@ -240,39 +244,47 @@ class _Claims:
 
     def why_left_out(self) -> Problem | None:
         """Check whether other guards were activated in a roster that excludes the local guard file."""
-        claims = {member: guard.claim for member, guard in self._others.items()}
-        armed = [member for member, claim in claims.items() if _phase_reached(claim) is GuardPhase.ARMED]
-        moved = [member for member, claim in claims.items() if claim.roster_id.number > FIRST_ROSTER]
-        active = armed or moved
-        if not active:
+        reports = {member: guard.claim for member, guard in self._others.items()}
+        activated = [member for member, report in reports.items() if _phase_reached(report) is GuardPhase.ARMED]
+        # A guard is inactive during a membership change, but its roster number shows that the key was activated.
+        in_later_roster = [member for member, report in reports.items() if report.roster_id.number > FIRST_ROSTER]
+        peers_ahead = activated or in_later_roster
+        if not peers_ahead:
             return None
-        roster_id = claims[active[0]].roster_id
-        return ActivatedWithoutGuard(tuple(active), roster_id, is_moving=not armed, local=self._local_guard.member_id)
+        roster_id = reports[peers_ahead[0]].roster_id
+        me = self._local_guard.member_id
+        return ActivatedWithoutGuard(tuple(peers_ahead), roster_id, is_moving=not activated, local=me)
 
     def _conflicting_binding(self, roster_id: RosterId, digest: bytes) -> Problem | None:
         """Check whether another guard is bound to a different activation."""
-        for member, claim in self.in_phase(GuardPhase.BOUND).items():
-            if claim.roster_id != roster_id:
-                return self._unfinishable(OtherActivation(member, claim.roster_id, roster_id))
-            if claim.agrees != digest:
-                return self._unfinishable(OtherStart(member, claim.hrs))
+        for member, report in self.in_phase(GuardPhase.BOUND).items():
+            if report.roster_id != roster_id:
+                return self._unfinishable(OtherActivation(member, report.roster_id, roster_id))
+            if report.agrees != digest:
+                return self._unfinishable(OtherStart(member, report.hrs))
         return None
 
     def _contradiction(self) -> Problem | None:
-        """Check for an impossible initial watermark, or a never-signed claim that a signature disproves."""
-        claims = {member: guard.claim for member, guard in self._present.items()}
-        for member, claim in claims.items():
-            if defect := watermark_defect(claim.initial, self._key_id):
+        """Check that the members' initial watermarks are valid, and do not contradict what any member knows."""
+        reports = {member: guard.claim for member, guard in self._present.items()}
+        for member, report in reports.items():
+            if defect := watermark_defect(report.initial, self._key_id):
                 return UnusableStart(member, self._key_id, str(defect))
-        never_signed = [member for member, claim in claims.items() if claim.initial.kind is WatermarkKind.NEVER_SIGNED]
-        # A later signature raises the guard on activation.
-        watermarks = {member: claim.beyond for member, claim in claims.items() if claim.phase is GuardPhase.UNBOUND}
-        watermarks |= {member: claim.initial for member, claim in claims.items() if claim.initial.hrs.height}
-        with_state = [member for member, watermark in watermarks.items() if watermark.kind is WatermarkKind.STATE]
-        if not with_state or not never_signed:
+        return self._never_signed_dispute(reports)
+
+    def _never_signed_dispute(self, reports: Mapping[str, GuardStatus]) -> Problem | None:
+        """Check whether an operator has declared that the key never signed, although a member knows of a signature."""
+        never_signed = [
+            member for member, report in reports.items() if report.initial.kind is WatermarkKind.NEVER_SIGNED
+        ]
+        # A bound guard's state file is no obstacle, because the guards will simply activate above its signature.
+        watermarks = {member: report.beyond for member, report in reports.items() if report.phase is GuardPhase.UNBOUND}
+        watermarks |= {member: report.initial for member, report in reports.items() if report.initial.hrs.height}
+        with_sign_state = [member for member, watermark in watermarks.items() if watermark.kind is WatermarkKind.STATE]
+        if not with_sign_state or not never_signed:
             return None
-        disputing = with_state[0]
-        dispute = NeverSignedDisputed(tuple(never_signed), disputing, watermarks[disputing].hrs)
+        disputing_member = with_sign_state[0]
+        dispute = NeverSignedDisputed(tuple(never_signed), disputing_member, watermarks[disputing_member].hrs)
         if self.in_phase(GuardPhase.BOUND):
             return self._unfinishable(dispute)
         return CorrectAndRestart(dispute)
@@ -280,12 +292,13 @@ class _Claims:
     def _unfinishable(self, cause: Problem) -> Problem:
         return ActivationFailed(cause, tuple(self.in_phase(GuardPhase.BOUND)), self._key_id)
 
-    def explain_unusable(self, claim: GuardStatus) -> Problem:
+    def explain_unusable(self, report: GuardStatus) -> Problem:
         """Return what is wrong with a refused or disabled guard."""
-        if claim.phase is not GuardPhase.DISABLED:
-            return Verbatim(claim.reason)
-        disabled = DisabledBeforeActivation(claim.reason, self._key_id)
-        return disabled if _phase_reached(claim) is GuardPhase.DISABLED else JoinsAfterwards(disabled)
+        if report.phase is not GuardPhase.DISABLED:
+            return Verbatim(report.reason)
+        problem = DisabledBeforeActivation(report.reason, self._key_id)
+        was_bound = _phase_reached(report) is not GuardPhase.DISABLED
+        return JoinsAfterwards(problem) if was_bound else problem
 
     # ----------------------------------------------------------------------------------------------------- availability
 
@@ -311,12 +324,14 @@ class _Claims:
         return first_roster(self._key_id, self._local_guard.claim.key_hash, *members)
 
 
-def _phase_reached(claim: GuardStatus) -> GuardPhase:
+def _phase_reached(report: GuardStatus) -> GuardPhase:
     """Return the phase that a guard reached, even if it has since been disabled.
 
-    Binding and activation are permanent. A disabled guard that was only bound still announces its activation digest,
-    whereas a guard that was active does not.
+    Binding and activation are permanent, so they still count. A guard that was disabled before it bound remains
+    `DISABLED`.
     """
-    if claim.phase is not GuardPhase.DISABLED or claim.roster_id == NO_ROSTER:
-        return claim.phase
-    return GuardPhase.BOUND if claim.agrees else GuardPhase.ARMED
+    if report.phase is not GuardPhase.DISABLED or report.roster_id == NO_ROSTER:
+        return report.phase
+    # A guard announces the digest of its activation only until it is active.
+    announces_digest = bool(report.agrees)
+    return GuardPhase.BOUND if announces_digest else GuardPhase.ARMED

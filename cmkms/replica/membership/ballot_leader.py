@@ -91,7 +91,7 @@ class _Agreeing:
     """Phase 3: the closed members agree to the roster that their statements imply. `_Voting` follows on a quorum."""
 
     choice: Choice
-    asked: Collection[str]
+    closed_members: Collection[str]
     agreements: dict[str, SignedStatement] = field(default_factory=dict)
 
 
@@ -150,28 +150,36 @@ class BallotLeader:
     @property
     def _own_promise(self) -> int:
         """The ballot that the local guard has promised, or `LEGACY_BALLOT` if the guard is not closed."""
-        return LEGACY_BALLOT if (closed := self._guards.local.closed) is None else closed.promised
+        closed = self._guards.local.closed
+        return LEGACY_BALLOT if closed is None else closed.promised
 
     def _restart_timer(self) -> None:
-        """Allow time for one ballot, and more as the election ages. The median ignores an outlying `default_ttl`."""
+        """Give the current ballot a new deadline. Each ballot gets more time the longer the election has lasted."""
         now = self._environment.clock()
+        # The election stretches its lease to fit slow links and disks, and a ballot has to allow for those too.
         stretch = self._guards.others.leadership.election.timing.stretch
-        ttl = median_low([self._info.ttl_seconds, *(other.ttl for other in self._guards.others.voters)])
-        growth = min(now - self._started_at, _GROWTH_SECONDS) / len(self._roster.members) / 2
-        one_ballot = max(ttl, float(MIN_TTL_SECONDS), stretch)
-        self._times_out_at = now + one_ballot + stretch + growth
+        # Take the median lease, so that one replica with an unusual `default_ttl` does not set the pace.
+        ttls = [self._info.ttl_seconds, *(other.ttl for other in self._guards.others.voters)]
+        ballot_seconds = max(median_low(ttls), float(MIN_TTL_SECONDS), stretch)
+        election_age = min(now - self._started_at, _GROWTH_SECONDS)
+        backoff_seconds = election_age / len(self._roster.members) / 2
+        self._times_out_at = now + ballot_seconds + stretch + backoff_seconds
 
     def _eligible_leaders(self, approved: ApprovedPlan | None) -> list[str]:
-        """Return the members that may lead. Those that are leaving do so only if the others are not a quorum."""
+        """Return the members that may lead a ballot. Each must be responsive and have a usable guard.
+
+        Normally only the members that stay may lead. If those are not a quorum, the members that are leaving may too.
+        """
         roster = self._roster
         guards = self._guards.all
         others = self._guards.others
         silent = {other.member for other in others if others.is_silent(other)}
-        heard = [member for member in self._connected_members if member in guards and member not in silent]
-        usable = [member for member in heard if guards[member].claim.phase not in UNUSABLE]
+        responsive = [member for member in self._connected_members if member in guards and member not in silent]
+        usable = [member for member in responsive if guards[member].claim.phase not in UNUSABLE]
         staying = [member for member in self._approvals.staying_members(roster, approved) if member in usable]
-        with_original_guard = [member for member in staying if roster.has(guards[member].member)]
-        return staying if len(with_original_guard) >= roster.needed else usable
+        # A guard file that replaces a lost one is not in the roster, and does not count toward the quorum.
+        staying_with_original_guard = [member for member in staying if roster.has(guards[member].member)]
+        return staying if len(staying_with_original_guard) >= roster.needed else usable
 
     def _next_ballot_of(self, member: str, lowest: int) -> int:
         return next_ballot([listed.id for listed in self._roster.members], member, lowest)
@@ -190,32 +198,42 @@ class BallotLeader:
         leader = self._current_leader(leaders)
         if leader is None:
             return
-        if leader == self._info.me or self._info.me not in leaders:
-            # Our own turn is over, or we get none, so each leader may claim the turn again.
+        me = self._info.me
+        if leader == me or me not in leaders:
+            # Each leader may claim the turn once between two of our own turns. Ours has just ended, or we get none, so
+            # all of them may claim it again.
             self._turn_claimed_at.clear()
-        self._current_number = self._next_ballot_of(leader, self._current_number) + 1
+        timed_out_ballot = self._next_ballot_of(leader, self._current_number)
+        self._current_number = timed_out_ballot + 1
         self._own_ballot = None
         self._restart_timer()
 
     def follow(self, member: str, ballot: int, approved: ApprovedPlan | None) -> None:
-        """Admit a leader's request, or raise `RosterError` if this replica may not advance to its ballot yet.
+        """Handle a request from `member`, the leader of `ballot`, by advancing to that ballot if the rules allow it.
 
-        Each leader may claim the turn once between two of our own. That brings together members whose timers are far
-        apart, yet lets none of them keep the turn. Earlier releases use any ballot number, so it is rounded up.
+        The members' timers can be far apart, so a leader may ask before we consider it that leader's turn. We let each
+        leader claim the turn in this way once between two of our own turns. That brings the members to the same ballot,
+        yet lets none of them keep the turn.
+
+        Raises:
+            RosterError: If `member` may not lead, or if we may not advance to its ballot yet.
         """
         leaders = self._eligible_leaders(approved)
         now = self._environment.clock()
         if member not in leaders:
             raise RosterError("it is another member's turn to lead")
         self._check_timer(leaders, now)
-        ballot = self._next_ballot_of(member, min(ballot, self._own_promise + MAX_BALLOT_INCREMENT))
-        if member not in self._turn_claimed_at or self.leads(member, approved):
-            self._current_number = self._next_ballot_of(member, max(ballot, self._current_number))
+        capped_ballot = min(ballot, self._own_promise + MAX_BALLOT_INCREMENT)
+        # Earlier releases use any ballot number, so round it up to one that belongs to this leader.
+        requested_ballot = self._next_ballot_of(member, capped_ballot)
+        may_claim_turn = member not in self._turn_claimed_at
+        if may_claim_turn or self.leads(member, approved):
+            self._current_number = self._next_ballot_of(member, max(requested_ballot, self._current_number))
             claimed_at = self._turn_claimed_at.setdefault(member, now)
             if now < claimed_at + _EXTENSION_SECONDS:
                 self._restart_timer()
-        elif ballot > self._current_number:
-            raise RosterError  # This is routine, so there is no reason for the leader's status to show.
+        elif requested_ballot > self._current_number:
+            raise RosterError  # This is routine, so the error has no message for the leader's status to show.
 
     def step(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Advance our ballot, or start a new ballot if it is our turn.
@@ -233,6 +251,7 @@ class BallotLeader:
         ballot = self._own_ballot
         try:
             if ballot is not None and not self._is_outbid(ballot, leaders):
+                # Our ballot is still running. Responses drive it, except when it waits for stragglers to close.
                 if isinstance(ballot.phase, _Closing) and now >= ballot.phase.wait_until:
                     self._propose_roster(ballot, ballot.phase.promises)
                 return
@@ -243,37 +262,48 @@ class BallotLeader:
             self.waiting_for = problem_of(error)
 
     def _is_outbid(self, ballot: _Ballot, leaders: list[str]) -> bool:
-        """Return True if every quorum includes a higher promise. Members that may not lead are not relied on."""
-        promised = sorted(self._promised_ballots.get(member, LEGACY_BALLOT) for member in leaders)
-        lowest_quorum = promised[: self._roster.needed]
-        return any(number > ballot.number for number in lowest_quorum)
+        """Return True if our ballot cannot succeed, because every quorum has a member that promised a higher one.
+
+        Only the eligible `leaders` are considered, since the other members cannot be relied on to take part.
+        """
+        promises = sorted(self._promised_ballots.get(member, LEGACY_BALLOT) for member in leaders)
+        # The members with the lowest promises are the quorum that is most likely to accept our ballot.
+        lowest_promises = promises[: self._roster.needed]
+        return any(promise > ballot.number for promise in lowest_promises)
 
     def _start_ballot(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Start a ballot by asking which members are ready. Raises `RosterError` if too few are available."""
         roster = self._roster
-        reachable = self._connected_members
-        asked = [member for member in reachable if member in available]
-        if len(asked) < roster.needed:
-            silent = ", ".join(member for member in reachable if member not in available)
+        connected = self._connected_members
+        participants = [member for member in connected if member in available]
+        if len(participants) < roster.needed:
+            silent = ", ".join(member for member in connected if member not in available)
             hint = f"; {silent} may be running an older release and need an upgrade first" if silent else ""
             raise RosterError(
-                f"only {len(asked)} of the {roster.needed} members needed for a membership change are available{hint}"
+                f"only {len(participants)} of the {roster.needed} members needed for a membership change are "
+                f"available{hint}"
             )
         self._approvals.check_start_height(roster, roster.renewed if approved is None else approved.plan)
-        if self._guards.local.closed is None and not self._limit.acquire(self._guards.key_id):
-            return  # A closed guard does not wait for its turn, because it cannot sign in the meantime.
+
+        # Only a few keys run ballots at once. A closed guard skips that queue, because it cannot sign while it waits.
+        is_guard_open = self._guards.local.closed is None
+        if is_guard_open and not self._limit.acquire(self._guards.key_id):
+            return
+
+        # Choose the first of our ballots that is above every promise that we know of.
         self._promised_ballots[self._info.me] = self._own_promise
         highest_promise = max(self._promised_ballots.values())
         self._current_number = self._next_ballot_of(self._info.me, max(self._current_number, highest_promise + 1))
         self._own_ballot = _Ballot(self._current_number, approved)
-        for member in asked:
+        for member in participants:
             self._send(member, Prepare(roster.id.hash, self._current_number, approved))
 
     @property
     def _connected_members(self) -> list[str]:
         """The connected members, matched by identity because a different host may be using the same ID."""
-        others = {other.member: other.identity for other in self._guards.others} | {self._info.me: self._info.identity}
-        return [member.id for member in self._roster.members if others.get(member.id) == member.identity]
+        identities = {other.member: other.identity for other in self._guards.others}
+        identities[self._info.me] = self._info.identity
+        return [member.id for member in self._roster.members if identities.get(member.id) == member.identity]
 
     def handle_reply(self, member: str, answer: Ready | BallotResponse | BallotRejected) -> MembershipProof | None:
         """Handle a member's response to our ballot. Return the new roster's proof if this response completes it."""
@@ -286,7 +316,8 @@ class BallotLeader:
                 if reason and ballot is not None:
                     self.waiting_for = MemberRejects(member, quoted(reason))
             case Ready(agrees=False) if not self._guards.is_closed:
-                # If the members closed now, they would deadlock until the approval had expired on both clocks.
+                # The approval is recent by our clock but not by the member's. If the guards closed now, they would
+                # deadlock until it had expired on both clocks.
                 self.waiting_for = ClocksDiffer(member, self._info.me)
             case Ready(ballot=number) if ballot is not None and ballot.number == number and member in identities:
                 self._count_ready(ballot, member)
@@ -304,7 +335,7 @@ class BallotLeader:
                     ballot.phase = _Closing(request, ready)
                     for other in sorted(ready):
                         self._send(other, request)
-            case _Closing(request, ready):
+            case _Closing(request, ready):  # The others have already been asked, so let this straggler close too.
                 ready.add(member)
                 self._send(member, request)
 
@@ -314,12 +345,12 @@ class BallotLeader:
         match ballot.phase:
             case _Closing() as closing:
                 self._count_promise(ballot, closing, member, signed)
-            case _Agreeing(choice, asked, agreements):
+            case _Agreeing(choice, closed_members, agreements):
                 agreements[member] = signed
                 evidence = tuple(agreements.values())
                 if is_quorum_for(evidence, Agreement, roster, choice):
                     ballot.phase = _Voting(choice)
-                    for other in asked:
+                    for other in closed_members:
                         self._send(other, AskToVote(choice, evidence))
             case _Voting(choice, votes):
                 votes[member] = signed
@@ -335,40 +366,49 @@ class BallotLeader:
         match readable(signed, Promise, self._roster):
             case Promise(ballot=ballot.number):
                 closing.promises[member] = signed
-                now = self._environment.clock()
-                expected = closing.ready.union(self._connected_members)
-                have_all_promised = expected <= closing.promises.keys()
-                has_quorum = len(closing.promises) >= self._roster.needed
-                has_deadline = closing.wait_until != inf
-                if have_all_promised:
-                    closing.wait_until = now
-                elif has_quorum and not has_deadline:
-                    closing.wait_until = now + _STRAGGLER_SECONDS - _TIMER_SLACK_SECONDS
-                    self._environment.timer(_STRAGGLER_SECONDS, self._schedule_step)
+                self._set_closing_deadline(closing)
             case Promise(ballot=raised_to) if previous_ballot + MAX_BALLOT_INCREMENT <= raised_to < ballot.number:
                 # A member raises its promise by at most `MAX_BALLOT_INCREMENT` per request. This one has taken a full
                 # step and is still below our ballot, so we ask again.
                 self._promised_ballots[member] = raised_to
                 self._send(member, closing.request)
 
+    def _set_closing_deadline(self, closing: _Closing) -> None:
+        """End the wait for promises now if every member has promised, or shortly if a quorum has."""
+        now = self._environment.clock()
+        expected_members = closing.ready.union(self._connected_members)
+        have_all_promised = expected_members <= closing.promises.keys()
+        has_quorum = len(closing.promises) >= self._roster.needed
+        has_deadline = closing.wait_until != inf
+        if have_all_promised:
+            closing.wait_until = now
+        elif has_quorum and not has_deadline:
+            closing.wait_until = now + _STRAGGLER_SECONDS - _TIMER_SLACK_SECONDS
+            self._environment.timer(_STRAGGLER_SECONDS, self._schedule_step)
+
     def _propose_roster(self, ballot: _Ballot, promises: dict[str, SignedStatement]) -> None:
         """Propose the roster that follows from a quorum of statements. Raises `RosterError` if there is none."""
         roster = self._roster
-        signed, proof = self._last_signature()
-        reported = statements(promises.values(), roster, ballot.number)
-        # A replacement has no record of what the lost guard did, so it is used only if the quorum needs it.
-        from_original_guards = [statement for statement in reported if not statement.is_replacement]
+        highest_signed, last_signature = self._last_signature()
+
+        # Choose the statements to rely on. A guard that replaces a lost one has no record of what that one accepted, so
+        # its statement is used only if the quorum needs it.
+        reports = statements(promises.values(), roster, ballot.number)
+        from_original_guards = [report for report in reports if not report.is_replacement]
         if len(from_original_guards) >= roster.needed:
-            reported = from_original_guards
-        evidence = tuple(promises[statement.member_id] for statement in reported)
+            reports = from_original_guards
+        evidence = tuple(promises[report.member_id] for report in reports)
+
+        # If the approved plan cannot start, keep the current members, so that the closed guards can reopen.
         approved = ballot.approved
-        plan = roster.renewed  # By default, keep the current members, so that the closed guards can reopen.
+        plan = roster.renewed
         if approved is not None and self._approvals.can_start(approved, roster):
             plan = approved.plan
-        choice = Choice(ballot.number, derive_successor(roster, ballot.number, reported, plan, signed))
-        ballot.phase = _Agreeing(choice, promises.keys())
+
+        choice = Choice(ballot.number, derive_successor(roster, ballot.number, reports, plan, highest_signed))
+        ballot.phase = _Agreeing(choice, closed_members=promises.keys())
         for member in promises:
-            self._send(member, AskToAgree(choice, evidence, approved, proof))
+            self._send(member, AskToAgree(choice, evidence, approved, last_signature))
 
     def _last_signature(self) -> tuple[HRS, tuple[bytes, bytes] | None]:
         """Return the last HRS signed under this roster with its sign-bytes and signature, or `(NEVER, None)`."""
@@ -381,5 +421,11 @@ class BallotLeader:
 
 
 def next_ballot(members: Sequence[str], leader: str, lowest: int) -> int:
-    """Return the first ballot from `lowest` on that belongs to `leader`. The members own the ballots in rotation."""
-    return lowest + (FIRST_BALLOT + members.index(leader) - lowest) % len(members)
+    """Return the first ballot from `lowest` on that belongs to `leader`.
+
+    The members own the ballots in rotation. With three members, the first owns `FIRST_BALLOT` and every third ballot
+    after it.
+    """
+    leaders_first_ballot = FIRST_BALLOT + members.index(leader)
+    ballots_to_skip = (leaders_first_ballot - lowest) % len(members)
+    return lowest + ballots_to_skip

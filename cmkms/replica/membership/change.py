@@ -28,6 +28,7 @@ from cmkms.core.json_text import unpack
 from cmkms.core.membership.files import read_rosters, store_rosters
 from cmkms.core.membership.rules import RosterError, binding_roster, plan_of
 from cmkms.core.membership.signed_statements import (
+    Approval,
     ApprovedPlan,
     Machine,
     MembershipProof,
@@ -196,34 +197,39 @@ class RosterChange:
         state = self._state
         if roster is None:
             return
-        wanted = self.approvals.leading_approval
-        if wanted is not None and self.approvals.sign_join(roster, wanted):
-            self._send_news()
-        plan = self.approvals.plan(roster)
-        is_offered = isinstance(state, BallotLeader) and state.offered_plan is not None
+        approval = self.approvals.most_supported_approval
+        if approval is not None:
+            self._join_if_new(roster, approval)
+        plan_or_obstacle = self.approvals.plan(roster)
+        has_leaders_plan = isinstance(state, BallotLeader) and state.offered_plan is not None
         available = {*self._peer_rosters, self._info.me}
-        if isinstance(plan, ApprovedPlan):
-            self._ensure_ballot_leader(roster).step(plan, available)
-        elif is_offered or self._guards.is_closed:
+        if isinstance(plan_or_obstacle, ApprovedPlan):
+            self._ensure_ballot_leader(roster).step(plan_or_obstacle, available)
+        elif has_leaders_plan or self._guards.is_closed:
             # The ballots have begun, and must finish even though this replica has no plan of its own.
-            self._ensure_ballot_leader(roster).step(None, available)
+            self._ensure_ballot_leader(roster).step(approved=None, available=available)
         else:
-            self._state = plan
+            self._state = plan_or_obstacle
+
+    def _join_if_new(self, roster: Roster, approval: Approval) -> None:
+        """Sign and broadcast a join statement if the approved change gives this replica a new guard or key share."""
+        has_new_statement = self.approvals.sign_join(roster, approval)
+        if has_new_statement:
+            self._send_news()
 
     def _ensure_ballot_leader(self, roster: Roster) -> BallotLeader:
         if not isinstance(self._state, BallotLeader):
-            environment = self._environment
             self._state = BallotLeader(
                 roster,
                 self._guards,
                 self._signatures,
                 self._info,
-                environment,
+                self._environment,
                 self.approvals,
                 self._ballot_limit,
                 self._send,
-                self.step,
-                environment.clock(),
+                _schedule_step=self.step,
+                _started_at=self._environment.clock(),
             )
         return self._state
 
@@ -242,52 +248,61 @@ class RosterChange:
 
     def _handle_news(self, member: str, news: News) -> None:
         """Record a peer's roster and statements, and send it whatever it has missed."""
-        mine = self._guards.roster
+        our_roster = self._guards.roster
         self._peer_rosters[member] = news.roster
-        # An earlier release does not ask, but one without a roster may have opened this key after we connected.
-        lacks_our_roster = news.roster is None and mine is not None
+
+        # A peer without a roster may have opened this key after we connected, and so missed our news. An earlier
+        # release does not set `wants_reply` in that case, so we reply anyway.
+        lacks_our_roster = news.roster is None and our_roster is not None
         if news.wants_reply or lacks_our_roster:
             self._send(member, self.approvals.news)
-        if missed := self._proofs_missed_since(news.roster):
-            self._send(member, Install(missed))
+        if missed_proofs := self._proofs_missed_since(news.roster):
+            self._send(member, Install(missed_proofs))
 
-        roster = news.roster or mine  # A new replica's statements are about our roster.
+        # Find the roster that the peer's statements refer to. A new replica has none, and its statements refer to ours.
+        roster = news.roster or our_roster
         if roster is None:
             return
-        is_ours = mine is not None and mine.id == roster.id
+        is_ours = our_roster is not None and our_roster.id == roster.id
         if not is_ours and not self._learn_roster(member, roster):
             return
+
         other = self._guards.others.get(member)
         if other is None:
             return
-        wanted = self.approvals.store_news(other.identity, roster, news)
-        if wanted is not None and self.approvals.sign_join(roster, wanted):
-            self._send_news()
+        approval = self.approvals.store_news(other.identity, roster, news)
+        if approval is not None:
+            self._join_if_new(roster, approval)
 
-    def _proofs_missed_since(self, theirs: Roster | None) -> tuple[MembershipProof, ...]:
+    def _proofs_missed_since(self, peer_roster: Roster | None) -> tuple[MembershipProof, ...]:
         """Return the proofs that a peer needs to get from its roster to ours."""
-        mine = self._guards.roster
-        if mine is None:
+        our_roster = self._guards.roster
+        if our_roster is None:
             return ()
-        latest = self.proofs[-1:]
-        if theirs is None:
-            return latest  # A new replica gets only the latest roster, which may include it.
-        if theirs.number >= mine.number:
+        latest_proof = self.proofs[-1:]
+        if peer_roster is None:
+            return latest_proof  # A new replica gets only the latest roster, which may include it.
+        if peer_roster.number >= our_roster.number:
             return ()
-        missed = tuple(proof for proof in self.proofs if proof.roster.number > theirs.number)
-        return missed or latest
+        missed_proofs = tuple(proof for proof in self.proofs if proof.roster.number > peer_roster.number)
+        return missed_proofs or latest_proof
 
-    def _learn_roster(self, member: str, theirs: Roster) -> bool:
-        """Adopt a peer's roster if the local guard is new. Return True if updates about that roster are accepted."""
-        mine = self._guards.roster
-        # A renewed guard remembers a roster, but it may come from a backup that no available proof links to.
-        is_renewed = self._guards.local.joins and self._guards.local.phase is GuardPhase.UNBOUND
-        may_adopt = mine is None or (is_renewed and theirs.number >= mine.number)
-        if not may_adopt or not self._may_introduce(member, theirs):
+    def _learn_roster(self, member: str, peer_roster: Roster) -> bool:
+        """Consider adopting the roster that a peer reports, which only a replica with a new guard may do.
+
+        Returns:
+            True if the peer's statements about that roster should be stored, even if it has not been adopted yet.
+        """
+        our_roster = self._guards.roster
+        # A guard that replaces a lost one may already know a roster. That roster could come from an old backup, with no
+        # proofs that lead to the current one, so a peer's roster may supersede it.
+        is_replacement = self._guards.local.joins and self._guards.local.phase is GuardPhase.UNBOUND
+        may_adopt = our_roster is None or (is_replacement and peer_roster.number >= our_roster.number)
+        if not may_adopt or not self._may_introduce(member, peer_roster):
             return False
-        if not self._is_reported_by_most(theirs):
-            return mine is None  # A new replica still needs the approvals, in order to sign its join statement.
-        self._on_roster(theirs)
+        if not self._is_reported_by_most(peer_roster):
+            return our_roster is None  # A new replica still needs the approvals, in order to sign its join statement.
+        self._on_roster(peer_roster)
         return True
 
     def _may_introduce(self, member: str, roster: Roster) -> bool:
@@ -297,24 +312,21 @@ class RosterChange:
         list may be out of date.
         """
         other = self._guards.others.get(member)
-        in_roster = roster.member(member)
-        if other is None or in_roster is None or in_roster.identity != other.identity:
+        roster_entry = roster.member(member)
+        if other is None or roster_entry is None or roster_entry.identity != other.identity:
             return False
-        listed = {peer.id: peer.identity for peer in self._info.members if peer.id != self._info.me}
+        listed_identities = {peer.id: peer.identity for peer in self._info.members if peer.id != self._info.me}
         # A peer entry without a fingerprint has an empty identity, and matches by ID alone.
-        return any(listed.get(peer.id) in {b"", peer.identity} for peer in roster.members)
+        return any(listed_identities.get(peer.id) in {b"", peer.identity} for peer in roster.members)
 
     def _is_reported_by_most(self, roster: Roster) -> bool:
-        """Return True if a roster excludes the local guard and is reported by a majority of the known peers.
-
-        The known peers are those in the peer list or, since that may be out of date, the members of this replica's
-        other keys. With key shares only the peer list counts, because a single compromised replica can change the
-        membership of an unsplit key.
-        """
+        """Return True if this roster omits the local guard, and most of the peers that we know report it as current."""
         if roster.has(self._guards.own.member):
             return False
         if self._majority_follows(roster, among=self._info.ids):
             return True
+        # The peer list may be out of date, so try the members of this replica's other keys instead. A key in shares
+        # cannot rely on those, because a single compromised replica can change the membership of an unsplit key.
         return self._sharing is None and self._majority_follows(roster, among=self._guards.others.leadership.members)
 
     def _majority_follows(self, roster: Roster, among: Iterable[str]) -> bool:
@@ -324,9 +336,9 @@ class RosterChange:
 
     def is_foreign(self, member: str) -> bool:
         """Return True if a connected peer has a different roster that we cannot verify."""
-        mine = self._guards.roster
-        theirs = self._peer_rosters.get(member)
-        return mine is not None and theirs is not None and theirs.id != mine.id
+        our_roster = self._guards.roster
+        peer_roster = self._peer_rosters.get(member)
+        return our_roster is not None and peer_roster is not None and peer_roster.id != our_roster.id
 
     # ------------------------------------------------------------------------------------------------------- responding
 
@@ -336,10 +348,11 @@ class RosterChange:
         """Have the local guard take the step that a leader requests. The step is durable before we respond."""
         guard = self._guards.local
         roster = self._guards.roster
-        promised = 0 if guard.closed is None else guard.closed.promised
+        promised = 0 if guard.closed is None else guard.closed.promised  # A rejection reports it; 0 means no promise.
         if guard.record is None or guard.disabled or roster is None:
             return BallotRejected(promised, "its guard is unusable")
-        # A leader that our operator is keeping must be able to overtake the ballots of one that is being removed.
+        # Requests are rate-limited, except from leaders that our operator is keeping. Such a leader must be able to
+        # overtake the ballots of one that is being removed.
         is_trusted = member == self._info.me or self.approvals.operator_keeps(member, roster)
         if not is_trusted and not self._request_allowance.take(member, self._environment.clock()):
             return BallotRejected(promised, "it has received too many requests from this leader")
@@ -378,9 +391,9 @@ class RosterChange:
             raise RosterError("this replica is not a member")
         approved = message.approved
         if approved is not None:
-            # Accept an expired approval, because a guard that closed long ago can reopen only through a vote to keep
-            # the same members.
-            self.approvals.check(approved, roster, None)
+            # Do not check the approval's age. A guard that closed long ago can reopen only through a ballot, which may
+            # still carry the expired approval but will then keep the same members.
+            self.approvals.check(approved, roster, now=None)
             approved = approved.counted(roster)
         ballot_leader = self._ensure_ballot_leader(roster)
         if approved is not None:
@@ -391,28 +404,39 @@ class RosterChange:
     def _agree(self, message: AskToAgree, roster: Roster) -> SignedStatement:
         """Have the local guard agree to a roster. Refuse to keep the old members if the new members are available."""
         guard = self._guards.local
-        signed = NEVER
-        if message.signed is not None and self._guards.files.verify(*message.signed):
-            with suppress(SignBytesError):
-                sign_bytes, _signature = message.signed
-                _, signed = chain_and_hrs_of(sign_bytes)
-        choice = message.choice
+        highest_signed = self._proven_hrs(message)
         if self._abandons_viable_plan(message, roster):
             raise RosterError("the new members are available")
         in_shares = self._sharing is not None
-        return guard.agree(choice, message.statements, message.approved, self._sign, signed=signed, in_shares=in_shares)
+        return guard.agree(
+            message.choice, message.statements, message.approved, self._sign, signed=highest_signed, in_shares=in_shares
+        )
+
+    def _proven_hrs(self, message: AskToAgree) -> HRS:
+        """Return the HRS of the signed vote that the leader presents, or `NEVER` if it presents no valid one."""
+        if message.signed is None:
+            return NEVER
+        sign_bytes, signature = message.signed
+        if not self._guards.files.verify(sign_bytes, signature):
+            return NEVER
+        with suppress(SignBytesError):
+            _, hrs = chain_and_hrs_of(sign_bytes)
+            return hrs
+        return NEVER
 
     def _abandons_viable_plan(self, message: AskToAgree, roster: Roster) -> bool:
         """Return True if a leader needlessly keeps the old members instead of the plan that our guard closed for."""
-        if plan_of(message.choice.roster) != roster.renewed:
+        keeps_old_members = plan_of(message.choice.roster) == roster.renewed
+        if not keeps_old_members:
             return False
         closed = self._guards.local.closed
         if closed is None or closed.approved is None:
             return False
         if not self.approvals.can_start(closed.approved, roster):
             return False
-        # Votes in an earlier ballot may leave the leader no choice.
-        return binding_roster(statements(message.statements, roster, message.choice.ballot)) is None
+        # If a member has voted for a roster in an earlier ballot, the leader has no choice but to propose that one.
+        reports = statements(message.statements, roster, message.choice.ballot)
+        return binding_roster(reports) is None
 
     # ---------------------------------------------------------------------------------------------- installing a roster
 
@@ -424,6 +448,8 @@ class RosterChange:
         except RosterError as error:
             self._log_rejection(rosters, error)
             return
+
+        # Persist the proofs. The local guard switches to the new roster only if it is usable and belongs to it.
         guard = self._guards.local
         proofs = tuple(proof.counted() for proof in rosters if proof.roster.number <= newest.number)
         by_number = {proof.roster.number: proof for proof in (*self.proofs, *proofs)}
@@ -436,6 +462,8 @@ class RosterChange:
         except (DiskError, RosterError) as error:
             fields = {"chain": self._guards.key_id, "why": str(error)}
             self._log.error("cannot write the membership to disk", **fields)
+
+        # The change is over, so discard its state and spread the result.
         self.approvals.clear()
         self._ballot_limit.release(self._guards.key_id)
         self._state = None
@@ -452,27 +480,34 @@ class RosterChange:
         """Warn only about rosters that would have mattered. Peers routinely send those that we already have."""
         current = self._guards.roster
         if current is None:
-            matters = any(proof.roster.has(self._guards.own.member) for proof in proofs)
+            is_relevant = any(proof.roster.has(self._guards.own.member) for proof in proofs)
         else:
-            matters = any(proof.roster.number > current.number for proof in proofs)
-        if matters and self._rejected_rosters.should_log(str(error), self._environment.clock()):
+            is_relevant = any(proof.roster.number > current.number for proof in proofs)
+        if is_relevant and self._rejected_rosters.should_log(str(error), self._environment.clock()):
             self._log.warning("rejected a membership from another replica", chain=self._guards.key_id, why=str(error))
 
     def _newest_proven_roster(self, current: Roster | None, rosters: tuple[MembershipProof, ...]) -> Roster:
         """Return the newest roster that validly follows `current`, or raise `RosterError`."""
         if current is not None:
             return follow(current, rosters)[-1].roster
-        last = rosters[-1]
-        ids = {last.before.id, last.roster.id}
-        reporters = (member for member, roster in self._peer_rosters.items() if roster is not None and roster.id in ids)
-        if not any(self._may_introduce(member, last.before) for member in reporters):
+        return self._check_first_proof(rosters[-1])
+
+    def _check_first_proof(self, proof: MembershipProof) -> Roster:
+        """Return the roster that admits this new replica, which has no earlier one to check the proof against.
+
+        A peer that we trust must report either that roster or its predecessor. Otherwise, this raises `RosterError`.
+        """
+        roster_ids = {proof.before.id, proof.roster.id}
+        reporters = (
+            member for member, roster in self._peer_rosters.items() if roster is not None and roster.id in roster_ids
+        )
+        if not any(self._may_introduce(member, proof.before) for member in reporters):
             raise RosterError("no replica in this host's peer list vouches for it")
-        if not last.roster.has(self._guards.own.member):
+        if not proof.roster.has(self._guards.own.member):
             raise RosterError("it does not include this replica's guard")
         if (sharing := self._sharing) is not None:
-            # This replica has no earlier roster to check against, so count only votes from identities that an operator
-            # entered on this host.
-            approved_identities = {sharing.peer_list.identity_of(member.id) for member in last.before.members}
-            last = replace(last, votes=tuple(vote for vote in last.votes if vote.identity in approved_identities))
-        last.check_for_new_guard(self._guards.files.typed)
-        return last.roster
+            # With key shares, count only the votes from identities that an operator has entered on this host.
+            approved_identities = {sharing.peer_list.identity_of(member.id) for member in proof.before.members}
+            proof = replace(proof, votes=tuple(vote for vote in proof.votes if vote.identity in approved_identities))
+        proof.check_for_new_guard(self._guards.files.typed)
+        return proof.roster

@@ -93,10 +93,12 @@ class GuardSet:
             announces_reclaim=announcement.announces_reclaim,
             note=note,
         )
+        # The `beyond` field tells the peers what the previous signer's state file in this home shows.
         if announcement.later_signature != UNKNOWN:
             return replace(status, beyond=announcement.later_signature)
-        is_unused = announcement.has_unused_state and status.phase is GuardPhase.UNBOUND
-        return replace(status, beyond=UNUSED_STATE) if is_unused else status
+        if announcement.has_unused_state and status.phase is GuardPhase.UNBOUND:
+            return replace(status, beyond=UNUSED_STATE)
+        return status
 
     @property
     def refusal(self) -> Problem | None:

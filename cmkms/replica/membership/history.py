@@ -34,11 +34,12 @@ class KeptRoster(Struct, frozen=True):
         plan = plan_of(self.roster)
         machines = {Machine(member.id, member.identity) for member in plan.members}
         approvals = read_all(self.elected.approvals, Approval, self.elected.before)
-        return {
-            replica: approval.at
-            for replica, approval in sorted(approvals.items())
-            if ({*approval.machines}, approval.needed, approval.lowers_to) == (machines, plan.needed, plan.lowers_to)
-        }
+        approval_times: dict[str, int] = {}
+        for replica, approval in sorted(approvals.items()):
+            has_same_members = set(approval.machines) == machines
+            if has_same_members and approval.needed == plan.needed and approval.lowers_to == plan.lowers_to:
+                approval_times[replica] = approval.at
+        return approval_times
 
     @property
     def since(self) -> int | None:
@@ -47,17 +48,19 @@ class KeptRoster(Struct, frozen=True):
 
     @property
     def origin(self) -> str:
+        """How this roster came about, for display."""
         if self.elected is None:
-            origins = {0: "replaced a lost guard", 1: "initial membership"}
-            return origins.get(self.roster.number, "this home directory has no record of who approved it")
-        before = self.elected.before.members
-        is_new_guard = before != self.roster.members and before[0].identity == self.roster.members[0].identity
-        is_standalone = len(before) == 1 and len(self.roster.members) == 1
-        if is_standalone and (is_new_guard or not self.elected.approvals):
-            return f"the guard of {before[0].id} was replaced (cmkms guard replace)"
+            origins_by_number = {0: "replaced a lost guard", 1: "initial membership"}
+            return origins_by_number.get(self.roster.number, "this home directory has no record of who approved it")
+        old_members = self.elected.before.members
+        new_members = self.roster.members
+        is_standalone = len(old_members) == 1 and len(new_members) == 1
+        is_same_host_with_new_guard = old_members != new_members and old_members[0].identity == new_members[0].identity
+        if is_standalone and (is_same_host_with_new_guard or not self.elected.approvals):
+            return f"the guard of {old_members[0].id} was replaced (cmkms guard replace)"
         if self.approvals:
             return f"approved on {', '.join(self.approvals)}"
-        if self.roster.members == before:
+        if new_members == old_members:
             return "same members retained after an incomplete change"
         return "approvals not recorded"
 
@@ -73,21 +76,23 @@ def last_reset(proofs: Iterable[MembershipProof], record: GuardRecord | None) ->
     if proof is None or record is None:
         return None
     roster = proof.roster
-    if (approved_at := KeptRoster(roster, proof).approvals.get(record.member_id)) is not None:
+    approved_at = KeptRoster(roster, proof).approvals.get(record.member_id)
+    if approved_at is not None:
         return WatermarkReset(approved_at)
-    # Earlier releases stored no approval for a standalone replica. Its record has the time until the first vote.
-    is_unused = len(roster.members) == 1 and roster.begins == Watermark(record.hrs, record.sign_bytes)
-    return WatermarkReset(record.accepted_at, is_exact=is_unused)
+    # Earlier releases stored no approval for a standalone replica, so fall back to the time in the guard's record. That
+    # is the time of the reset until the guard accepts its first vote, and only an upper bound afterward.
+    is_unchanged_since_reset = len(roster.members) == 1 and roster.begins == Watermark(record.hrs, record.sign_bytes)
+    return WatermarkReset(record.accepted_at, is_exact=is_unchanged_since_reset)
 
 
-def roster_history(proofs: Iterable[MembershipProof], named: Roster | None) -> tuple[KeptRoster, ...]:
-    """Return all of a home's rosters, oldest first. `named` is the roster in its marker."""
+def roster_history(proofs: Iterable[MembershipProof], marker_roster: Roster | None) -> tuple[KeptRoster, ...]:
+    """Return all of a home's rosters, oldest first. `marker_roster` is the roster in its marker."""
     proofs = tuple(proofs)
     # Later entries replace earlier ones, so that a roster keeps its proof if it has one.
-    kept = {} if named is None else {named.id: KeptRoster(named)}
-    kept |= {proof.before.id: KeptRoster(proof.before) for proof in proofs}
-    kept |= {proof.roster.id: KeptRoster(proof.roster, proof) for proof in proofs}
-    return tuple(sorted(kept.values(), key=lambda entry: entry.roster.number))
+    by_id = {} if marker_roster is None else {marker_roster.id: KeptRoster(marker_roster)}
+    by_id |= {proof.before.id: KeptRoster(proof.before) for proof in proofs}
+    by_id |= {proof.roster.id: KeptRoster(proof.roster, proof) for proof in proofs}
+    return tuple(sorted(by_id.values(), key=lambda entry: entry.roster.number))
 
 
 @lru_cache(maxsize=16)
@@ -108,9 +113,9 @@ def check_history(
     `identities` maps each member of the oldest roster to the SHA-256 of its identity key, as entered by the operator.
     """
     last_verified: Roster | None = None
-    for number, kept in enumerate(history):
+    for position, kept in enumerate(history):
         try:
-            if number == 0:
+            if position == 0:
                 _check_first(kept.roster, identities)
             else:
                 _check_successor(kept, last_verified)

@@ -7,6 +7,7 @@ which of them count.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final, TypeVar
 
 from cmkms.core.guard.roster import Plan, Roster, Watermark
@@ -83,29 +84,36 @@ class Approvals:
     def news(self) -> News:
         """This replica's own statements, to send to its peers. Other replicas' statements are never forwarded."""
         approval = self.own
-        joins = self._joins.get(self._info.identity)
-        return News(self._guards.roster, (approval,) if approval else (), (joins,) if joins else ())
+        join = self._joins.get(self._info.identity)
+        approvals = (approval,) if approval else ()
+        joins = (join,) if join else ()
+        return News(self._guards.roster, approvals, joins)
 
     @property
-    def leading_approval(self) -> Approval | None:
-        """The change that has the most unexpired approvals, preferring the newest on a tie. None if there are none."""
+    def most_supported_approval(self) -> Approval | None:
+        """An approval of the change that the most operators have approved, or None if no approval is recent."""
         roster = self._guards.roster
         if roster is None or not self._approvals:
             return None
         approvals = list(self._recent_approvals(roster).values())
-        counts = Counter(approval.change for approval in approvals)
-        # The `repr` breaks any remaining tie in the same way on every replica.
-        return max(approvals, key=lambda approval: (counts[approval.change], approval.at, repr(approval)), default=None)
+        supporters = Counter(approval.change for approval in approvals)
 
-    def approved_by(self, wanted: Approval) -> list[str]:
+        def rank(approval: Approval) -> tuple[int, int, str]:
+            # The newer approval wins a tie, and the `repr` breaks any remaining one in the same way on every replica.
+            return supporters[approval.change], approval.at, repr(approval)
+
+        return max(approvals, key=rank, default=None)
+
+    def approved_by(self, proposal: Approval) -> list[str]:
+        """Return the members whose operators have recently approved the same change as `proposal`."""
         roster = self._guards.roster
         approvals = {} if roster is None else self._recent_approvals(roster)
-        return [member for member, approval in approvals.items() if approval.change == wanted.change]
+        return [member for member, approval in approvals.items() if approval.change == proposal.change]
 
     def operator_keeps(self, member: str, roster: Roster) -> bool:
         """Return True if the local operator has approved a change whose new members include `member`."""
-        own = self._recent_approvals(roster).get(self._info.me)
-        return own is not None and any(machine.id == member for machine in own.machines)
+        own_approval = self._recent_approvals(roster).get(self._info.me)
+        return own_approval is not None and any(machine.id == member for machine in own_approval.machines)
 
     def quorum_size_for(self, machines: tuple[Machine, ...]) -> int:
         """Return the quorum size for these members: a majority or, with key shares, the chosen threshold."""
@@ -115,34 +123,45 @@ class Approvals:
         if sharing is None:
             return majority(count)
         if roster is None or count != len(roster.members):
-            return usual_threshold(count)
-        if roster.epoch or _are_members(machines, roster):
+            return usual_threshold(count)  # A threshold that was chosen for another cluster size does not carry over.
+        roster_records_shares = bool(roster.epoch)
+        if roster_records_shares or _are_members(machines, roster):
             return roster.needed
+        # The key was split after this roster was elected, so the roster's quorum size is not the threshold.
         return sharing.peer_list.threshold_for(count)
 
-    def needed_approvals(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
-        return approvals_needed(roster, machines, needed, lowers=lowers, in_shares=self._sharing is not None)
+    def _min_approvals(self, roster: Roster, machines: tuple[Machine, ...], quorum_size: int, *, lowers: bool) -> int:
+        """Return how many approvals the guards demand for a change to `machines`. `lowers` marks a watermark reset."""
+        return approvals_needed(roster, machines, quorum_size, lowers=lowers, in_shares=self._sharing is not None)
 
-    def approvals_required_at(self, roster: Roster, machines: tuple[Machine, ...], needed: int, *, lowers: bool) -> int:
-        """Return the number of members on which the operator must run the command.
-
-        With key shares this can exceed `needed_approvals`, because each host deals only to identities entered on it.
-        """
-        approvals = self.needed_approvals(roster, machines, needed, lowers=lowers)
-        if approvals == 1 or self._sharing is None:
-            return approvals
-        staying = {Machine(member.id, member.identity) for member in roster.members}.intersection(machines)
-        return max(approvals, len(staying))
+    def count_hosts_to_approve(
+        self, roster: Roster, machines: tuple[Machine, ...], quorum_size: int, *, lowers: bool
+    ) -> int:
+        """Return on how many hosts the operator must run the command that changes the members to `machines`."""
+        min_approvals = self._min_approvals(roster, machines, quorum_size, lowers=lowers)
+        is_one_host_enough = min_approvals == 1  # For example, the change only renews a guard and deals no new shares.
+        if is_one_host_enough or self._sharing is None:
+            return min_approvals
+        # A host deals key shares only to the identities that an operator has entered on it. The command must therefore
+        # run on every member that stays, even if the guards would accept fewer approvals.
+        staying_hosts = _machines_of(roster.members).intersection(machines)
+        return max(min_approvals, len(staying_hosts))
 
     def staying_members(self, roster: Roster, approved: ApprovedPlan | None) -> list[str]:
-        """Return the members that the change keeps. No peer's approval or plan overrides the local operator's."""
-        wanted = self._recent_approvals(roster).get(self._info.me) or self.leading_approval
-        if wanted:
-            kept = set(wanted.machines)
-        else:
-            members = approved.plan.members if approved else roster.members
-            kept = {Machine(member.id, member.identity) for member in members}
-        return [member.id for member in roster.members if Machine(member.id, member.identity) in kept]
+        """Return the IDs of the current members that will still be members after the change."""
+        next_machines = self._next_machines(roster, approved)
+        return [member.id for member in roster.members if Machine(member.id, member.identity) in next_machines]
+
+    def _next_machines(self, roster: Roster, approved: ApprovedPlan | None) -> set[Machine]:
+        """Return the hosts that we expect in the next roster, according to the most trusted source that names any."""
+        # The local operator comes first, so that no peer can override what was approved on this host.
+        own_approval = self._recent_approvals(roster).get(self._info.me)
+        approval = own_approval or self.most_supported_approval
+        if approval:
+            return set(approval.machines)
+        if approved:
+            return _machines_of(approved.plan.members)
+        return _machines_of(roster.members)
 
     def _recent_approvals(self, roster: Roster) -> dict[str, Approval]:
         approvals = read_all(self._approvals.values(), Approval, roster)
@@ -151,13 +170,15 @@ class Approvals:
     # ------------------------------------------------------------------------------------------------------- statements
 
     def approve(self, roster: Roster, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None) -> None:
-        guard = self._guards.local
-        watermark = None if guard.record is None or lowers_to is None else guard.record.hrs
-        before = self._recent_approvals(roster).get(self._info.me)
-        # The newest approval wins, so this one must be later than our last, even within the same second.
-        earliest = 0 if before is None else before.at + 1
-        at = max(int(self._environment.wall()), earliest)
-        approval = Approval(roster.id.hash, machines, needed, at, lowers_to, watermark)
+        """Sign the local operator's approval of `machines` as the next members, with a quorum size of `needed`."""
+        record = self._guards.local.record
+        # The approval of a watermark reset names the current watermark, so that any further vote makes it void.
+        watermark = None if record is None or lowers_to is None else record.hrs
+        previous = self._recent_approvals(roster).get(self._info.me)
+        approved_at = int(self._environment.wall())
+        # The newest approval wins, so this one must be dated after our last, even within the same second.
+        earliest = 0 if previous is None else previous.at + 1
+        approval = Approval(roster.id.hash, machines, needed, max(approved_at, earliest), lowers_to, watermark)
         self._approvals[self._info.identity] = self._sign(approval)
 
     def withdraw(self) -> None:
@@ -173,7 +194,7 @@ class Approvals:
 
         `sender` is the identity that the connection authenticated. Statements signed by anyone else are ignored.
         """
-        wanted = None
+        newest_approval = None
         self._approvals.pop(sender, None)
         self._joins.pop(sender, None)
         for signed in (*news.approvals, *news.joins):
@@ -181,45 +202,56 @@ class Approvals:
                 continue
             approval = readable(signed, Approval, roster)
             if approval is not None and self._is_recent(approval):
-                if wanted is None or approval.at > wanted.at:
+                if newest_approval is None or approval.at > newest_approval.at:
                     self._approvals[sender] = signed
-                    wanted = approval
+                    newest_approval = approval
             elif readable(signed, JoinStatement, roster) is not None:
                 self._joins[sender] = signed
-        return wanted
+        return newest_approval
 
     def _is_recent(self, approval: Approval) -> bool:
         return abs(self._environment.wall() - approval.at) <= APPROVED_SECONDS
 
-    def sign_join(self, roster: Roster, wanted: Approval) -> bool:
-        """Sign a join statement if the local guard or its key share is new. Return True if `news` changed."""
+    def sign_join(self, roster: Roster, approval: Approval) -> bool:
+        """Sign a join statement if this replica enters the change with a new guard or a new key share.
+
+        The statement tells the members that this replica is ready for the next roster.
+
+        Returns:
+            True if a new statement was signed, which the caller must send to the peers.
+        """
         own = self._guards.own
         guard = self._guards.local
-        if Machine(own.member_id, own.identity) not in wanted.machines:
+        if Machine(own.member_id, own.identity) not in approval.machines:
             return False
         if guard.refused or guard.disabled or guard.record is None:
             return False
         if guard.phase is GuardPhase.BOUND and guard.closed is None:
             return False  # The peers may still complete its activation.
-        epoch, _ = self._share_epoch(roster, wanted)
+        epoch, _ = self._share_epoch(roster, approval)
         if roster.has(own.member) and epoch == roster.epoch:
             return False  # Neither the guard nor its share is new.
         if roster.epoch and not epoch:
             return False  # The new shares have not been dealt yet.
         statement = JoinStatement(roster.id.hash, own.member, epoch)
-        last = self._joins.get(self._info.identity)
-        if last and readable(last, JoinStatement, roster) == statement:
-            return False
+        previous = self._joins.get(self._info.identity)
+        if previous and readable(previous, JoinStatement, roster) == statement:
+            return False  # We have already signed this statement.
         self._joins[self._info.identity] = self._sign(statement)
         return True
 
-    def _share_epoch(self, roster: Roster, wanted: Approval) -> tuple[bytes, bool]:
-        """Return the members' share epoch and whether it has been dealt. An unchanged membership keeps its epoch."""
+    def _share_epoch(self, roster: Roster, approval: Approval) -> tuple[bytes, bool]:
+        """Return the share epoch that the members will hold after the approved change, and whether it has been dealt.
+
+        The epoch is empty for a whole key, and for new shares that have yet to be dealt.
+        """
         sharing = self._sharing
-        if sharing is None or (_are_members(wanted.machines, roster) and wanted.needed == roster.needed):
+        if sharing is None:
             return roster.epoch, True
-        ids = tuple(machine.id for machine in wanted.machines)
-        epoch = sharing.dealt_to(ids, wanted.needed)
+        if _are_members(approval.machines, roster) and approval.needed == roster.needed:
+            return roster.epoch, True  # The members and the threshold stay the same, and so do the shares.
+        member_ids = tuple(machine.id for machine in approval.machines)
+        epoch = sharing.dealt_to(member_ids, approval.needed)
         return epoch, bool(epoch)
 
     # --------------------------------------------------------------------------------------------------------- planning
@@ -229,46 +261,54 @@ class Approvals:
 
         If the plan needs new key shares, this also starts dealing them.
         """
-        wanted = self.leading_approval
-        if wanted is None:
+        approval = self.most_supported_approval
+        if approval is None:
             return None
-        approvers = self.approved_by(wanted)
-        lowers = wanted.lowers_to is not None
-        missing = self.needed_approvals(roster, wanted.machines, wanted.needed, lowers=lowers) - len(approvers)
-        if missing > 0:
-            return ApprovalsMissing(
-                missing, tuple(member.id for member in roster.members if member.id not in approvers)
-            )
-        epoch, is_dealt = self._share_epoch(roster, wanted)
+
+        # Enough operators must have approved the change.
+        approvers = self.approved_by(approval)
+        is_reset = approval.lowers_to is not None
+        min_approvals = self._min_approvals(roster, approval.machines, approval.needed, lowers=is_reset)
+        if len(approvers) < min_approvals:
+            yet_to_approve = tuple(member.id for member in roster.members if member.id not in approvers)
+            return ApprovalsMissing(min_approvals - len(approvers), yet_to_approve)
+
+        # Every member of the next roster must have its key share and its guard.
+        epoch, is_dealt = self._share_epoch(roster, approval)
         if not is_dealt and self._sharing is not None:
-            return _start_dealing(self._sharing, wanted)
-        members = [self._planned_member(roster, machine, epoch) for machine in wanted.machines]
-        if problems := [member for member in members if isinstance(member, Problem)]:
+            return _start_dealing(self._sharing, approval)
+        outcomes = [self._planned_member(roster, machine, epoch) for machine in approval.machines]
+        if problems := [outcome for outcome in outcomes if isinstance(outcome, Problem)]:
             return all_of(problems)
-        ordered = sorted((member for member in members if isinstance(member, Member)), key=lambda member: member.id)
-        plan = Plan(tuple(ordered), wanted.needed, epoch, wanted.lowers_to)
-        if not lowers and plan == roster.renewed:
-            return None
-        if too_few := self._member_shortage(roster, plan):
-            return too_few
-        return ApprovedPlan(plan, tuple(self._approvals.values()), tuple(self._joins.values())).counted(roster)
+        members = [outcome for outcome in outcomes if isinstance(outcome, Member)]
+        members.sort(key=lambda member: member.id)
+
+        plan = Plan(tuple(members), approval.needed, epoch, approval.lowers_to)
+        if not is_reset and plan == roster.renewed:
+            return None  # The plan would change nothing.
+        if shortage := self._member_shortage(roster, plan):
+            return shortage
+        approved = ApprovedPlan(plan, tuple(self._approvals.values()), tuple(self._joins.values()))
+        return approved.counted(roster)
 
     def _planned_member(self, roster: Roster, machine: Machine, epoch: bytes) -> Member | Problem:
-        """Return the `Member` that this replica will become, or the problem that is blocking it."""
-        current = roster.member(machine.id)
-        if current is not None and current.identity != machine.identity:
-            current = None
+        """Return the entry that `machine` will have in the next roster, or the reason why it cannot have one yet."""
+        # A host that is already a member can keep its entry, even if it is offline or its guard is unusable.
+        existing_entry = roster.member(machine.id)
+        if existing_entry is not None and existing_entry.identity != machine.identity:
+            existing_entry = None  # A new host is taking over this ID.
         if epoch != roster.epoch:
-            current = None  # Every member must confirm that it has its new share.
-        # A current member keeps its place even if it is offline or its guard is unusable.
+            existing_entry = None  # Every member must confirm that it has its new share.
         guard = self.guard_of(machine.id)
         if guard is None or guard.identity != machine.identity:
-            return current or NewMemberOffline(machine.id)
-        if guard.member == current or guard.claim.phase in UNUSABLE:
-            return current or NewMemberUnusable(machine.id, guard.claim.reason)
+            return existing_entry or NewMemberOffline(machine.id)
+        if guard.member == existing_entry or guard.claim.phase in UNUSABLE:
+            return existing_entry or NewMemberUnusable(machine.id, guard.claim.reason)
+
+        # The host needs a new entry, so it must have signed a join statement for this guard file and these shares.
         signed = self._joins.get(machine.identity)
         statement = None if signed is None else readable(signed, JoinStatement, roster)
-        if statement is None or (statement.member, statement.epoch) != (guard.member, epoch):
+        if statement is None or statement.member != guard.member or statement.epoch != epoch:
             return NewMemberNotReady(machine.id)
         return statement.member
 
@@ -277,23 +317,25 @@ class Approvals:
 
     def _member_shortage(self, roster: Roster, plan: Plan) -> Problem | None:
         """Return a problem if too few members are available to start the change."""
-        available = sum(self.is_available(member) for member in plan.members)
-        if available < plan.needed:
-            return TooFewNewMembers(available, plan.needed)
-        present = {member.id for member in roster.members if self.is_available(member)}
-        if len(present) < roster.needed:
-            return TooFewOldMembers(len(present), roster.needed)
-        if roster.is_ballot_quorum(plan, present):
+        new_member_count = sum(self.is_available(member) for member in plan.members)
+        if new_member_count < plan.needed:
+            return TooFewNewMembers(new_member_count, plan.needed)
+        old_members = {member.id for member in roster.members if self.is_available(member)}
+        if len(old_members) < roster.needed:
+            return TooFewOldMembers(len(old_members), roster.needed)
+        if roster.is_ballot_quorum(plan, old_members):
             return None
-        return MembersOffline(tuple(member.id for member in roster.members if member.id not in present))
+        return MembersOffline(tuple(member.id for member in roster.members if member.id not in old_members))
 
     def are_enough_ready(self, roster: Roster, ready: set[str], approved: ApprovedPlan | None) -> bool:
-        """Return True if `ready` can choose the approved plan. A lost guard's replacement may report falsely."""
+        """Return True if the `ready` members are enough to finish a ballot, so that their guards may be closed."""
         guards = [self.guard_of(member) for member in ready]
-        originals = sum(guard is not None and roster.has(guard.member) for guard in guards)
-        replacements = len(ready) - originals
-        tolerated = max_false_statements(len(roster.members), roster.needed, len(ready))
-        if originals + min(replacements, tolerated) < roster.needed:
+        original_count = sum(guard is not None and roster.has(guard.member) for guard in guards)
+        # A guard that replaces a lost one cannot report what that one had accepted, so its statement may be false. Such
+        # guards count only up to the number of false statements that the quorum tolerates.
+        replacement_count = len(ready) - original_count
+        tolerated_count = max_false_statements(len(roster.members), roster.needed, len(ready))
+        if original_count + min(replacement_count, tolerated_count) < roster.needed:
             return False
         if self._guards.is_closed:
             return True  # Signing has stopped anyway.
@@ -302,14 +344,16 @@ class Approvals:
     def check_start_height(self, roster: Roster, plan: Plan) -> None:
         """Raise `RosterError` if the members' watermarks are too far apart to determine the starting height."""
         if plan.lowers_to is not None or roster.keeps_watermarks(plan):
-            return
+            return  # The starting height of such a plan does not depend on the members' reports.
         if self._guards.is_closed:
             return  # Signing has stopped anyway.
         guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
         watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
         issued = self._signatures.last
-        signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
-        starting_watermark(len(roster.members), roster.min_quorum, watermarks, signed)  # Called only for its error.
+        highest_signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
+        starting_watermark(
+            len(roster.members), roster.min_quorum, watermarks, highest_signed
+        )  # Called only for its error.
 
     def can_start(self, approved: ApprovedPlan, roster: Roster) -> bool:
         return self.is_recent(approved, roster) and not self._member_shortage(roster, approved.plan)
@@ -329,20 +373,27 @@ class Approvals:
         return guard is not None and guard.member == member and guard.claim.phase not in UNUSABLE
 
     def check(self, approved: ApprovedPlan, roster: Roster, now: float | None) -> None:
-        """Run `check_approved`, which also refuses to reset a guard that has signed since the approval."""
+        """Raise `RosterError` unless the plan is validly approved as of `now`, or at any age if `now` is None.
+
+        The approval of a watermark reset is void if the local guard has accepted a vote since.
+        """
         record = self._guards.local.record
         watermarks = {} if record is None else {self._info.me: record.hrs}
         check_approved(approved, roster, now, watermarks, in_shares=self._sharing is not None)
 
 
+def _machines_of(members: Iterable[Member]) -> set[Machine]:
+    return {Machine(member.id, member.identity) for member in members}
+
+
 def _are_members(machines: tuple[Machine, ...], roster: Roster) -> bool:
-    return {*machines} == {Machine(member.id, member.identity) for member in roster.members}
+    return set(machines) == _machines_of(roster.members)
 
 
-def _start_dealing(sharing: Sharing, wanted: Approval) -> Problem:
+def _start_dealing(sharing: Sharing, approval: Approval) -> Problem:
     """Deal shares if this host's operator has entered the new members, and return what the change is waiting for."""
-    identities = {machine.id: machine.identity for machine in wanted.machines}
-    if not sharing.peer_list.matches(identities, wanted.needed):
+    identities = {machine.id: machine.identity for machine in approval.machines}
+    if not sharing.peer_list.matches(identities, approval.needed):
         return DealingShares()
     return sharing.deal_to_list() or DealingShares()
 

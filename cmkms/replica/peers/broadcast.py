@@ -88,7 +88,7 @@ class StatusBroadcast:
             environment.call_soon(self._send_announcement)
 
     def announce_lost_node(self) -> None:
-        """Like `announce`, but include the nodes, because the lost one may be back by the next heartbeat."""
+        """Schedule a broadcast that includes the nodes' state. By the next heartbeat, the lost node may be back."""
         self._has_lost_node = True
         self.announce()
 
@@ -98,8 +98,9 @@ class StatusBroadcast:
             self.recount_nodes()
             self.send_node_info()
         self._is_announcement_due = False
-        self._send_starting_guards()  # First, or the status would make a reopened guard look ready.
-        self._broadcast(self._refreshed_status(), None)
+        # Send this before the status, which by itself would make a reopened guard look ready.
+        self._send_starting_guards()
+        self._broadcast(self._refreshed_status(), update=None)
         self._send_proof_report()
 
     def announce_node_list(self) -> None:
@@ -114,9 +115,8 @@ class StatusBroadcast:
                 self._send(member, node_list)
 
     def _send_proof_report(self) -> None:
-        guards = tuple(
-            key.proof_forecast.reported for key in self._keys.values() if key.proof_forecast.reported is not None
-        )
+        reports = (key.proof_forecast.reported for key in self._keys.values())
+        guards = tuple(report for report in reports if report is not None)
         if guards != self.proof_report.guards:
             self.proof_report = ProofReport(self._environment.booted_at, guards)
             for member in self._others.names:
@@ -134,6 +134,7 @@ class StatusBroadcast:
         self._sent_activations.clear()
 
     def status(self) -> Status:
+        """Return the last status that was broadcast, or a fresh one if there is none or it is known to be stale."""
         if self._is_announcement_due:
             return self._refreshed_status()  # The last broadcast may be so old that it would look like a rollback.
         return self._last_broadcast or self._current_status()
@@ -150,10 +151,10 @@ class StatusBroadcast:
         # quoting each other.
         if leader and leader != self._others.me:
             lease = self._others.leadership.lease
-            leader, term = (lease.leader, lease.term) if lease is not None else ("", 0)
-        able = tuple(key_id for key_id, key in self._keys.items() if key.was_able)
-        claims = tuple(key.reported_status for key in self._keys.values())
-        return Status(term, leader, self._others.names, self.node_count, able, claims)
+            leader, term = ("", 0) if lease is None else (lease.leader, lease.term)  # An empty ID means no leader.
+        signable_keys = tuple(key_id for key_id, key in self._keys.items() if key.was_able)
+        guard_reports = tuple(key.reported_status for key in self._keys.values())
+        return Status(term, leader, self._others.names, self.node_count, signable_keys, guard_reports)
 
     def send_changes(self) -> None:
         """Broadcast whatever has changed since the last broadcast, unless an announcement is about to do so."""
@@ -161,33 +162,41 @@ class StatusBroadcast:
             return
         self._send_starting_guards()
         self._send_proof_report()
-        before = self._last_broadcast
+        last_status = self._last_broadcast
         status = self._current_status()
-        if status != before or not self._sent_activations.issuperset(self._current_activations()):
-            update = None if before is None else _watermark_updates(before, status)
-            self._broadcast(status, update)
+        if status == last_status and self._sent_activations.issuperset(self._current_activations()):
+            return
+        update = None if last_status is None else _watermark_updates(last_status, status)
+        self._broadcast(status, update)
 
     def _current_activations(self) -> list[ActivationProgress]:
         return [progress for key in self._keys.values() if (progress := key.activation_progress) is not None]
 
     def _broadcast(self, status: Status, update: WatermarkUpdate | None) -> None:
-        """Send `status` to the peers, or only `update` to those that support it."""
-        current = self._current_activations()
-        activations = [progress for progress in current if progress not in self._sent_activations]
+        """Send the peers our status, preceded by any new sequence statements and activation progress.
+
+        If only watermarks have advanced, `update` holds just those, and replaces the status for peers that support it.
+        """
+        activations = self._current_activations()
+        unsent_activations = [progress for progress in activations if progress not in self._sent_activations]
         self._last_broadcast = status
-        self._sent_activations = {*current}
+        self._sent_activations = set(activations)
         if update is None:
             self.change_count += 1
             self._broadcast_at = self._environment.clock()
         others = tuple(self._others)
         # Send activations first, because the statuses that follow may involve guards that an operator excluded.
-        for message in (*self._sequences.sign_changes(), *activations):
+        for message in (*self._sequences.sign_changes(), *unsent_activations):
             for other in others:
                 self._send(other.member, message)
         for other in others:
-            self._send(other.member, update if update is not None and other.accepts_watermark_updates else status)
+            if update is not None and other.accepts_watermark_updates:
+                self._send(other.member, update)
+            else:
+                self._send(other.member, status)
 
     def send_node_info(self) -> None:
+        """Tell the peers about our nodes, failing keys and willingness to lead, and relay other peers' statuses."""
         self._placement.update_willingness()
         key_problems = [(key_id, key_problem(key.consensus_key)) for key_id, key in self._keys.items()]
         node_info = replace(
@@ -203,11 +212,13 @@ class StatusBroadcast:
 
 def _watermark_updates(before: Status, after: Status) -> WatermarkUpdate | None:
     """Return a delta of the guards whose watermarks advanced, or None if anything else changed too."""
-    if replace(after, guards=before.guards) != before or len(after.guards) != len(before.guards):
+    is_same_apart_from_guards = replace(after, guards=before.guards) == before
+    if not is_same_apart_from_guards or len(after.guards) != len(before.guards):
         return None
     changes = [(old, new) for old, new in zip(before.guards, after.guards, strict=True) if new != old]
     for old, new in changes:
+        has_vote = bool(new.holds)  # `holds` is the digest of the accepted vote, and is empty if the HRS is blocked.
         has_only_advanced = replace(old, sequence=new.sequence, hrs=new.hrs, holds=new.holds) == new
-        if not new.holds or not has_only_advanced:
+        if not has_vote or not has_only_advanced:
             return None
     return WatermarkUpdate(tuple(new for _, new in changes))

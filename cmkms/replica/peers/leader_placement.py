@@ -72,12 +72,12 @@ class LeaderPlacement:
     @property
     def handover(self) -> str:
         """Why the leader took over, for display. Empty unless it has recently replaced a slow one."""
-        slow = self._speed.slow_leader
-        if slow is None or self._clock() > slow.replaced_at + _EXPLAIN_SECONDS:
+        slow_leader = self._speed.slow_leader
+        if slow_leader is None or self._clock() > slow_leader.replaced_at + _EXPLAIN_SECONDS:
             return ""
-        before = short_duration(slow.seconds)
-        after = short_duration(slow.successor_seconds)
-        return f"because {slow.member} was slow: {before} per signature, against {after}"
+        former_time = short_duration(slow_leader.seconds)
+        current_time = short_duration(slow_leader.successor_seconds)
+        return f"because {slow_leader.member} was slow: {former_time} per signature, against {current_time}"
 
     # --------------------------------------------------------------------------------------------------------- requests
 
@@ -119,9 +119,10 @@ class LeaderPlacement:
             raise OperatorError("there is currently no leader; try again in a moment")
         if not self._leadership.request_leadership(leader):
             raise OperatorError(f"{leader} is the leader; run this command there")
+        # The leadership comes to us first. If the operator wants another peer to lead, `offer` then passes it on.
         self._chosen_leader = None if to == self._others.me else to
-        # Nodes are still sending requests to the old leader, and some replicas have not yet heard that it should not
-        # lead again.
+        # Do not let the leadership follow the node just yet. Nodes are still sending requests to the old leader, and
+        # some replicas have not heard that it should not lead again.
         self._affinity.postpone()
 
     def update_willingness(self) -> None:
@@ -166,7 +167,10 @@ class LeaderPlacement:
     # --------------------------------------------------------------------------------------------------- periodic offer
 
     def offer(self) -> str | None:
-        """Transfer leadership to a better replica if there is one, and return its ID."""
+        """Transfer leadership to a better replica if there is one, and return its ID.
+
+        An operator's choice comes first, then a much faster replica, and then the one that forwards the most requests.
+        """
         self._track_leader()
         self._speed.update(self._last_leader)
         faster = self._speed.faster_replica()
@@ -174,7 +178,7 @@ class LeaderPlacement:
             return self._pass_on()
 
         # Followers take the counts too, to discard the requests that were counted before they became leader.
-        counts = self._affinity.take_counts() if self._affinity.is_due else None
+        request_counts = self._affinity.take_counts() if self._affinity.is_due else None
         if faster is None:
             self._log_objection(Trigger.SPEED, self._speed.candidate)
         elif faster == self._others.me:
@@ -182,14 +186,15 @@ class LeaderPlacement:
         elif self._give_way_to(faster):
             return faster
 
-        if counts is None or not self._leadership.leads:
+        if request_counts is None or not self._leadership.leads:
             return None
-        forwarder = self._affinity.candidate(counts)
+        forwarder = self._affinity.candidate(request_counts)
         if forwarder is not None and self._try_transfer(Trigger.NODE, forwarder):
             return forwarder.member
         return None
 
     def _track_leader(self) -> None:
+        """Notice a change of leader, and reset the state that applied to the previous one."""
         former = self._last_leader
         leader, _ = self._others.leader()
         if not leader or leader == former:
@@ -199,7 +204,8 @@ class LeaderPlacement:
         if former is not None:
             self._speed.note_succession(former, leader)
         if leader == self._others.me and self._leadership.was_transferred:
-            self._speed.restart_waits()  # Let an operator see the requested leader take over.
+            # Restart the speed comparison, so that an operator who chose this replica sees it lead at least briefly.
+            self._speed.restart_waits()
 
     def _should_pass_on(self, *, is_slow: bool) -> bool:
         """Return True if it is time to hand over to the operator's choice."""
@@ -207,7 +213,8 @@ class LeaderPlacement:
             return False
         if not self._leadership.leads:
             return False
-        # A slow replica cannot wait, or it would give way to the fastest peer instead.
+        # We normally wait out the pause that follows an operator's request. A slow leader cannot, because it would give
+        # way to the fastest peer in the meantime.
         return is_slow or not self._affinity.is_postponed
 
     def _pass_on(self) -> str | None:
@@ -227,7 +234,7 @@ class LeaderPlacement:
     def _give_way_to(self, faster: str) -> bool:
         """Hand over to a faster peer unless the leadership would flap. Return True if the transfer has started."""
         now = self._clock()
-        # A replica that an election has put back in the lead is not flapping.
+        # The leadership is flapping if we gave way recently and have been handed it back. Winning an election is fine.
         would_flap = self._leadership.was_transferred and now < self._gave_way_at + HOLD_DOWN_SECONDS
         objection = Reason.GAVE_WAY_RECENTLY if would_flap else None
         if not self._try_transfer(Trigger.SPEED, Candidate(faster, objection)):

@@ -77,16 +77,18 @@ class LeaderRanking:
         return Fitness(len(signable), has_working_guards=are_all_open and all(key.has_usable_guard for key in keys))
 
     def _counts_as_signable(self, key: OpenKey) -> bool:
+        """Return True if this replica can sign with the key, or is only waiting as any other leader would have to."""
         if key.was_able:
             return True
-        # Only the leader hears the guards' refusals, so a held vote would make every follower look like a better one.
+        # While the guards hold a vote, only the leader hears their refusals, so every follower would look like a better
+        # leader. A held vote therefore counts against us only if a peer reaches a guard that we cannot.
         return key.was_held and not self._has_better_connected_peer()
 
     def _has_better_connected_peer(self) -> bool:
         """Return True if a peer can query a guard that this replica cannot."""
         others = self._others
-        reached_by_anyone = set[str]().union(*others.hears.values())
-        return not all(others.reaches(member) for member in reached_by_anyone - {others.me})
+        reached_by_peers = set[str]().union(*others.hears.values()) - {others.me}
+        return any(not others.reaches(member) for member in reached_by_peers)
 
     def _rank(self, peer: OtherReplica, key_ids: set[KeyId]) -> Rank:
         signable = () if peer.status is None else key_ids.intersection(peer.status.able)
@@ -113,15 +115,16 @@ class LeaderRanking:
 
     def _without_replaced(self, key_ids: set[KeyId]) -> set[KeyId]:
         """Drop keys that a newer key has replaced, because replicas retire them at different times."""
-        rotated_to: dict[ChainId, int] = {}
+        # Find the number of each chain's newest rotated key that has voted. A chain's first key is number 1.
+        newest_voting: dict[ChainId, int] = {}
         for key_id, key in self._keys.items():
             number = number_of(key_id)
             if number > 1 and key.guards.highest_vote > NEVER:
                 chain_id = chain_of(key_id)
-                rotated_to[chain_id] = max(number, rotated_to.get(chain_id, 1))
-        if not rotated_to:
+                newest_voting[chain_id] = max(number, newest_voting.get(chain_id, 1))
+        if not newest_voting:
             return key_ids
-        return {key_id for key_id in key_ids if number_of(key_id) >= rotated_to.get(chain_of(key_id), 1)}
+        return {key_id for key_id in key_ids if number_of(key_id) >= newest_voting.get(chain_of(key_id), 1)}
 
 
 def published_seconds(peer: OtherReplica) -> float | None:

@@ -73,17 +73,19 @@ class NodeAffinity:
         """Whether it is time for the next check. A leader briefly defers it while a key is voting."""
         now = self._clock()
         if now < self._interval_start + _CHECK_SECONDS:
-            return False
+            return False  # Not even the shorter interval has passed, so there is no need to count the nodes.
         interval = _CHECK_WITH_NODE_SECONDS if self._count_nodes() else _CHECK_SECONDS
-        overdue = now - self._interval_start - interval
-        if overdue < 0:
+        overdue_seconds = now - self._interval_start - interval
+        if overdue_seconds < 0:
             return False
         leadership = self._others.leadership
         if not leadership.leads:
             return True
-        if overdue >= _VOTING_STRETCHES * leadership.election.timing.stretch:
+        # The check may start a transfer, which takes several round trips. Those fit between two blocks, so wait for
+        # the keys to finish voting, but only for a limited time.
+        max_deferral_seconds = _VOTING_STRETCHES * leadership.election.timing.stretch
+        if overdue_seconds >= max_deferral_seconds:
             return True
-        # A transfer takes several round trips, which fit between blocks.
         return not any(_is_voting(key) for key in self._keys.values())
 
     def take_counts(self) -> RequestCounts:
@@ -96,7 +98,10 @@ class NodeAffinity:
         return RequestCounts(local, forwarded=counts)
 
     def candidate(self, counts: RequestCounts) -> Candidate | None:
-        """Return the busiest forwarder that should lead or, failing that, the busiest one with its objection."""
+        """Return the peer that forwards the most requests among those that may lead.
+
+        If there is an objection to every forwarder, return the busiest one with that objection, for the log.
+        """
         forwarders = self._forwarders(counts)
         if not forwarders:
             return None
@@ -114,23 +119,27 @@ class NodeAffinity:
         """Return the peers that are closer to the voting node than this replica, with the most requests first."""
         has_node = self._count_nodes() > 0
         if has_node and counts.local:
-            return []
-        minimum = _MIN_FORWARDED if has_node else 1
-        forwarders = [member for member in sorted(self._peers_near_a_node()) if counts.forwarded[member] >= minimum]
+            return []  # Our own node is voting.
+        min_requests = _MIN_FORWARDED if has_node else 1
+        nearby_peers = sorted(self._peers_near_a_node())
+        forwarders = [member for member in nearby_peers if counts.forwarded[member] >= min_requests]
         return sorted(forwarders, key=lambda member: counts.forwarded[member], reverse=True)
 
     def _peers_near_a_node(self) -> set[str]:
-        """Return the peers that serve a node or, if none does, those that relay for a replica that we cannot reach."""
-        # A slow request is also sent through a third replica, so forwarding alone does not show that a peer is near.
+        """Return the peers that serve a node or, if none does, those that relay for a replica that we cannot reach.
+
+        Forwarding a request does not show that a peer is near the node, because a slow request is also sent through a
+        third replica.
+        """
         serving = {other.member for other in self._others if other.status is not None and other.status.nodes}
         if serving:
             return serving
-        # The node's replica is out of our reach, so a peer that does reach it is the closest.
+        # We cannot reach the replica that serves the node, so the closest peers are those that do reach it.
         intermediaries = set[str]()
         for member in self._others.leadership.members:
             if relayed := self._others.reported(member):
-                intermediary, distant = relayed
-                if is_willing(distant):
+                intermediary, unreachable_peer = relayed
+                if is_willing(unreachable_peer):
                     intermediaries.add(intermediary)
         return intermediaries
 
@@ -151,14 +160,14 @@ class NodeAffinity:
 
     def _saves_time(self, peer: OtherReplica) -> bool:
         """Return True if a peer would sign its own node's requests no slower than by forwarding them here."""
-        time = peer.signing_time
-        if time is None:
+        peer_time = peer.signing_time
+        if peer_time is None:
             return True  # An earlier release publishes no time.
-        # Its own slow writes lengthen the round trip to it.
-        hop = min(self._meter.round_trip(peer.member), time.quorum)
-        if_leading = replace(time, hop=0.0).seconds
-        if_forwarding = replace(self._meter.low, hop=hop).seconds
-        return if_leading <= if_forwarding + MARGIN_SECONDS
+        # The peer's own slow writes inflate our round trip to it, so cap that at its round trip to a majority.
+        hop_seconds = min(self._meter.round_trip(peer.member), peer_time.quorum)
+        seconds_if_peer_leads = replace(peer_time, hop=0.0).seconds
+        seconds_if_peer_forwards = replace(self._meter.low, hop=hop_seconds).seconds
+        return seconds_if_peer_leads <= seconds_if_peer_forwards + MARGIN_SECONDS
 
 
 def _is_voting(key: OpenKey) -> bool:

@@ -45,12 +45,15 @@ class RollbackAlerts:
     def check_response(self, member: str, key: OpenKey, answer: Answered | Peeked) -> bool:
         """Check a response from a peer's guard, and return True if it may count toward the quorum."""
         # A response to `Accept` echoes the request's HRS. Only a response to `Peek` carries the guard's watermark.
-        mark = SeenWatermark(answer.roster_id, answer.hrs) if type(answer) is Peeked else None
-        self._check(member, key, answer, mark)
+        watermark = SeenWatermark(answer.roster_id, answer.hrs) if type(answer) is Peeked else None
+        self._check(member, key, answer, watermark)
         return self._detector.trusts(member, key.key_id, answer.file_id)
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
-        """Implement `PeerHandlers.twin`. If two live processes share an identity, neither may take part in signing."""
+        """Handle a message from a second process with a peer's identity, and return the evidence to send to it.
+
+        Two live processes that share an identity could double-sign, so the connected one gets the same evidence.
+        """
         if not self._detector.should_report_duplicate(member, boot):
             return ()
         self._log.critical("two running processes have the same replica identity", peer=member)
@@ -67,12 +70,12 @@ class RollbackAlerts:
                 self._check(other.member, key, claim, SeenWatermark(claim.roster_id, claim.hrs))
 
     def _check(
-        self, member: str, key: OpenKey, reported: GuardStatus | Answered | Peeked, mark: SeenWatermark | None
+        self, member: str, key: OpenKey, reported: GuardStatus | Answered | Peeked, watermark: SeenWatermark | None
     ) -> None:
         """If a guard's report reveals a new rollback, log it, send the peer the proof and stop counting that guard."""
         # Use our own key ID, because a malicious peer can put any chain in its response.
         key_id = key.key_id
-        rollback = self._detector.check(member, key_id, reported.file_id, reported.sequence, mark)
+        rollback = self._detector.check(member, key_id, reported.file_id, reported.sequence, watermark)
         if rollback is not None:
             # Rate-limit the log, because a malicious peer can invent any number of files.
             if self._warnings.setdefault(member, RepeatFilter()).should_log(rollback, self._clock()):

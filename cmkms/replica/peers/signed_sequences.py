@@ -37,7 +37,7 @@ class SignedSequences:
         self._identity = identity
         self._boot = boot
         self._sign = sign
-        self._own: dict[KeyId, _Statement] = {}
+        self._own_statements: dict[KeyId, _Statement] = {}
         self._peer_statements: dict[tuple[str, KeyId], dict[bytes, _Statement]] = {}
         """Each peer's latest statements, by key and file. Old files are kept because they may be restored."""
         self._initial_sequences: dict[KeyId, int] = {}
@@ -52,17 +52,19 @@ class SignedSequences:
                 continue
             progress = GuardProgress(record.file_id, self._boot, record.sequence)
             self._initial_sequences.setdefault(key_id, record.sequence)
-            if key_id not in self._own or self._own[key_id].progress != progress:
-                signed = self._sign(progress)
-                message = SignedSequence(key_id, signed.body, signed.key, signed.signature)
-                self._own[key_id] = _Statement(progress, message)
-                changed.append(message)
+            if key_id in self._own_statements and self._own_statements[key_id].progress == progress:
+                continue
+            signed = self._sign(progress)
+            message = SignedSequence(key_id, signed.body, signed.key, signed.signature)
+            self._own_statements[key_id] = _Statement(progress, message)
+            changed.append(message)
         return changed
 
     def to_announce(self, member: str) -> list[SignedSequence]:
         """Return the statements to send to a newly connected peer: the peer's latest statements, followed by ours."""
         self.sign_changes()
-        return [*self.sequences_of(member), *(message for _, message in self._own.values())]
+        own_messages = [statement.message for statement in self._own_statements.values()]
+        return [*self.sequences_of(member), *own_messages]
 
     def sequences_of(self, member: str) -> list[SignedSequence]:
         """Return a peer's latest statement about each of its guard files."""
@@ -83,37 +85,38 @@ class SignedSequences:
             return
         if signed.identity == identity:
             if (progress := progress_in(signed)) is not None:
-                self._keep(member, progress, message)
+                self._store_peer_statement(member, progress, message)
         elif signed.identity == self._identity:
-            self._check_own_past(message.chain_id, key.guard, signed)
+            self._disable_if_rolled_back(message.chain_id, key.guard, signed)
 
-    def _keep(self, member: str, progress: GuardProgress, message: SignedSequence) -> None:
-        files = self._peer_statements.setdefault((member, message.chain_id), {})
+    def _store_peer_statement(self, member: str, progress: GuardProgress, message: SignedSequence) -> None:
+        by_file = self._peer_statements.setdefault((member, message.chain_id), {})
         file_id = progress.roster  # In this kind of statement, that field holds the guard's file ID.
         # Keep the higher sequence number, which a peer with a rolled-back guard needs to see.
-        if file_id not in files or progress.sequence >= files[file_id].progress.sequence:
-            files[file_id] = _Statement(progress, message)
-        if len(files) > MAX_TRACKED_FILES:
-            oldest = next(iter(files))
-            del files[oldest]
+        if file_id not in by_file or progress.sequence >= by_file[file_id].progress.sequence:
+            by_file[file_id] = _Statement(progress, message)
+        if len(by_file) > MAX_TRACKED_FILES:
+            oldest = next(iter(by_file))
+            del by_file[oldest]
 
-    def _check_own_past(self, key_id: KeyId, guard: Guard, signed: SignedStatement) -> None:
+    def _disable_if_rolled_back(self, key_id: KeyId, guard: Guard, signed: SignedStatement) -> None:
         """Disable the local guard if a statement that we signed earlier proves that it has been rolled back."""
         if (record := guard.record) is None:
             return
         try:
-            before = read(signed, GuardProgress, record.file_id)
+            statement = read(signed, GuardProgress, record.file_id)
         except RosterError:
             return  # The statement is about another file.
         initial_sequence = self._initial_sequences.setdefault(key_id, record.sequence)
-        if before.boot == self._boot:
-            is_rolled_back = record.sequence < before.sequence
+        if statement.boot == self._boot:
+            # This process signed the statement, so the guard must still be at least that far.
+            is_rolled_back = record.sequence < statement.sequence
         else:
-            # Opening a guard increments its sequence number, so this process must have started above any earlier one.
-            is_rolled_back = initial_sequence <= before.sequence
+            # Another process signed it. Opening a guard increments its sequence number, so we must have started higher.
+            is_rolled_back = initial_sequence <= statement.sequence
         if is_rolled_back:
             guard.disable(
-                f"this guard was rolled back from sequence number {before.sequence} to {record.sequence}; it was "
+                f"this guard was rolled back from sequence number {statement.sequence} to {record.sequence}; it was "
                 "restored from a backup, its disk lost flushed writes, or two processes are using copies of one home "
                 "directory"
             )

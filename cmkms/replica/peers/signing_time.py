@@ -28,12 +28,14 @@ _Pick = Callable[[Durations], float]
 
 
 def is_much_lower(seconds: float, than: float) -> bool:
+    """Return True if `seconds` is under half of `than`, and at least `MARGIN_SECONDS` less."""
     if than == inf:
-        return False  # That time is unknown.
+        return False  # Infinity stands for a time that has not been measured.
     return seconds < than / 2 and seconds <= than - MARGIN_SECONDS
 
 
 def _has_outlier(key: AsyncKey) -> bool:
+    """Return True if one of the latest requests to the key's store was much slower than usual."""
     durations = key.durations
     is_measured = durations.high < inf
     return is_measured and durations.high > durations.low + _OUTLIER_SECONDS
@@ -50,40 +52,50 @@ class SigningTimeMeter:
         self._pauses = Durations()
         self._next_update_at = inf
         self._probe_allowance = Allowance(burst=3, per_second=0.1)
-        self._recheck_allowance = Allowance(
-            burst=6, per_second=1 / 600
-        )  # A store may always vary, and charge for each request.
+        # These probes are rare, because a store's speed may always vary, and it may charge for each request.
+        self._recheck_allowance = Allowance(burst=6, per_second=1 / 600)
         self.sessions: Mapping[str, Session] = {}
         self.low = SigningTime(0.0, 0.0, 0.0, 0.0)
         """The estimate from what has repeatedly been slow. A replica judges itself by this one."""
-        self.high = self._published = SigningTime(inf, inf, inf, inf)
+        self.high = SigningTime(inf, inf, inf, inf)
         """The estimate from the worst of the latest measurements. The peers judge it by this one."""
+        self._published = self.high
 
     def update(self, interval: float, *, repeat: bool) -> None:
-        """Measure again, and publish any change. Call this every `interval` seconds."""
+        """Measure again, and publish the result if it has changed or `repeat` is set. Call every `interval` seconds."""
         now = self._others.clock()
-        self._pauses.record(max(0.0, now - self._next_update_at))  # A starved process is late for votes too.
+        # A process that is late for this timer is starved of CPU, and would be just as late for a vote.
+        self._pauses.record(max(0.0, now - self._next_update_at))
         self._next_update_at = now + interval
-        relays = self._ports.nodes.relay_round_trips()
-        served = self._ports.nodes.count_served()
-        # The pauses of the replica that forwards a request would delay any other leader as much as this one.
-        self.low = self._estimate(relays, served, _LOW, forwarding=min)
-        self.high = self._estimate(relays, served, _HIGH, forwarding=_HIGH)
-        if repeat or abs(self.high.seconds - self._published.seconds) > MARGIN_SECONDS / 4:
+
+        relay_round_trips = self._ports.nodes.relay_round_trips()
+        served_count = self._ports.nodes.count_served()
+        # When judging ourselves, count only the fastest round trip to a replica that forwards requests. That replica's
+        # pauses would delay any other leader just as much.
+        self.low = self._estimate(relay_round_trips, served_count, pick=_LOW, pick_for_hop=min)
+        self.high = self._estimate(relay_round_trips, served_count, pick=_HIGH, pick_for_hop=_HIGH)
+
+        has_changed = abs(self.high.seconds - self._published.seconds) > MARGIN_SECONDS / 4
+        if repeat or has_changed:
             self._published = self.high
             for member in self._others.names:
                 self._send(member, self.high)
 
     def received(self, other: OtherReplica, time: SigningTime) -> None:
-        """Store a peer's time. If it is the leader's, probe our key store where the comparison is in doubt."""
+        """Store a peer's signing time. If that peer leads, check that we can fairly compare our key store with its own.
+
+        A follower rarely uses its key store, so its measurements may be missing or stale until it sends a probe.
+        """
         other.signing_time = time
         leader, _ = self._others.leader()
         if other.member != leader:
             return
-        if self.high.store == inf or is_much_lower(self.low.store, time.store):
-            self._probe(self._keys_in_stores, self._probe_allowance)  # Its store may be the same as ours.
+        is_unmeasured = self.high.store == inf
+        if is_unmeasured or is_much_lower(self.low.store, than=time.store):
+            # We may only seem faster: the leader's store could be the same as ours, and have become slow since.
+            self._probe(self._keys_in_stores, self._probe_allowance)
         elif self.high.store > time.store + _OUTLIER_SECONDS:
-            # A follower rarely uses its store, so one slow request, often the first, would count for over a minute.
+            # We may only seem slower: a single slow request, often the first, would count for over a minute.
             self._probe(filter(_has_outlier, self._keys_in_stores), self._recheck_allowance)
 
     def _probe(self, keys: Iterable[AsyncKey], allowance: Allowance) -> None:
@@ -93,29 +105,38 @@ class SigningTimeMeter:
             self._ports.random.choice(usable).sign_soon(PROBE, lambda _signature: None)
 
     def round_trip(self, member: str, pick: _Pick = _LOW) -> float:
-        """Return the round-trip time to a peer. An earlier release ignores echoes, but the kernel measures it too."""
-        if (session := self.sessions.get(member)) is None:
+        """Return the round-trip time to a peer, or infinity if it is not connected."""
+        session = self.sessions.get(member)
+        if session is None:
             return inf
         if session.round_trip is not None:
             return pick(session.echoes)
-        return max(session.kernel_round_trip, self._others.leadership.election.delays.get(member, 0.0))
+        # The peer has answered no echo, as with an earlier release, so use the kernel's and the election's
+        # measurements.
+        election_delay = self._others.leadership.election.delays.get(member, 0.0)
+        return max(session.kernel_round_trip, election_delay)
 
     @property
     def _keys_in_stores(self) -> list[AsyncKey]:
         return [key.consensus_key for key in self._keys.values() if is_async(key.consensus_key)]
 
-    def _estimate(self, relays: Sequence[float], served: int, pick: _Pick, forwarding: _Pick) -> SigningTime:
-        """Estimate the time, given the round trips to the `relays` and the number of nodes `served` here.
+    def _estimate(self, relays: Sequence[float], served: int, pick: _Pick, pick_for_hop: _Pick) -> SigningTime:
+        """Estimate this replica's signing time. A part that has not been measured is infinite.
 
-        `pick` reduces a series of measurements to one value, and `forwarding` does so for the hop from a peer. A part
-        that has not been measured is infinite.
+        Args:
+            relays: The round-trip time to each relay.
+            served: The number of node connections that this replica serves, including those to relays.
+            pick: Reduces a series of measurements to one value.
+            pick_for_hop: Does the same for the round trips to a peer that forwards a node's requests.
         """
         voters = self._others.voters
-        # Every replica serves every relay. Any other node's requests are forwarded by the replica that serves it.
-        nodes_by_peer = {other.member: max(0, other.status.nodes - len(relays)) for other in voters if other.status}
+        # The hop is an average over all nodes. Every replica serves every relay, so a peer forwards requests only for
+        # its other nodes.
+        nodes_by_peer = {voter.member: max(0, voter.status.nodes - len(relays)) for voter in voters if voter.status}
         node_count = served + sum(nodes_by_peer.values())
-        peer_hops = [count * self.round_trip(member, forwarding) for member, count in nodes_by_peer.items() if count]
+        peer_hops = [count * self.round_trip(member, pick_for_hop) for member, count in nodes_by_peer.items() if count]
         total_hop_seconds = sum(relays) + sum(peer_hops)
+
         round_trips = {voter.member: self.round_trip(voter.member, pick) for voter in voters}
         store_seconds = [pick(key.durations) for key in self._keys_in_stores] or [0.0]  # A key in memory takes no time.
         return SigningTime(

@@ -50,7 +50,7 @@ class SpeedComparison:
         now = self._clock()
         self.candidate = self._find_candidate()
         if self.candidate is not None and self.candidate.objection is None:
-            self._peer_faster_since = min(self._peer_faster_since, now)
+            self._peer_faster_since = min(self._peer_faster_since, now)  # This keeps a wait that has already begun.
             self._leader_slower_since = inf
         elif leader is not None and self._outpaces_outdated_leader(leader):
             self._peer_faster_since = inf
@@ -65,9 +65,9 @@ class SpeedComparison:
     def note_succession(self, former: str, leader: str) -> None:
         """Update `slow_leader` after a change of leader."""
         former_seconds = self._seconds_of(former)
-        seconds = self._seconds_of(leader)
-        if is_much_lower(seconds, than=former_seconds):
-            self.slow_leader = SlowLeader(former, former_seconds, seconds, replaced_at=self._clock())
+        leader_seconds = self._seconds_of(leader)
+        if is_much_lower(leader_seconds, than=former_seconds):
+            self.slow_leader = SlowLeader(former, former_seconds, leader_seconds, replaced_at=self._clock())
         else:
             self.slow_leader = None
 
@@ -79,19 +79,20 @@ class SpeedComparison:
 
     def faster_replica(self) -> str | None:
         """Return the replica whose advantage has lasted long enough, if any. It may be this replica itself."""
-        wait = _CONFIRM_SECONDS + self._meter.low.quorum / 2
-        if self._clock() > self._leader_slower_since + wait:
+        # Allow for half a round trip, which is how long a report takes to arrive.
+        confirm_seconds = _CONFIRM_SECONDS + self._meter.low.quorum / 2
+        if self._clock() > self._leader_slower_since + confirm_seconds:
             return self._others.me
         if self.candidate is None:
             return None
         peer = self._others.get(self.candidate.member)
-        # Silence confirms nothing, so the peer must have been heard from after the wait.
-        if peer is not None and peer.heard > self._peer_faster_since + wait:
+        # A silent peer may have slowed down too, so we must have heard from it after the wait ended.
+        if peer is not None and peer.heard > self._peer_faster_since + confirm_seconds:
             return peer.member
         return None
 
     def _find_candidate(self) -> Candidate | None:
-        """Return a much faster voter, if any. It is acceptable only if it also ranks first, and is as fit as we are."""
+        """Return the best of the voters that are much faster than this replica, with any objection to it, or None."""
         times = self._published_times()
         own_seconds = self._meter.low.seconds
         faster = [member for member, seconds in times.items() if is_much_lower(seconds, than=own_seconds)]

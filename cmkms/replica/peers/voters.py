@@ -37,7 +37,8 @@ class Voters:
     def follow_rosters(self) -> None:
         """Update the election voters and the peer connections whenever a roster changes."""
         rosters = [key.roster for key in self._keys.values()]
-        if all(new is old for new, old in zip_longest(rosters, self._rosters)):
+        is_unchanged = all(new is old for new, old in zip_longest(rosters, self._rosters))
+        if is_unchanged:
             return
         self._rosters = rosters
         identities = _identities_by_member([roster for roster in rosters if roster is not None])
@@ -49,13 +50,13 @@ class Voters:
 
     def follow_connections(self) -> None:
         """Tell the election which members have connected or disconnected."""
-        before = self._raft_peers.copy()
-        members = {other.member for other in self._others if self._others.is_member(other)}
+        previous_members = self._raft_peers.copy()
+        connected_members = {other.member for other in self._others if self._others.is_member(other)}
         self._raft_peers.clear()
-        self._raft_peers.update(members)
-        for member in sorted(before - members):
+        self._raft_peers.update(connected_members)
+        for member in sorted(previous_members - connected_members):
             self._leadership.peer_down(member, goodbye=member in self.stopping)
-        for member in sorted(members - before):
+        for member in sorted(connected_members - previous_members):
             self._leadership.peer_up(member)
 
 

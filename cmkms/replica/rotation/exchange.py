@@ -87,34 +87,36 @@ class KeyExchange:
                 yield other.member, report
 
     def newest_number(self, keys: ValidatorKeys) -> int:
-        """Return the highest key number used by this replica or by a majority of the other members."""
-        newest = Counter[str]()
+        """Return the highest key number that this replica, or a majority of the other members, has reached."""
+        newest_by_member = Counter[str]()
         for member, report in self.reports(keys):
-            newest[member] = max(newest[member], number_of(report.key_id))
-        own = number_of(keys.newest)
-        descending = sorted(newest.values(), reverse=True)
-        if len(descending) < keys.peer_majority:
-            return own
-        return max(own, descending[keys.peer_majority - 1])
+            newest_by_member[member] = max(newest_by_member[member], number_of(report.key_id))
+        own_newest = number_of(keys.newest)
+        highest_first = sorted(newest_by_member.values(), reverse=True)
+        if len(highest_first) < keys.peer_majority:
+            return own_newest
+        reached_by_majority = highest_first[keys.peer_majority - 1]
+        return max(own_newest, reached_by_majority)
 
     def missing_keys(self, keys: ValidatorKeys) -> list[KeyReport]:
         """Return the activated keys that the members have but this replica cannot sign with."""
         active = [report for _, report in self.reports(keys) if report.is_active and report.state not in _ENDED]
-        counts = Counter((report.key_id, report.pub_key, report.in_shares) for report in active)
-        # After a restore, most of the members that we remember may be gone. In that case our own RPC serves as the
-        # second source.
+        report_counts = Counter((report.key_id, report.pub_key, report.in_shares) for report in active)
+        # A key normally needs matching reports from a majority. After a restore, however, most of the members that we
+        # remember may be gone. One report of a signing key is then enough, if our own RPC endpoint shows that our
+        # current key has left the validator set.
         on_chain = keys.in_use.on_chain.newest_report
-        is_outside = on_chain is not None and on_chain.is_outside
+        has_our_key_left_set = on_chain is not None and on_chain.is_outside
         confirmed: dict[KeyId, KeyReport] = {}
         for report in active:
-            has_majority = counts[report.key_id, report.pub_key, report.in_shares] >= keys.peer_majority
-            is_backed_by_rpc = is_outside and report.state is KeyState.SIGNING
+            has_majority = report_counts[report.key_id, report.pub_key, report.in_shares] >= keys.peer_majority
+            is_backed_by_rpc = has_our_key_left_set and report.state is KeyState.SIGNING
             if has_majority or is_backed_by_rpc:
                 confirmed[report.key_id] = report
         return [report for report in confirmed.values() if _is_missing(keys, report)]
 
     def _keys_to_fetch(self, keys: ValidatorKeys) -> list[KeyReport]:
-        """Return the keys to fetch.
+        """Return the missing keys and the members' discarded keys that this replica has not loaded.
 
         One member's report is enough for a discarded key, because such a key is never offered. This matters when a
         cluster grows so much that most of its members are new.
@@ -131,19 +133,27 @@ class KeyExchange:
     def step(self, keys: ValidatorKeys) -> None:
         """Act on the members' reports, and publish any local changes."""
         self._adopt_id(keys)
+        self._discard_obsolete_keys(keys)
+        if keys.has_room_for_key:
+            self._fetch_keys(keys)
+        if keys.pending is not None:
+            self._send_pending_key(keys, keys.pending)
+        self._publish(self._build_table(keys))
+
+    def _discard_obsolete_keys(self, keys: ValidatorKeys) -> None:
+        # A key that a membership change has invalidated is already `DISCARDED`, but has yet to be stored as such.
         for key_id in keys.in_state(KeyState.PENDING, KeyState.DISCARDED):
             if keys.entry(key_id).is_discarded:
                 continue
             if reason := self._why_discarded(keys, key_id):
                 self._home.discard(key_id, reason)
-        if keys.has_room_for_key:
-            for report in self._keys_to_fetch(keys):
-                is_discarded = report.state is KeyState.DISCARDED
-                if self._fetch_allowance.take((keys.chain, is_discarded), self._others.clock()):
-                    self._fetch(keys, report)
-        if keys.pending is not None:
-            self._send_pending_key(keys, keys.pending)
-        self._publish(self._build_table(keys))
+
+    def _fetch_keys(self, keys: ValidatorKeys) -> None:
+        for report in self._keys_to_fetch(keys):
+            # Discarded keys have their own rate limit, so that a member cannot use them to crowd out a missing key.
+            is_discarded = report.state is KeyState.DISCARDED
+            if self._fetch_allowance.take((keys.chain, is_discarded), self._others.clock()):
+                self._fetch(keys, report)
 
     def withdraw(self, chain: ChainId) -> None:
         """Tell the peers that this replica no longer serves a chain."""
@@ -151,17 +161,20 @@ class KeyExchange:
             self._publish(KeyTable(chain))
 
     def _adopt_id(self, keys: ValidatorKeys) -> None:
-        """Learn the key ID of the key that a new replica was set up with, since its operator gave only the chain ID."""
-        own = keys.in_use
-        is_new_replica = own.guard.phase is GuardPhase.UNBOUND and not own.guard.joins
+        """Rename a new replica's only key to the key ID under which the members use it.
+
+        The operator gives only the chain ID, so the key is `testnet-1` here even if the members call it `testnet-1#2`.
+        """
+        own_key = keys.in_use
+        is_new_replica = own_key.guard.phase is GuardPhase.UNBOUND and not own_key.guard.joins
         if len(keys.served) > 1 or not is_new_replica:
             return
         for other in self._others:
             for report in other.key_table(keys.chain).keys:
-                is_own = report.is_active and report.pub_key == own.pub_key
+                is_same_key = report.is_active and report.pub_key == own_key.pub_key
                 is_new_id = report.chain_id == keys.chain and report.key_id not in keys.states
-                if is_own and is_new_id:
-                    self._home.rename(own.loaded, report.key_id)
+                if is_same_key and is_new_id:
+                    self._home.rename(own_key.loaded, report.key_id)
                     return
 
     def _why_discarded(self, keys: ValidatorKeys, key_id: KeyId) -> Problem | None:
@@ -170,14 +183,15 @@ class KeyExchange:
             return MembersChanged()
         if key_id != keys.newest:
             return KeySuperseded()
-        own = keys.served.get(key_id)
+        own_key = keys.served.get(key_id)
         for member, report in self.reports(keys):
             if report.key_id != key_id:
                 continue
             if report.state is KeyState.DISCARDED or report.state in _ENDED:
                 return EndedAtMember(report.state, member)
-            # The public key is empty until that member has loaded the key.
-            if own is not None and report.pub_key not in {b"", own.pub_key}:
+            # Another key under the same ID means that two rotations ran at once. An empty public key only means that
+            # the member has not loaded the key yet.
+            if own_key is not None and report.pub_key not in {b"", own_key.pub_key}:
                 return ConcurrentKey(member)
         return None
 
@@ -200,32 +214,39 @@ class KeyExchange:
     def _fetch(self, keys: ValidatorKeys, report: KeyReport) -> None:
         """Obtain a key that the members report. For a key in shares, only its public key is stored at this point."""
         key_id = report.key_id
-        own = keys.in_use
+        current_key = keys.in_use
         if report.in_shares:
             self._home.add(key_id, KeyInShares(report.pub_key), _entry_for(keys, report))
             return
-        # After a failed lookup, leave the next write to a member that still has the whole key and can send it.
-        if own.config.key.is_in_signing_store and not self._home.problem(keys.chain):
+
+        # If our current key is in a signing store, the missing one may be there too. Once that lookup has failed, we
+        # stop repeating it, so that the next write can store a whole key that a member sends.
+        if current_key.config.key.is_in_signing_store and not self._home.problem(keys.chain):
             self._home.add(key_id, KeyInStore(report.pub_key), _entry_for(keys, report))
 
-        def request(proof: bytes | Unsignable) -> None:
+        # Ask the members for the whole key, and prove that we are entitled to it by signing with the current key.
+        def send_request(proof: bytes | Unsignable) -> None:
             if isinstance(proof, bytes):
                 for other in keys.member_peers:
                     self._send(other.member, KeyRequest(key_id, proof))
 
-        if own.sharing is None:
-            sign = signs_of(own.consensus_key)
-            sign(_request_text(own.guards.own.identity, key_id), request)
+        if current_key.sharing is None:
+            sign = signs_of(current_key.consensus_key)
+            sign(_request_text(current_key.guards.own.identity, key_id), send_request)
         else:
-            request(b"")  # A share cannot sign a proof by itself; see `answer_request`.
+            send_request(proof=b"")  # A share cannot sign a proof by itself; see `answer_request`.
 
     def _build_table(self, keys: ValidatorKeys) -> KeyTable:
+        """Describe a chain's keys to the peers. A retired or deleted key is left out unless it is the newest."""
         reports: list[KeyReport] = []
         for key_id, state in keys.states.items():
-            if (key := keys.served.get(key_id)) is not None:
-                shown = KeyState.RETIRED if self._retirement.is_replaced(key_id) else state
+            key = keys.served.get(key_id)
+            if key is not None:
+                # A replaced key is served for a few more heights, but is already reported as retired.
+                reported_state = KeyState.RETIRED if self._retirement.is_replaced(key_id) else state
+                in_shares = key.sharing is not None
                 reports.append(
-                    KeyReport(key_id, shown, key.pub_key, in_shares=key.sharing is not None, is_active=key.is_active)
+                    KeyReport(key_id, reported_state, key.pub_key, in_shares=in_shares, is_active=key.is_active)
                 )
             elif state not in _ENDED or key_id == keys.newest:
                 reports.append(KeyReport(key_id, state))
@@ -277,14 +298,18 @@ class KeyExchange:
             key = parse_key(message.key, _RECEIVED) if message.key else None
         except CmkmsError:
             return
-        wanted = next((report for report in self._keys_to_fetch(keys) if report.key_id == key_id), None)
-        if wanted is not None:
-            is_requested_key = key is not None and key.pub_key == wanted.pub_key
-            if is_requested_key and not wanted.in_shares:
-                self._home.add(key_id, key, _entry_for(keys, wanted))
+
+        # A key that we have requested must be the one that the members report.
+        requested = next((report for report in self._keys_to_fetch(keys) if report.key_id == key_id), None)
+        if requested is not None:
+            is_requested_key = key is not None and key.pub_key == requested.pub_key
+            if is_requested_key and not requested.in_shares:
+                self._home.add(key_id, key, _entry_for(keys, requested))
             return
+
+        # Any other key starts a rotation. If `key` is None, it is to be generated as shares.
         if key is not None and keys.in_use.sharing is not None:
-            return  # Never follow shares with a whole key, which the sender knows.
+            return  # A key in shares must not be succeeded by a whole key, because the sender would know all of it.
         is_next_key = number_of(keys.newest) < number_of(key_id) <= self.newest_number(keys) + 1
         if is_next_key:
             self._home.add(key_id, key, keys.new_entry())
@@ -322,7 +347,8 @@ def _is_missing(keys: ValidatorKeys, report: KeyReport) -> bool:
     entry = keys.entry(report.key_id)
     if not entry.has_ended:
         return True
-    # A discarded key may have been deleted here before its transaction was included in a block.
+    # We normally do not want a key back once it has ended. The exception is a discarded key that was deleted here, but
+    # whose rotation transaction reached the chain after all, so that the members now sign with it.
     was_deleted_unused = entry.is_deleted and not entry.last_height
     return was_deleted_unused and report.state is KeyState.SIGNING
 
@@ -340,9 +366,9 @@ def _request_text(identity: bytes, key_id: KeyId) -> bytes:
 def _is_proven(keys: ValidatorKeys, text: bytes, proof: bytes) -> bool:
     """Return True if `proof` is a signature by any of the chain's past or present keys."""
     for key_id in keys.states:
-        with suppress(ValueError):
-            served = keys.served.get(key_id)
-            pub_key = bytes.fromhex(keys.entry(key_id).pub_key) if served is None else served.pub_key
+        with suppress(ValueError):  # The public key may be missing from `keys.json`, or malformed.
+            served_key = keys.served.get(key_id)
+            pub_key = bytes.fromhex(keys.entry(key_id).pub_key) if served_key is None else served_key.pub_key
             if signed_by(pub_key, text, proof):
                 return True
     return False

@@ -64,7 +64,7 @@ def _store_shares_marker(home: Home, key_id: KeyId, key: KeyInShares | None, in_
     """Mark a key as split into shares. `key` is None until the DKG has produced its public key."""
     marker = read_key_marker(home, key_id)
     if marker is not None and key is None:
-        return
+        return  # Keep the existing marker, which may already have the public key.
     if marker is None:
         marker = read_key_marker(home, in_use.id) or KeyMarker()  # Inherit the current key's threshold.
     write_key_marker(home, key_id, replace(marker, key=b"" if key is None else key.pub_key))
@@ -73,8 +73,12 @@ def _store_shares_marker(home: Home, key_id: KeyId, key: KeyInShares | None, in_
 def place_beside(other: KeyReference, home: Home, address: str) -> KeyReference:
     """Return a location for the key with this address, in the same key store as `other`."""
     if other.path is None:
-        return KeyReference(other.store, f"{_SUFFIX.sub('', other.name)}_{address[:_SUFFIX_LENGTH]}")
-    return KeyReference(other.store, str(home.priv_dir / "keys" / f"{address}{other.path.suffix}"))
+        # The store has names instead of files. Strip any address suffix left by an earlier rotation, and add the new
+        # one.
+        base_name = _SUFFIX.sub("", other.name)
+        return KeyReference(other.store, f"{base_name}_{address[:_SUFFIX_LENGTH]}")
+    path = home.priv_dir / "keys" / f"{address}{other.path.suffix}"
+    return KeyReference(other.store, str(path))
 
 
 def store_retirement(home: Home, settings: ChainConfig, pub_key: bytes, last_height: int, successor: KeyId) -> None:
@@ -88,6 +92,7 @@ def store_retirement(home: Home, settings: ChainConfig, pub_key: bytes, last_hei
             evidence_height=last_height + blocks if blocks else 0,
             evidence_until=time.time() + seconds if seconds else 0.0,
         )
+        # The successor is no longer a candidate that a membership change or an operator could discard.
         keys[successor] = replace(keys.get(successor, RotatedKey()), made_for="", is_discarded=False)
 
 
@@ -98,7 +103,8 @@ def store_renamed_key(home: Home, settings: ChainConfig, key_id: KeyId) -> None:
         write_key_marker(home, key_id, marker)
     with editing_rotated_keys(home) as keys:
         keys[settings.id] = RotatedKey(is_deleted=True)
-        keys[key_id] = RotatedKey(settings.key.written(home.path) if marker is None else IN_SHARES)
+        reference = settings.key.written(home.path) if marker is None else IN_SHARES
+        keys[key_id] = RotatedKey(reference)
 
 
 def retired_addresses(home: Home, chain: ChainId) -> set[str]:

@@ -31,7 +31,7 @@ from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import Send
 from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
-_NONE: Final = b""
+_NO_SEED: Final = b""
 """The seed in the response of a member that has no settled identity."""
 
 
@@ -54,7 +54,7 @@ class NoiseKeyExchange:
     def step(self, keys: ValidatorKeys) -> None:
         """Act on the responses to the last request, and ask again if they settle nothing. Call this once a second."""
         if keys.in_use.roster is None or keys.in_use.is_left_out:
-            return
+            return  # Only members may exchange the identity.
         if self._settle_identity(keys):
             return
         self._responses[keys.chain] = {}
@@ -77,15 +77,17 @@ class NoiseKeyExchange:
         except CmkmsError as error:  # An unreadable identity must not be reported as none.
             self._log_failure(keys, error)
         else:
-            self._send(other.member, NoiseKey(keys.chain, seed=_NONE if identity is None else identity.seed))
+            self._send(other.member, NoiseKey(keys.chain, seed=_NO_SEED if identity is None else identity.seed))
 
     def _settle_identity(self, keys: ValidatorKeys) -> bool:
         """Store the identity that follows from the responses so far, and return True if there is one."""
         oldest_key = next(iter(keys.served.values()))
         try:
-            if seed := self._most_common_seed(keys):
-                identity: Identity | None = Identity.from_seed(seed)
-            elif self._have_all_responded(keys):
+            members_seed = self._most_common_seed(keys)
+            identity: Identity | None
+            if members_seed:
+                identity = Identity.from_seed(members_seed)
+            elif self._have_all_responded(keys):  # No member has settled on an identity, so keep the one we derived.
                 identity = noise_identity(oldest_key.config, oldest_key.files.home, oldest_key.consensus_key)
             else:
                 return False
@@ -96,7 +98,7 @@ class NoiseKeyExchange:
         except CmkmsError as error:
             self._log_failure(keys, error)
             return False
-        if seed:
+        if members_seed:
             self._log.info("adopted the members' Noise ID", chain=keys.chain, noise_id=peer_id(identity.public_key))
         self._on_settled()
         return True
@@ -109,8 +111,8 @@ class NoiseKeyExchange:
         responses = self._responses.get(keys.chain, {})
         senders = [other for other in keys.member_peers if responses.get(other.identity)]
         seeds = [responses[other.identity] for other in senders]
-        serving = {responses[other.identity] for other in senders if keys.chain in other.served}
-        return max(seeds, key=lambda seed: (seeds.count(seed), seed in serving), default=_NONE)
+        seeds_in_use = {responses[other.identity] for other in senders if keys.chain in other.served}
+        return max(seeds, key=lambda seed: (seeds.count(seed), seed in seeds_in_use), default=_NO_SEED)
 
     def _have_all_responded(self, keys: ValidatorKeys) -> bool:
         roster = keys.in_use.roster

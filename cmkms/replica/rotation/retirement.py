@@ -43,17 +43,20 @@ class Retirement:
         return key_id in self._replaced
 
     def standing(self, key: OpenKey) -> KeyStanding:
+        """Return the facts that decide whether a node is offered this key."""
         entry = self._home.stored.get(key.key_id)
         is_foreign = entry is not None and entry.is_foreign
-        height = 0 if is_foreign else last_vote(key)
+        last_vote_height = 0 if is_foreign else last_vote(key)  # Another validator's votes do not count as ours.
         is_withheld = self.is_replaced(key.key_id) or key.key_id in self._retired_by_peers
-        return KeyStanding(key.address, height, is_withheld, is_foreign)
+        return KeyStanding(key.address, last_vote_height, is_withheld, is_foreign)
 
     def follow_members(self, keys: ValidatorKeys) -> None:
         """Note which of a chain's older keys the other members have retired."""
-        older = (key_id for key_id in keys.served if number_of(key_id) < number_of(keys.in_use.key_id))
+        current_number = number_of(keys.in_use.key_id)
+        older_keys = [key_id for key_id in keys.served if number_of(key_id) < current_number]
+        # The set covers all chains, so replace only this chain's entries.
         self._retired_by_peers -= keys.served.keys()
-        self._retired_by_peers |= {key_id for key_id in older if _members_have_retired(keys, key_id)}
+        self._retired_by_peers |= {key_id for key_id in older_keys if _members_have_retired(keys, key_id)}
 
     def step(self, keys: ValidatorKeys) -> None:
         """Retire the keys that the current key has replaced for good."""
@@ -62,13 +65,18 @@ class Retirement:
         for key_id in keys.in_state(KeyState.SIGNING):
             old = keys.served.get(key_id)
             if old is None or keys.last_vote_heights[key_id] >= keys.last_vote_heights[successor]:
-                continue
+                continue  # The current key has not voted later than this one, so it has not replaced it.
+
+            # The chain must confirm the replacement, once. If the members have already retired the key, it only has to
+            # show that the key has left the validator set.
             is_retired_by_peers = _members_have_retired(keys, key_id)
             if key_id not in self._replaced and not _confirm_with_chain(
                 old, keys.in_use, needs_block=not is_retired_by_peers
             ):
                 continue
             self._replaced.add(key_id)
+
+            # Keep the key for a few more heights, in case one of the validator's nodes lags and still needs it.
             if (
                 is_retired_by_peers
                 or keys.last_vote_heights[successor] >= keys.last_vote_heights[key_id] + RETIRED_AFTER_HEIGHTS
@@ -84,16 +92,18 @@ class Retirement:
         """
         candidates = [key_id for key_id in keys.served if keys.entry(key_id).is_candidate]
         own_keys = [key for key_id, key in keys.served.items() if key_id not in candidates]
-        # A signature above the watermark is from before a reset, and says nothing about the heights after it.
+        # Find the last block that one of our own keys has signed. A signature above the key's watermark is from before
+        # a reset, and says nothing about the heights after it.
         own_blocks = [_last_block(key) for key in own_keys if _last_block(key) <= watermark_height(key)]
-        own_block = max(own_blocks, default=0)
+        last_own_block = max(own_blocks, default=0)
         for key_id in candidates:
-            block = _last_block(keys.served[key_id])
-            if not block or keys.entry(key_id).is_foreign:
-                continue
-            if block <= own_block:
-                self._home.discard(key_id, ForeignKey(block), is_foreign=True)
-            elif own_block:  # The keys are polled separately, so our own key's report may just be older.
+            candidate_block = _last_block(keys.served[key_id])
+            if not candidate_block or keys.entry(key_id).is_foreign:
+                continue  # The candidate has signed no block, or has been discarded as foreign already.
+            if candidate_block <= last_own_block:
+                self._home.discard(key_id, ForeignKey(candidate_block), is_foreign=True)
+            elif last_own_block:
+                # The keys are polled separately, so our own keys' reports may just be older. Refresh them.
                 for key in own_keys:
                     key.rpc.ask(LATEST_BLOCKS)
 
@@ -117,14 +127,15 @@ def _last_block(key: OpenKey) -> int:
 
 def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
     """Return a replaced key's last height, using the peers' reports if this replica missed its last votes."""
-    own = keys.last_height(key_id)
+    own_height = keys.last_height(key_id)
     others = keys.served[key_id].guards.others
     if any(key_id in other.guards for other in others):
-        return own
-    reported = (other.key_table(keys.chain).retired_at for other in others)
+        return own_height  # This already takes the reports of the peers' guards into account.
+    # No peer has a guard for the key anymore, so use the heights at which they retired it.
+    reported_heights = (other.key_table(keys.chain).retired_at for other in others)
     successor_height = keys.last_vote_heights[keys.in_use.key_id]
-    plausible = [height for height in reported if height < successor_height]
-    return max([own, *plausible])
+    plausible_heights = [height for height in reported_heights if height < successor_height]
+    return max([own_height, *plausible_heights])
 
 
 def _members_have_retired(keys: ValidatorKeys, key_id: KeyId) -> bool:
@@ -140,7 +151,7 @@ def _members_have_retired(keys: ValidatorKeys, key_id: KeyId) -> bool:
 def _confirm_with_chain(old: OpenKey, new: OpenKey, *, needs_block: bool) -> bool:
     """Return True if RPC shows the old key outside the set and, with `needs_block`, the new key in a block.
 
-    Otherwise, poll again.
+    Otherwise, have both keys polled again, so that a later call can succeed.
     """
     report = old.on_chain.newest_report
     has_left_set = report is not None and report.is_outside

@@ -107,21 +107,28 @@ class KeyRotation:
 
     def run_periodic(self) -> None:
         """Advance the rotations of all chains. Call this once a second."""
-        rotated: set[ChainId] = {
-            chain_of(key_id) for key_id in (*self._keys, *self.home.stored) if number_of(key_id) > 1
-        }
-        for other in self._others:
-            rotated.update(chain for chain in other.key_tables if chain)  # See `KeyExchange.peer_up` for the empty ID.
-        for chain in sorted(rotated):
+        for chain in sorted(self._rotated_chains()):
             if (keys := self.keys(chain)) is not None:
                 self.retirement.step(keys)
             self.synchronize(chain)
-        for chain in sorted({key.chain_id for key in self._keys.values() if needs_noise_key(key)}):
+        lacking_noise_key = {key.chain_id for key in self._keys.values() if needs_noise_key(key)}
+        for chain in sorted(lacking_noise_key):
             if (keys := self.keys(chain)) is not None:
                 self._noise_keys.step(keys)
 
+    def _rotated_chains(self) -> set[ChainId]:
+        """Return the chains that have had more than one key here, or for which a peer has sent a key table."""
+        chains = {chain_of(key_id) for key_id in (*self._keys, *self.home.stored) if number_of(key_id) > 1}
+        for other in self._others:
+            # A table without a chain ID only announces that the peer's release can exchange keys.
+            chains.update(chain for chain in other.key_tables if chain)
+        return chains
+
     def confirm_keys(self) -> None:
-        """Update `unconfirmed_chains`. Call this at startup, after a peer's first status, and periodically."""
+        """Update `unconfirmed_chains`, whose keys the members may have retired while this replica was away.
+
+        Call this at startup, after a peer's first status, and periodically.
+        """
         chains = {key.chain_id for key in self._keys.values()}
         confirmed = {key.chain_id for key in self._keys.values() if _majority_has_key(key)}
         unconfirmed = set[ChainId]()
@@ -134,18 +141,19 @@ class KeyRotation:
             self._on_eligibility()
 
     def _may_be_retired(self, keys: ValidatorKeys) -> bool:
-        """Return True if there is reason to doubt keys that no majority has confirmed, as after a restore.
+        """Return True if a chain's keys, which no majority has confirmed, may be outdated, as after a restore.
 
-        A node that is given a retired key requests no votes, so it never moves on to another replica. Without a
-        majority, this replica could not sign for it anyway, so a single source is enough.
+        A node that is given a retired key requests no votes, so it never moves on to another replica. A false alarm
+        costs nothing, because this replica cannot sign without a majority anyway, so any one sign is enough.
         """
         if self._others.clock() < self._started_at + CONFIRM_SECONDS:
-            return True
-        on_chain = (key.on_chain.newest_report for key in keys.served.values())
-        if all(report is not None and report.is_outside for report in on_chain):
-            return True
-        signing = (report.key_id for _, report in self.exchange.reports(keys) if report.state is KeyState.SIGNING)
-        return any(number_of(key_id) > number_of(keys.newest) for key_id in signing)
+            return True  # The peers have not had time to connect.
+        chain_reports = (key.on_chain.newest_report for key in keys.served.values())
+        if all(report is not None and report.is_outside for report in chain_reports):
+            return True  # None of our keys is in the validator set.
+        # Check whether a member signs with a key that is newer than any of ours.
+        signing_ids = (report.key_id for _, report in self.exchange.reports(keys) if report.state is KeyState.SIGNING)
+        return any(number_of(key_id) > number_of(keys.newest) for key_id in signing_ids)
 
     def synchronize(self, chain: ChainId) -> None:
         """Compare a chain's keys with those of the other members, and act on any differences."""
@@ -178,7 +186,7 @@ class KeyRotation:
             self.exchange.store_table(other, message)
             self.synchronize(message.chain_id)
             return
-        # In the other two messages, `chain_id` is a key ID.
+        # A `NewKey` or `KeyRequest` carries a key ID in its `chain_id` field.
         chain = message.chain_id if isinstance(message, NoiseKey) else chain_of(message.chain_id)
         keys = self.keys(chain)
         if keys is None:
@@ -189,9 +197,10 @@ class KeyRotation:
             self.exchange.answer_request(keys, other, message)
         elif not message.makes:
             self.exchange.receive_key(keys, other, message)
-        elif other in keys.member_peers:  # Earlier releases ask the leader to create the key.
+        elif other in keys.member_peers:  # With `makes`, an earlier release asks the leader to create the key.
             with suppress(OperatorError):
-                self.advance(keys, self.plan(keys, shares=False).key_id, shares=False)
+                plan = self.plan(keys, shares=False)
+                self.advance(keys, plan.key_id, shares=False)
 
     # ------------------------------------------------------------------------------------------------- operator actions
 
@@ -205,21 +214,27 @@ class KeyRotation:
         key_id = keys.pending
         shares = shares or current.sharing is not None
         _check_signing_key(current)
+        # Continue with the pending key if there is one, unless it is whole and the operator now wants shares.
         if key_id is None or (shares and not keys.is_in_shares(key_id)):
             _check_new_key(current, shares=shares)
-            if not keys.has_room_for_key or len(self._keys) >= MAX_GUARDS:
-                raise OperatorError(
-                    f"{keys.chain} has too many keys; run `cmkms key delete-retired --discarded` on every replica"
-                )
-            key_id = key_id_of(keys.chain, self.exchange.newest_number(keys) + 1)
-            if len(key_id.encode()) > MAX_CHAIN_ID_BYTES:
-                raise OperatorError(
-                    f"cannot rotate the key for {keys.chain}: the chain ID and key number must fit in "
-                    f"{MAX_CHAIN_ID_BYTES} bytes; create new home directories with `cmkms cluster init "
-                    "--generate-key` instead"
-                )
+            key_id = self._next_key_id(keys)
         height = keys.last_vote_heights[current.key_id]
         return RotationPlan(key_id, shares, current.key_id, current.address, height, current.config.rpc, keys.states)
+
+    def _next_key_id(self, keys: ValidatorKeys) -> KeyId:
+        """Return the ID for a chain's next key. Raises `OperatorError` if the chain cannot have another."""
+        if not keys.has_room_for_key or len(self._keys) >= MAX_GUARDS:
+            raise OperatorError(
+                f"{keys.chain} has too many keys; run `cmkms key delete-retired --discarded` on every replica"
+            )
+        key_id = key_id_of(keys.chain, self.exchange.newest_number(keys) + 1)
+        if len(key_id.encode()) > MAX_CHAIN_ID_BYTES:
+            raise OperatorError(
+                f"cannot rotate the key for {keys.chain}: the chain ID and key number must fit in "
+                f"{MAX_CHAIN_ID_BYTES} bytes; create new home directories with `cmkms cluster init "
+                "--generate-key` instead"
+            )
+        return key_id
 
     def advance(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle | None:
         """Create and activate the planned key. Call this until it returns None. May raise `OperatorError`."""
@@ -229,16 +244,16 @@ class KeyRotation:
                 f"the new key is now {state or 'out of date'}, so there is no transaction to send; see `cmkms key "
                 "show`, and run `cmkms key rotate` on one replica if you still need a new key"
             )
-        if state is None:
+        if state is None:  # The key has not been stored yet.
             if obstacle := self._why_not_create(keys):
                 return obstacle
             return self._create(keys, key_id, shares=shares)
         self._unstored_keys.pop(key_id, None)
-        new = keys.served.get(key_id)
-        if new is not None and self._may_activate(keys, new):
+        new_key = keys.served.get(key_id)
+        if new_key is not None and self._may_activate(keys, new_key):
             founders = tuple(sorted(member for member, _ in keys.in_use.guard.founders))
             with suppress(OperatorError):  # `obstacle` reports why the key is still inactive.
-                new.activation.begin(NEVER_SIGNED, founders)
+                new_key.activation.begin(NEVER_SIGNED, founders)
         self.exchange.step(keys)
         return self.obstacle(keys, key_id)
 
@@ -248,7 +263,7 @@ class KeyRotation:
             raise OperatorError(f"too late to abort: the key is {keys.states.get(key_id, 'unknown')}")
         if not keys.entry(key_id).is_discarded:
             self.home.discard(key_id, RotationAborted())
-            return [self._others.me]
+            return [self._others.me]  # The write is asynchronous, so the key is still pending here.
         self.exchange.step(keys)
         reports = self.exchange.reports(keys)
         return [member for member, report in reports if (report.key_id, report.state) == (key_id, KeyState.PENDING)]
@@ -257,30 +272,35 @@ class KeyRotation:
         """Return the reason, if any, why a pending key's rotation transaction must not be sent yet."""
         if problem := self._absence_obstacle(keys) or self._reported_obstacle(keys):
             return problem
-        new = keys.served.get(key_id)
+        new_key = keys.served.get(key_id)
         sharing = self._sharings.get(key_id)
-        if new is None:
+        if new_key is None:
             dkg_problem = sharing.waiting_for if sharing else None
             return Obstacle(dkg_problem or GeneratingKey(), needs_operator=False)
-        if new.activation.is_blocked:
+        if new_key.activation.is_blocked:
             return Obstacle(NewKeyBlocked())
-        if not new.is_active:
+        if not new_key.is_active:
             return _why_degraded(keys.in_use) or Obstacle(NewKeyInactive(), needs_operator=False)
-        if problem := _why_degraded(new):
+        if problem := _why_degraded(new_key):
             return problem
-        if members_digest(new.roster) != members_digest(keys.in_use.roster):
+        if members_digest(new_key.roster) != members_digest(keys.in_use.roster):
             return Obstacle(NewKeyHasOtherMembers())
+        # The key is active, but each member must also have confirmed it in its key table.
         reporting = {member for member, report in self.exchange.reports(keys) if report.key_id == key_id}
-        late = [other.member for other in keys.member_peers if exchanges_keys(other) and other.member not in reporting]
-        return Obstacle(AwaitingKeyReports(tuple(late)), needs_operator=False) if late else None
+        yet_to_report = tuple(
+            other.member for other in keys.member_peers if exchanges_keys(other) and other.member not in reporting
+        )
+        return Obstacle(AwaitingKeyReports(yet_to_report), needs_operator=False) if yet_to_report else None
 
     # -------------------------------------------------------------------------------------------------------- internals
 
     def _create(self, keys: ValidatorKeys, key_id: KeyId, *, shares: bool) -> Obstacle:
+        """Start creating the new key, and return what the rotation is now waiting for."""
         current = keys.in_use
-        key = None
+        key = None  # A key that is generated as shares has no material until the DKG has run.
         if not shares and current.sharing is None:
-            key = self._unstored_keys.setdefault(key_id, generate_key(KEY_TYPES[current.consensus_key.type_name]))
+            key_type = KEY_TYPES[current.consensus_key.type_name]
+            key = self._unstored_keys.setdefault(key_id, generate_key(key_type))
         self.home.add(key_id, key, keys.new_entry())
         return self._reported_obstacle(keys) or Obstacle(StoringKey(), needs_operator=False)
 
@@ -290,8 +310,8 @@ class KeyRotation:
         return _is_unknown_to_chain(new) and not self.exchange.missing_keys(keys)
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
-        if older := [other.member for other in keys.member_peers if not exchanges_keys(other)]:
-            return Obstacle(MembersOutdated(tuple(older)))
+        if outdated_members := [other.member for other in keys.member_peers if not exchanges_keys(other)]:
+            return Obstacle(MembersOutdated(tuple(outdated_members)))
         if obstacle := self._absence_obstacle(keys) or _why_degraded(keys.in_use):
             return obstacle
         for member, report in self.exchange.reports(keys):
@@ -327,7 +347,8 @@ def _majority_has_key(key: OpenKey) -> bool:
         return True
     others = key.guards.others
     holders = {others.me, *(other.member for other in others if _confirms_key(other, key))}
-    return sum(member.id in holders for member in key.roster.members) >= majority(len(key.roster.members))
+    confirmations = sum(member.id in holders for member in key.roster.members)
+    return confirmations >= majority(len(key.roster.members))
 
 
 def _confirms_key(other: OtherReplica, key: OpenKey) -> bool:
@@ -347,7 +368,9 @@ def _why_degraded(key: OpenKey) -> Obstacle | None:
 
 
 def _check_signing_key(current: OpenKey) -> None:
+    """Raise `OperatorError` if the chain's current key cannot be rotated."""
     chain = current.chain_id
+    # A chain that is really called `net#2` looks like the second key of `net`, but its votes carry the full name.
     signed_chain = _last_signed_chain(current)
     if signed_chain is not None and signed_chain != chain:
         raise OperatorError(
@@ -371,6 +394,7 @@ def _last_signed_chain(key: OpenKey) -> str | None:
 
 
 def _check_new_key(current: OpenKey, *, shares: bool) -> None:
+    """Raise `OperatorError` if the next key cannot be created in the requested form, whole or as `shares`."""
     chain = current.chain_id
     if shares and (reason := KEY_TYPES[current.consensus_key.type_name].why_not_in_shares):
         raise OperatorError(reason)

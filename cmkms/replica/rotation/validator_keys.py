@@ -41,7 +41,8 @@ class ValidatorKeys:
         self.states: Final = key_states(self.chain, self.last_vote_heights, stored)
         self.in_use: Final = self.served[key_in_use(self.last_vote_heights, self.states)]
         self.stale: Final = [key_id for key_id in self.in_state(KeyState.PENDING) if self._has_other_members(key_id)]
-        self.states.update(dict.fromkeys(self.stale, KeyState.DISCARDED))
+        for key_id in self.stale:
+            self.states[key_id] = KeyState.DISCARDED
 
     def entry(self, key_id: KeyId) -> RotatedKey:
         return self._stored.get(key_id, RotatedKey())
@@ -78,7 +79,8 @@ class ValidatorKeys:
 
     def last_height(self, key_id: KeyId) -> int:
         """Return the last height that a key may have signed before the current key replaced it."""
-        return min(watermark_height(self.served[key_id]), self.last_vote_heights[self.in_use.key_id] - 1)
+        successor_height = self.last_vote_heights[self.in_use.key_id]
+        return min(watermark_height(self.served[key_id]), successor_height - 1)
 
     def is_in_shares(self, key_id: KeyId) -> bool:
         key = self.served.get(key_id)
@@ -91,37 +93,42 @@ class ValidatorKeys:
         return RotatedKey(made_for=members_digest(self.in_use.roster))
 
     def _has_other_members(self, key_id: KeyId) -> bool:
-        """Return True if a key was created for other members than the current key now has."""
+        """Return True if the membership has changed since this key was created."""
         key = self.served.get(key_id)
-        made_for = self.entry(key_id).made_for
+        original_members = self.entry(key_id).made_for
         if self.in_use.roster is None:
             return False
-        if not made_for:  # An earlier release created it, so use its first roster.
+        if (
+            not original_members
+        ):  # Earlier releases did not record the members, so take them from the key's first roster.
             if key is None:
                 return False
             proofs = key.roster_change.proofs
-            made_for = members_digest(proofs[0].before if proofs else key.roster)
-        return made_for != members_digest(self.in_use.roster)
+            original_members = members_digest(proofs[0].before if proofs else key.roster)
+        return original_members != members_digest(self.in_use.roster)
 
 
 def last_vote(key: OpenKey) -> int:
     """Return the height of a key's last known vote, according to this replica or a majority of its peers, or 0."""
-    # A watermark without sign-bytes is not a vote.
-    reported = _reported_height(key, lambda claim: 0 if claim.sealed else claim.hrs.height)
-    return max(voted_height(key.guard.record, key.signatures.last), reported)
+    # A blocked (`sealed`) watermark has no sign-bytes, and so is not a vote.
+    peers_height = _reported_height(key, lambda report: 0 if report.sealed else report.hrs.height)
+    return max(voted_height(key.guard.record, key.signatures.last), peers_height)
 
 
 def watermark_height(key: OpenKey) -> int:
     """Return a height above which the key has not voted. An operator may have raised it far beyond the last vote."""
     record = key.guard.record
-    return max(0 if record is None else record.hrs.height, _reported_height(key, lambda claim: claim.hrs.height))
+    own_height = 0 if record is None else record.hrs.height
+    return max(own_height, _reported_height(key, lambda report: report.hrs.height))
 
 
 def _reported_height(key: OpenKey, height_of: Callable[[GuardStatus], int]) -> int:
     """Return the greatest height that a majority of the connected peers have reached with this key."""
-    claims = (guard.claim for guard in key.guards.peers.values())
-    heights = sorted((height_of(claim) for claim in claims if claim.key_hash == key.files.key_hash), reverse=True)
-    return heights[len(heights) // 2] if heights else 0
+    reports = [guard.claim for guard in key.guards.peers.values() if guard.claim.key_hash == key.files.key_hash]
+    if not reports:
+        return 0
+    highest_first = sorted(map(height_of, reports), reverse=True)
+    return highest_first[len(highest_first) // 2]  # More than half of the heights are at or above this one.
 
 
 def members_digest(roster: Roster | None) -> str:

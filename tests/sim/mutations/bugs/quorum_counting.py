@@ -183,7 +183,7 @@ def count_stale_acceptances(product):
 def overlook_a_rolled_back_guard(product):
     """A guard's reports are never compared with its earlier ones."""
     # The guard also ignores its own signed sequence numbers when its peers show them to it.
-    product.setattr(SignedSequences, "_check_own_past", lambda *_: None)
+    product.setattr(SignedSequences, "_disable_if_rolled_back", lambda *_: None)
     product.setattr(RollbackDetector, "check", lambda *_: None)
 
 
