@@ -57,12 +57,12 @@ UNSIGNABLE: Final = Rejected(RejectedBecause.INTERNAL, "the signer's key store r
 
 
 def is_answer_to(request: SignRequest, asked: bytes, signed: Signed, verify: Callable[[bytes, bytes], bool]) -> bool:
-    """Return True if a signature from another replica is valid and answers the request whose sign-bytes are `asked`.
+    """Return True if a signature from another replica is valid, and answers `request`, whose sign-bytes are `asked`.
 
     `verify(sign_bytes, signature)` checks a signature against the validator's key.
     """
     if signed.sign_bytes != asked:
-        # A node adopts the timestamp in the response only for a vote.
+        # The bytes may differ only in the timestamp, and only for a vote. A node keeps its own timestamp in a proposal.
         is_same_vote = isinstance(request, SignVoteRequest) and differ_only_in_timestamp(signed.sign_bytes, asked)
         if not is_same_vote:
             return False

@@ -70,6 +70,7 @@ class Forwarder:
         self._arbiter = arbiter
         self._last_request_id = first_rpc
         self._sent: dict[int, tuple[PendingRequest, str]] = {}
+        """The local requests that await a response, by request ID, each with the peer to which it was sent."""
         self._relayed: dict[int, _RelayedRequest] = {}
         self._on_result = on_result
 
@@ -124,18 +125,21 @@ class Forwarder:
 
     def handle_response(self, member: str, forwarded: Forwarded) -> tuple[PendingRequest, Answer] | None:
         """Handle a response. If it completes a local request, return that request and its answer."""
+        # If we only relayed the request, pass the response back to the replica that it came from.
         relayed = self._relayed.get(forwarded.rpc)
         if relayed is not None and relayed.target == member:
             del self._relayed[forwarded.rpc]
             self.reply(relayed.replica, relayed.rpc, forwarded.answer)
             return None
+
         pending, sent_to = self._sent.get(forwarded.rpc, (None, ""))
         if pending is None or sent_to != member:
-            return None
+            return None  # The request has ended, or was not sent to this peer.
         result, answer = self._evaluate_response(pending, forwarded.answer)
         self._on_result(result)
         if answer is not None:
             return pending, answer
+        # There is no answer for the node, so the request stays pending.
         if pending.route is not None and member != pending.route.member:
             # The detour failed, but the direct route may still work.
             pending.forward_ids.remove(forwarded.rpc)
@@ -152,24 +156,29 @@ class Forwarder:
             case NotLeader():
                 return "not_holder", None
             case Rejected(because=because):
-                return ("refused", answer) if self._is_corroborated(pending, because) else ("lost", None)
+                if self._is_corroborated(pending, because):
+                    return "refused", answer
+                return "lost", None
             case Signed() as signed:
                 request = pending.request
                 if isinstance(request, SignVoteRequest) and not signed.extension_signature:
-                    # The leader's key store may have rejected the extension, which `Signer.answered` handles.
+                    # Accept a precommit without its extension, which the leader's key store may have rejected.
+                    # `Signer.answered` then obtains the extension.
                     request = replace(request, skip_extension_signing=True)
                 if not is_answer_to(request, pending.sign_bytes, signed, self._routing.verify):
                     return "lost", None
+                # A replayed signature may be from an earlier roster, so we leave it to the replicated state, which
+                # records the roster.
                 if not signed.replayed:
-                    # Skip replays, whose roster we do not know here. The replicated view has it.
-                    number = self._signatures.roster_number
-                    self._signatures.learn(SignState(pending.hrs, signed.sign_bytes, signed.signature, number))
+                    roster_number = self._signatures.roster_number
+                    self._signatures.learn(SignState(pending.hrs, signed.sign_bytes, signed.signature, roster_number))
                 return "signed", signed
 
     def _is_corroborated(self, pending: PendingRequest, because: RejectedBecause) -> bool:
-        """Return False for a refusal that stems from problems between replicas, or that the leader may have made up.
+        """Return True if we have our own reason to believe the leader's refusal, so that it may reach the node.
 
-        A node treats an error as final, so it must not receive either kind.
+        A node treats an error as final. It must not get one that a faulty leader has made up, or one that stems from a
+        problem between the replicas.
         """
         if pending.route is None or because not in _FINAL:
             return False
@@ -190,13 +199,19 @@ class Forwarder:
             return False
         self._last_request_id += 1
         last_hop = Forward(
-            self._last_request_id, forward.chain_id, forward.target, 1, forward.budget_ms, forward.request
+            self._last_request_id,
+            forward.chain_id,
+            forward.target,
+            hops=1,
+            budget_ms=forward.budget_ms,
+            request=forward.request,
         )
         if not self._transmit(forward.target, last_hop, node_id_of(forward)):
             return False
-        from_member = [rpc for rpc, relayed in self._relayed.items() if relayed.replica == member]
-        if len(from_member) >= MAX_SERVED:
-            del self._relayed[from_member[0]]  # the oldest
+        # Limit what we track for one replica, by forgetting its oldest request.
+        members_requests = [rpc for rpc, relayed in self._relayed.items() if relayed.replica == member]
+        if len(members_requests) >= MAX_SERVED:
+            del self._relayed[members_requests[0]]
         self._relayed[self._last_request_id] = _RelayedRequest(member, forward.rpc, forward.target)
         return True
 

@@ -76,9 +76,10 @@ class Signatures:
         return last.roster_number == self.roster_number and last.hrs > hrs
 
     def conflict_with(self, hrs: HRS, sign_bytes: bytes) -> TimestampDiffers | Conflict | None:
-        """Return the bytes already signed at `hrs` if they differ from `sign_bytes`. This overrides any guard majority.
+        """Return a refusal if the key has already signed other bytes at `hrs`, whatever the guards would say.
 
-        Some guards may have a stale vote from before the key moved to another signer, while others are disconnected.
+        A majority of the guards could still accept the vote: some may have a stale one from before the key moved to
+        another signer, while those that know better are disconnected.
         """
         last = self.last
         if last is None or last.hrs != hrs or last.roster_number != self.roster_number:

@@ -115,14 +115,21 @@ class NodeArbiter:
     # --------------------------------------------------------------------------------------------------------- requests
 
     def rule(self, pending: PendingRequest, waited: float, undecided: Iterable[PendingVote]) -> Ruling:
-        """Rule on a request for a new signature. `undecided` holds the votes that are already with the guards."""
+        """Decide whether a request for a new signature may go to the guards.
+
+        The request has `waited` this many seconds so far. `undecided` holds the votes that are already with the guards.
+        """
         if not self.is_one_of_several(pending.node_id):
             return Ruling.PROCEED
         if self._signatures.has_signed_above(pending.hrs):
             return Ruling.PROCEED  # The guards will refuse it.
         may_wait = waited < WAIT_SECONDS
+
+        # A nil vote breaks no lock. If this node has voted nil too early before, let another node go first.
         if pending.block_id.is_nil:
             return Ruling.WAIT if may_wait and pending.node_id in self._early_nil_voters else Ruling.PROCEED
+
+        # A vote that breaks another node's lock is refused, but only once we know that the chain can do without it.
         if not any(self._breaks_lock(lock, pending) for lock in self._locks(undecided)):
             return Ruling.PROCEED
         need = self._power.check_key_needed(pending.hrs.height)
@@ -131,14 +138,14 @@ class NodeArbiter:
         return Ruling.WAIT if may_wait and need is Need.PENDING else Ruling.PROCEED
 
     def could_refuse(self, pending: PendingRequest) -> bool:
-        """Return True if a leader could rightly refuse this request for a lock, which a follower cannot see."""
+        """Return True if the leader could have refused this request for breaking a lock. Only it knows of the locks."""
         is_later_prevote = pending.hrs.step is Step.PREVOTE and pending.hrs.round > 0
         if not is_later_prevote or pending.block_id.is_nil:
             return False
         return self.is_one_of_several(pending.node_id) and self._power.chain_needs_key is False
 
     def _locks(self, undecided: Iterable[PendingVote]) -> Iterator[_Issued]:
-        """Yield the lock, and any precommit that is about to become one, as while a key store is signing it."""
+        """Yield the current lock, and each precommit for a block that is still being signed and will become one."""
         if self._lock is not None:
             yield self._lock
         for vote in undecided:
@@ -152,26 +159,31 @@ class NodeArbiter:
         is_later_prevote = hrs.step is Step.PREVOTE and hrs.height == lock.hrs.height and hrs.round > lock.hrs.round
         if not is_later_prevote or pending.block_id == lock.block_id:
             return False
-        # A holder without a current ID may be this very node, behind a relay that has been reinstalled since.
-        others = {*self._node_ids()} - {pending.node_id}
-        return lock.nodes <= others
+        # Every holder of the lock must be a known node other than this one. A holder without a current ID may be this
+        # very node, behind a relay that has been reinstalled since.
+        other_nodes = set(self._node_ids()) - {pending.node_id}
+        return lock.nodes <= other_nodes
 
     # ---------------------------------------------------------------------------------------------------------- answers
 
     def note_signature(self, requests: Sequence[PendingRequest], *, is_new: bool) -> None:
-        """Record that the requests for one vote have obtained its signature, which is not new if it is a replay."""
-        ids = self._node_ids()
-        if not ids:
+        """Record which nodes have obtained a vote's signature. `is_new` is False if it had been issued before."""
+        node_ids = self._node_ids()
+        if not node_ids:
             return
-        # Spare a single node the bookkeeping, except for a lock, which binds a second node that connects later.
-        if len(ids) == 1 and requests[0].hrs.step is not Step.PRECOMMIT:
+        # With a single node, only a precommit is worth recording, because its lock binds a node that connects later.
+        if len(node_ids) == 1 and requests[0].hrs.step is not Step.PRECOMMIT:
             return
         issued = self._issued_to(requests)
-        # Drop the nodes that are no longer listed, because a peer can keep listing new ones.
-        self._last_hrs_by_node = {node_id: hrs for node_id, hrs in self._last_hrs_by_node.items() if node_id in ids}
+
+        # Update each node's progress. Drop the nodes that are no longer listed, since a peer can keep listing new ones.
+        self._last_hrs_by_node = {node: hrs for node, hrs in self._last_hrs_by_node.items() if node in node_ids}
         self._last_hrs_by_node |= dict.fromkeys(issued.nodes, issued.hrs)
         if issued.block_id.is_nil:
-            self._early_nil_voters -= issued.nodes  # No node had a better vote.
+            # These nodes' nil votes need not wait anymore, unless this one turns out to displace a vote for a block.
+            self._early_nil_voters -= issued.nodes
+
+        # Remember all the nodes that have the latest signature, since those hold the lock if it is one.
         if self._last_issued is not None and self._last_issued.hrs == issued.hrs:
             issued = replace(issued, nodes=issued.nodes | self._last_issued.nodes)
         elif not is_new:
@@ -181,7 +193,10 @@ class NodeArbiter:
             self._lock = issued
 
     def note_refusal(self, pending: PendingRequest, rejected: Rejected) -> Rejected:
-        """Note whether an early nil vote caused a refusal. Return the refusal, relabeled if another node came first."""
+        """Return the refusal to send to a node, relabeled if it has merely lost a race with another node.
+
+        If the winner was a nil vote and the loser a vote for a block, the winning nodes' next nil vote must wait.
+        """
         if rejected.because not in _LOST_RACE or not self._has_lost_race(pending):
             return rejected
         if self._last_issued is not None and self._last_issued.is_nil_instead_of(pending):
@@ -192,15 +207,18 @@ class NodeArbiter:
     def _has_lost_race(self, pending: PendingRequest) -> bool:
         """Return True if a refusal is explained by another node having obtained this vote, or a later one, first."""
         hrs = pending.hrs
-        if not self.is_one_of_several(pending.node_id) or self._last_hrs_by_node.get(pending.node_id, NEVER) >= hrs:
+        if not self.is_one_of_several(pending.node_id):
             return False
+        if self._last_hrs_by_node.get(pending.node_id, NEVER) >= hrs:
+            return False  # This node has been at this HRS before, so it is contradicting itself.
         # We do not know the winner if an earlier leader served it or its vote is still being signed, so a request
         # within one height of the last signature also counts.
-        last = self._signatures.last
-        is_current = last is not None and abs(last.hrs.height - hrs.height) <= 1
-        return is_current or max(self._last_hrs_by_node.values(), default=NEVER) >= hrs
+        last_signature = self._signatures.last
+        is_near_last_signature = last_signature is not None and abs(last_signature.hrs.height - hrs.height) <= 1
+        return is_near_last_signature or max(self._last_hrs_by_node.values(), default=NEVER) >= hrs
 
     def _issued_to(self, requests: Sequence[PendingRequest]) -> _Issued:
+        """Describe the vote that these requests share, and their nodes. A node without a current ID appears as None."""
         ids = self._node_ids()
         nodes = frozenset(pending.node_id if pending.node_id in ids else None for pending in requests)
         return _Issued(requests[0].hrs, requests[0].block_id, nodes)

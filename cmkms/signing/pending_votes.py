@@ -146,11 +146,16 @@ class PendingVote:
         self.final_refusals.clear()
 
     def is_blocked(self, reported: Mapping[str, Peeked], missing: Iterable[str], max_missing: int, quorum: int) -> bool:
-        """Return True if this vote would need unresponsive guards to outvote those that have a conflicting one.
+        """Return True if this vote must wait, because it could deprive a conflicting vote of its majority.
 
-        In that case it must not be proposed, because it would block the other vote, which could still win among the
-        responsive guards. The exception is when no responsive guard could accept this vote. Asking them then writes
-        nothing and yields a refusal for the node.
+        For example, `kms-0` has accepted a vote for block A, and `kms-1` is offline. If `kms-2` accepted this vote for
+        block B, neither could be signed, whereas A can still win as long as we do not ask.
+
+        Args:
+            reported: The guards' watermarks.
+            missing: The guards that are disconnected or refusing temporarily.
+            max_missing: How many guards a quorum can do without.
+            quorum: The quorum size.
         """
         conflicting = {
             member
@@ -158,35 +163,40 @@ class PendingVote:
             if stored.hrs == self.hrs and not self.is_answered_by(stored.sign_bytes)
         }
         other_responsive = reported.keys() - conflicting - set(missing)
+        # If the other responsive guards are all past this HRS, asking them writes nothing. Their refusals may then be
+        # enough to give the node a final answer.
         can_refuse = len(conflicting) + len(other_responsive) > max_missing
         if can_refuse and all(reported[member].hrs > self.hrs for member in other_responsive):
             return False
+        # Wait if this vote could still win, but only with the help of guards that are not responding.
         is_contested = 0 < len(conflicting) <= max_missing
         return is_contested and len(other_responsive) < quorum
 
     def winnable_variant(self, members: int, quorum: int) -> bytes | None:
-        """Return the `preferred` variant among the accepted ones that can still reach a majority, if any."""
+        """Return a variant with another timestamp that some guards have accepted, if it can still reach a quorum."""
         if not self.may_differ_in_timestamp:
             return None
-        silent = members - len(self.accepted) - len(self.other_variants) - len(self.final_refusals)
-        counts = Counter(self.other_variants.values())
-        winnable = [stored for stored in self.other_variants.values() if counts[stored] + silent >= quorum]
+        # The guards that have not responded yet could still accept any variant.
+        undecided_count = members - len(self.accepted) - len(self.other_variants) - len(self.final_refusals)
+        supporters = Counter(self.other_variants.values())
+        winnable = [
+            variant for variant in self.other_variants.values() if supporters[variant] + undecided_count >= quorum
+        ]
         return preferred(winnable) if winnable else None
 
     @property
     def skip_decision(self) -> Blocked | None:
         """The decision of a guard that is skipping this height, if there is one."""
-        whole_height = Blocked(end_of(self.hrs.height))
-        if whole_height in self.final_refusals.values() and whole_height.hrs != self.hrs:
-            return whole_height
+        # A guard that skips a height reports that it is blocked at the very end of that height.
+        skip = Blocked(end_of(self.hrs.height))
+        if skip in self.final_refusals.values() and skip.hrs != self.hrs:
+            return skip
         return None
 
     def change_to(self, sign_bytes: bytes) -> None:
         """Switch to another variant, remembering which members have accepted the previous one."""
-        former = dict.fromkeys(self.accepted, self.sign_bytes)
-        self.other_variants = {
-            member: stored for member, stored in (self.other_variants | former).items() if stored != sign_bytes
-        }
+        variants = self.other_variants | dict.fromkeys(self.accepted, self.sign_bytes)
+        self.other_variants = {member: variant for member, variant in variants.items() if variant != sign_bytes}
         self.accepted = {}
         self.sign_bytes = sign_bytes
 
@@ -198,16 +208,16 @@ class PendingVote:
         """
         if (skipped := self.skip_decision) is not None:
             return skipped
-        for kind in (Conflict, Blocked, Regression, Refused):
+        for kind in (Conflict, Blocked, Regression, Refused):  # The most specific reason comes first.
             for decision in self.final_refusals.values():
                 if isinstance(decision, kind):
                     return decision
+        # No guard has refused for good, so the guards have accepted variants with different timestamps.
         if not self.may_differ_in_timestamp:
             return TimestampDiffers(preferred(self.other_variants.values()))
         variants = dict.fromkeys(self.accepted, self.sign_bytes) | self.other_variants
-        return Split(
-            "; ".join(f"{member} holds {digest_of(stored)[:4].hex()}" for member, stored in sorted(variants.items()))
-        )
+        holdings = (f"{member} holds {digest_of(variant)[:4].hex()}" for member, variant in sorted(variants.items()))
+        return Split("; ".join(holdings))
 
 
 def preferred(variants: Iterable[bytes]) -> bytes:
@@ -216,23 +226,23 @@ def preferred(variants: Iterable[bytes]) -> bytes:
     return min(counted, key=lambda sign_bytes: (-counted[sign_bytes], sign_bytes))
 
 
-def rejection(result: QuorumResult, asked: HRS) -> Rejected:
+def rejection(result: QuorumResult, requested: HRS) -> Rejected:
     """Return the error for a final result, worded for the node's operator."""
     match result:
         case Conflict():
-            return Rejected(RejectedBecause.CONFLICT, f"conflicting data: something else was signed at {asked}")
+            return Rejected(RejectedBecause.CONFLICT, f"conflicting data: something else was signed at {requested}")
         case TimestampDiffers():
-            description = f"a proposal with a different timestamp was signed at {asked}"
+            description = f"a proposal with a different timestamp was signed at {requested}"
             return Rejected(RejectedBecause.TIMESTAMP_DIFFERS, description)
         case Blocked(hrs=hrs):
-            return Rejected(RejectedBecause.SEALED, _describe_blocked(hrs, asked))
-        case Regression(hrs=hrs) if hrs.round == MAX_ROUND:
+            return Rejected(RejectedBecause.SEALED, _describe_blocked(hrs, requested))
+        case Regression(hrs=hrs) if hrs.round == MAX_ROUND:  # No vote has this round; it marks the end of a height.
             return Rejected(
                 RejectedBecause.SEALED, f"the operator configured this key to sign only above height {hrs.height}"
             )
         case Regression(hrs=hrs):
             return Rejected(
-                RejectedBecause.REGRESSION, f"regression: {asked} is below {hrs}, which has already been signed"
+                RejectedBecause.REGRESSION, f"regression: {requested} is below {hrs}, which has already been signed"
             )
         case Split(detail=detail):
             description = f"no variant of this vote can still reach a majority of the guards ({detail})"
@@ -246,7 +256,8 @@ def rejection(result: QuorumResult, asked: HRS) -> Rejected:
             raise BrokenInvariantError("attempt to reject a vote that was granted")
 
 
-def _describe_blocked(hrs: HRS, asked: HRS) -> str:
-    if hrs != end_of(asked.height) or hrs == asked:
-        return f"the guard is blocked at {hrs}, so nothing more is signed at or below it"
-    return f"height {asked.height} is skipped because this key may already have signed it"
+def _describe_blocked(blocked_at: HRS, requested: HRS) -> str:
+    is_height_skipped = blocked_at == end_of(requested.height) and blocked_at != requested
+    if is_height_skipped:
+        return f"height {requested.height} is skipped because this key may already have signed it"
+    return f"the guard is blocked at {blocked_at}, so nothing more is signed at or below it"

@@ -90,10 +90,15 @@ class MajorityQuorum:
         """Called repeatedly while a vote waits for a disconnected guard because others have a conflicting vote."""
 
     def _in_order(self, members: list[str]) -> list[str]:
-        """Order the local guard after the remote guards needed for a majority, so that their writes overlap."""
-        others = [member for member in members if member != self._me]
+        """Return the members in the order in which to ask them, given the remote ones from fastest to slowest.
+
+        The local guard's write blocks the event loop. It goes right after the remote guards that complete a quorum with
+        it, so that all of their writes overlap.
+        """
+        remote = [member for member in members if member != self._me]
         local = [self._me] if self._me in self._members else []
-        return [*others[: self._quorum_size - 1], *local, *others[self._quorum_size - 1 :]]
+        remote_needed = self._quorum_size - 1
+        return [*remote[:remote_needed], *local, *remote[remote_needed:]]
 
     # ------------------------------------------------------------------------------------------ called on lease changes
 
@@ -152,14 +157,15 @@ class MajorityQuorum:
     @property
     def not_ready(self) -> dict[str, str]:
         """The guards that are not ready to accept a vote, each with the reason."""
+        # An entry in `_not_ready` is outdated if the guard has reported another problem since.
         return {member: reason for member, reason in self.problems.items() if reason == self._not_ready.get(member)}
 
     @property
     def is_held(self) -> bool:
         """Whether votes wait only for guards that are not ready, which would hold them under any other leader too."""
-        unavailable = len(self.problems)
-        faulty = unavailable - len(self.not_ready)
-        return unavailable > self._max_missing and faulty <= self._max_missing
+        unavailable_count = len(self.problems)
+        faulty_count = unavailable_count - len(self.not_ready)
+        return unavailable_count > self._max_missing and faulty_count <= self._max_missing
 
     @property
     def problems(self) -> dict[str, str]:
@@ -202,7 +208,7 @@ class MajorityQuorum:
             return
         if (expected.identity, expected.file_id) != (identity, message.file_id):
             self._refusals[member] = "has a different guard than the one in the membership"
-            self._start_all()
+            self._start_all()  # A vote may have been waiting to hear from this guard.
         elif isinstance(message, Peeked):
             self._handle_peek(member, message)
         else:
@@ -227,7 +233,7 @@ class MajorityQuorum:
 
     def _handle_peek(self, member: str, peeked: Peeked) -> None:
         if self._pending_peeks.pop(peeked.rpc, None) != member or peeked.term != self.term:
-            return
+            return  # We did not send this request to this guard, or sent it in an earlier term.
         if not peeked.usable or peeked.roster_id != self._roster_id:
             self._refusals[member] = "is not active in this membership"
         else:
@@ -262,10 +268,11 @@ class MajorityQuorum:
             return
         # If a guard has already accepted this vote with another timestamp, propose that variant.
         stored = (peeked.sign_bytes for peeked in self._watermarks.values() if peeked.hrs == vote.hrs)
-        if variants := [variant for variant in stored if variant is not None and vote.is_answered_by(variant)]:
+        variants = [variant for variant in stored if variant is not None and vote.is_answered_by(variant)]
+        if variants:
             vote.sign_bytes = preferred(variants)
-        silent = {*self._disconnected, *self._refusals}
-        vote.is_proposed = not vote.is_blocked(self._watermarks, silent, self._max_missing, self._quorum_size)
+        unavailable = {*self._disconnected, *self._refusals}
+        vote.is_proposed = not vote.is_blocked(self._watermarks, unavailable, self._max_missing, self._quorum_size)
         if vote.is_proposed:
             self._ask_all(vote)
         else:
@@ -292,9 +299,11 @@ class MajorityQuorum:
             self._send(member, vote.accept_request)
 
     def _handle_answer(self, member: str, answer: Answered) -> None:
+        """Record a guard's decision on the vote that it concerns, and check whether that decides the vote."""
         vote = self._votes_by_request_id.get(answer.rpc)
         if vote is None or not self._matches_request(vote, answer):
-            # The slowest guard responds after the vote is granted, which still shows that it is no longer refusing.
+            # The slowest guard responds only after the vote has been granted. Such a late acceptance counts for no
+            # vote, but does show that the guard is no longer refusing.
             if (
                 member in self._refusals
                 and isinstance(answer.decision, Accepted)
@@ -388,28 +397,40 @@ class MajorityQuorum:
         self._retry_timer = None
         if self.term is None:
             return
+        self._peek_again()
+        self._review_blocked()
+        for vote in tuple(self._votes.values()):
+            self._retry(vote)
+        if self._votes or not self.has_enough_watermarks:
+            self._ask_again_later()
+
+    def _peek_again(self) -> None:
+        """Ask the connected guards that have not reported their watermarks, if we still need those."""
         missing = [
             member for member in self._order if member not in self._watermarks and member not in self._disconnected
         ]
-        if not self.has_enough_watermarks and missing:
-            self._pending_peeks = {
-                request_id: member
-                for request_id, member in self._pending_peeks.items()
-                if request_id > self._last_request_id - _PEEKS_KEPT
-            }
-            self._peek(missing)
-        self._review_blocked()
-        for vote in tuple(self._votes.values()):
-            skipped = vote.skip_decision if self._clock() >= vote.asked_at + SKIPPED_SECONDS else None
-            if vote.is_proposed and skipped is not None:
-                self._close(vote)
-                vote.on_decided(vote, skipped)
-            elif vote.is_proposed:
-                for member in self._order:
-                    if member not in vote.final_refusals and member not in self._disconnected:
-                        self._ask(vote, member)
-        if self._votes or not self.has_enough_watermarks:
-            self._ask_again_later()
+        if self.has_enough_watermarks or not missing:
+            return
+        # Forget old unanswered requests, which would otherwise pile up while a guard is silent.
+        last_ignored_id = self._last_request_id - _PEEKS_KEPT
+        self._pending_peeks = {
+            request_id: member for request_id, member in self._pending_peeks.items() if request_id > last_ignored_id
+        }
+        self._peek(missing)
+
+    def _retry(self, vote: PendingVote) -> None:
+        """Send a proposed vote again or, if a guard is skipping its height, give up after `SKIPPED_SECONDS`."""
+        has_waited_long_enough = self._clock() >= vote.asked_at + SKIPPED_SECONDS
+        skip_decision = vote.skip_decision if has_waited_long_enough else None
+        if not vote.is_proposed:
+            return
+        if skip_decision is not None:
+            self._close(vote)
+            vote.on_decided(vote, skip_decision)
+            return
+        for member in self._order:
+            if member not in vote.final_refusals and member not in self._disconnected:
+                self._ask(vote, member)
 
     def _review_blocked(self) -> None:
         """Reread the watermarks for blocked votes, and let conflicting requests at the same HRS go first."""

@@ -25,7 +25,7 @@ class CommitmentStock:
     def __init__(self, me: str = "") -> None:
         self._me = me
         self._by_member: dict[str, deque[Commitment]] = {}
-        self.liars: set[str] = set()
+        self.faulty_members: set[str] = set()
         """The replicas that have sent an invalid share during their current session. They are asked last."""
 
     def add(self, member: str, commitments: Iterable[Commitment]) -> None:
@@ -46,7 +46,7 @@ class CommitmentStock:
     def end_session(self, member: str) -> None:
         """Discard all state for a replica whose session has ended."""
         self.forget(member)
-        self.liars.discard(member)
+        self.faulty_members.discard(member)
 
     def has(self, member: str, count: int) -> bool:
         """Return True if there are enough commitments to ask this replica for `count` shares."""
@@ -105,35 +105,45 @@ class ShareCollection:
         """One signature per message, once enough shares have arrived."""
 
     def start_attempt(self, members: Iterable[str]) -> Attempt | None:
-        """Start an attempt with the fastest of `members`, or return None if too few members have commitments.
+        """Start an attempt with the fastest of `members`, which must be ordered by speed.
 
-        While another attempt is in progress, this also returns None unless a silent replica can be replaced.
+        Returns:
+            The attempt, or None if too few members have commitments, or a running attempt is no less likely to finish.
         """
-        latest = self._latest_attempt
+        previous = self._latest_attempt
         holders = self.epoch.holders
         threshold = self.epoch.threshold
-        silent: set[str] = set() if latest is None else latest.silent
-        self._late_members |= silent
+        still_silent: set[str] = set() if previous is None else previous.silent
+        self._late_members |= still_silent
+
+        # Choose the signers. Those that have sent an invalid share go last, and before them those that have been late.
+        # The sort is stable, so the fastest still come first within each group.
         eligible = [member for member in members if member in holders and self._stock.has(member, len(self.messages))]
-        # The sort is stable, so the fastest still come first among those that have neither lied nor been late.
-        chosen = sorted(eligible, key=lambda member: (member in self._stock.liars, member in self._late_members))[
-            :threshold
-        ]
+        eligible.sort(key=lambda member: (member in self._stock.faulty_members, member in self._late_members))
+        chosen = eligible[:threshold]
         if len(chosen) < threshold:
             return None
-        is_in_progress = latest is not None and not latest.failed
+        is_in_progress = previous is not None and not previous.failed
         # A new attempt helps only if it depends on fewer late replicas than the current one is waiting for.
-        if is_in_progress and len(self._late_members.intersection(chosen)) >= len(silent):
+        if is_in_progress and len(self._late_members.intersection(chosen)) >= len(still_silent):
             return None
-        in_order = sorted((holders[member], member) for member in chosen)
+
+        # Each message needs a fresh commitment from each signer, listed in the order of their indices.
+        by_index = sorted((holders[member], member) for member in chosen)
         signatories = tuple(
-            tuple(Signatory(index, self._stock.take(member)) for index, member in in_order) for _ in self.messages
+            tuple(Signatory(index, self._stock.take(member)) for index, member in by_index) for _ in self.messages
         )
         self._latest_attempt = Attempt(tuple(chosen), signatories, self.messages, self.epoch.group_key, self._roster)
         return self._latest_attempt
 
     def add_shares(self, attempt: Attempt, member: str, shares: tuple[bytes, ...]) -> tuple[str, ...]:
-        """Add a replica's shares, which may be empty. Return the replicas whose shares or commitments were invalid."""
+        """Add a replica's shares to an attempt, and set `signatures` if they complete it.
+
+        The attempt fails if the replica has sent no shares, or if the combined signature is invalid.
+
+        Returns:
+            The replicas whose shares or commitments were invalid.
+        """
         if member not in attempt.silent or attempt.failed:
             return ()
         try:
@@ -143,37 +153,38 @@ class ShareCollection:
         if len(decoded) == len(self.messages):
             attempt.shares[member] = decoded
             if attempt.silent or self.signatures:
-                return ()
+                return ()  # More shares are due, or another attempt has already succeeded.
             self.signatures = self._combine(attempt)
             if self.signatures:
                 return ()
-        # Check everyone, because an honest replica withholds its share if another's commitment is invalid.
+        # The attempt has failed, but not necessarily because of this replica: an honest one withholds its share if
+        # another's commitment is invalid. We therefore check every signer.
         faulty = tuple(signer for signer in attempt.members if not self._has_valid_contribution(attempt, signer))
         return self._fail(attempt, faulty)
 
     def _fail(self, attempt: Attempt, faulty: tuple[str, ...]) -> tuple[str, ...]:
         attempt.failed = True
-        self._stock.liars.update(faulty)
+        self._stock.faulty_members.update(faulty)
         return faulty
 
     def _combine(self, attempt: Attempt) -> tuple[bytes, ...]:
         """Return one signature per message, or none at all if any is invalid."""
         try:
             signatures = tuple(
-                signing.signature([shares[number] for shares in attempt.shares.values()])
-                for number, signing in enumerate(attempt.signings)
+                signing.signature([shares[position] for shares in attempt.shares.values()])
+                for position, signing in enumerate(attempt.signings)
             )
         except ValueError:
             return ()
         return signatures if all(map(self._verify, self.messages, signatures)) else ()
 
     def _has_valid_contribution(self, attempt: Attempt, member: str) -> bool:
+        """Return True if a signer's shares are valid or, if they cannot be checked, its commitments are."""
         index = self.epoch.holders[member]
         # For an imported key, only the local public share is known until the first resharing.
-        public = self.epoch.public_shares.get(index)
+        public_share = self.epoch.public_shares.get(index)
         shares = attempt.shares.get(member)
-        if public is None or shares is None:
+        if public_share is None or shares is None:
             return all(signing.is_committed(index) for signing in attempt.signings)
-        return all(
-            signing.is_share(index, share, public) for signing, share in zip(attempt.signings, shares, strict=True)
-        )
+        pairs = zip(attempt.signings, shares, strict=True)
+        return all(signing.is_share(index, share, public_share) for signing, share in pairs)

@@ -18,13 +18,13 @@ from cmkms.signing.shares.frost import Commitment, Nonces, Signing, draw_nonces
 
 DEALT: Final = 8
 """The number of outstanding commitments per leader. A precommit uses two, and the response replaces them."""
-_AHEAD: Final = 2 * DEALT
+_MAX_PREGENERATED: Final = 2 * DEALT
 """The number of pairs generated in advance, because generating a pair takes as long as signing with it."""
-_REMEMBERED: Final = 4 * DEALT
+_MAX_ANSWERS: Final = 4 * DEALT
 """The number of responses stored for repeated requests."""
 
 
-class _Dealt(Struct):
+class _LeaderNonces(Struct):
     """One leader's unused nonces and the stored responses for its used nonces, both keyed by commitment."""
 
     unused: dict[Commitment, Nonces] = field(default_factory=dict)
@@ -37,22 +37,22 @@ class Cosigner:
 
     def __init__(self) -> None:
         self._pregenerated = deque[Nonces]()
-        self._dealt: dict[str, _Dealt] = {}
+        self._by_leader: dict[str, _LeaderNonces] = {}
 
     def draw_ahead(self, epoch: Epoch) -> None:
         """Generate nonces for future responses. This takes milliseconds, so keep it off the signing path."""
-        while len(self._pregenerated) < _AHEAD:
+        while len(self._pregenerated) < _MAX_PREGENERATED:
             self._pregenerated.append(draw_nonces(epoch.secret_share))
 
     def deal(self, leader: str, epoch: Epoch) -> tuple[Commitment, ...]:
         """Return new commitments for a leader, to replace the ones that it has used."""
-        dealt = self._dealt.setdefault(leader, _Dealt())
-        new: dict[Commitment, Nonces] = {}
-        while len(dealt.unused) + len(new) < DEALT:
+        reserved = self._by_leader.setdefault(leader, _LeaderNonces())
+        fresh: dict[Commitment, Nonces] = {}
+        while len(reserved.unused) + len(fresh) < DEALT:
             nonces = self._pregenerated.popleft() if self._pregenerated else draw_nonces(epoch.secret_share)
-            new[nonces.commitment] = nonces
-        dealt.unused |= new
-        return tuple(new)
+            fresh[nonces.commitment] = nonces
+        reserved.unused |= fresh
+        return tuple(fresh)
 
     def forget(self, leader: str) -> None:
         """Delete a leader's nonces, because its session ended or it lost their commitments.
@@ -60,7 +60,7 @@ class Cosigner:
         The pregenerated nonces are deleted too. Restoring a memory snapshot of the host ends all sessions and must not
         lead to nonce reuse.
         """
-        self._dealt.pop(leader, None)
+        self._by_leader.pop(leader, None)
         self._pregenerated.clear()
 
     def shares(self, leader: str, epoch: Epoch, signings: Sequence[Signing]) -> tuple[bytes, ...]:
@@ -70,14 +70,15 @@ class Cosigner:
 
     def _share(self, leader: str, epoch: Epoch, signing: Signing) -> bytes:
         """Return a signature share, or empty bytes if its nonces are unknown or were used for another signing."""
-        dealt = self._dealt.get(leader)
+        reserved = self._by_leader.get(leader)
         commitment = signing[epoch.index]
-        if dealt is None or commitment is None:
+        if reserved is None or commitment is None:
             return b""
-        if commitment in dealt.answers:
-            number, digest, share = dealt.answers[commitment]
-            return share if (number, digest) == (epoch.number, signing.digest) else b""
-        nonces = dealt.unused.pop(commitment, None)
+        if commitment in reserved.answers:
+            # These nonces have been used. Repeat the share only for the very same signing.
+            epoch_number, digest, share = reserved.answers[commitment]
+            return share if (epoch_number, digest) == (epoch.number, signing.digest) else b""
+        nonces = reserved.unused.pop(commitment, None)
         if nonces is None:
             return b""
         try:
@@ -85,8 +86,8 @@ class Cosigner:
         except ValueError:
             # Another signer's commitment is invalid. The nonces are discarded regardless.
             return b""
-        dealt.answers[commitment] = epoch.number, signing.digest, share
-        if len(dealt.answers) > _REMEMBERED:
-            oldest = next(iter(dealt.answers))
-            del dealt.answers[oldest]
+        reserved.answers[commitment] = epoch.number, signing.digest, share
+        if len(reserved.answers) > _MAX_ANSWERS:
+            oldest = next(iter(reserved.answers))
+            del reserved.answers[oldest]
         return share

@@ -143,16 +143,19 @@ class CosigningGuard:
             self._cosigner.draw_ahead(epoch)
 
     def _cosign(self, leader: str, cosign: Cosign) -> Cosigned:
+        """Consult the guard, sign whatever it allows, and replace the commitments that the leader has used up."""
         answer, messages = self._decide(cosign)
         epoch = self._epochs.get(cosign.epoch)
         key_id = self._epochs.key_id
         if epoch is None:
             return Cosigned(cosign.attempt, key_id, shares=(), commitments=(), answer=answer)
+
         shares: tuple[bytes, ...] = ()
         if not cosign.signatories:
-            self._cosigner.forget(leader)  # It has run out of our commitments, so it gets a full new set.
-        elif len(messages) == len(cosign.signatories):
+            self._cosigner.forget(leader)  # The leader has run out of our commitments, so it gets a full new set.
+        elif len(messages) == len(cosign.signatories):  # We sign all of the requested messages, or none.
             shares = self._share.sign(messages, epoch.threshold, (leader, epoch, cosign.signatories))
+
         commitments = self._cosigner.deal(leader, epoch)
         if commitments and not self._is_draw_scheduled:
             self._is_draw_scheduled = True
@@ -181,6 +184,7 @@ class CosigningGuard:
     def _sign(
         self, messages: tuple[bytes, ...], roster: bytes, using: tuple[str, Epoch, tuple[Signatories, ...]]
     ) -> tuple[bytes, ...]:
+        """Compute the signature shares once `GuardedShare` has allowed them. Return none if the request is invalid."""
         leader, epoch, signatories = using
         try:
             signings = tuple(

@@ -136,7 +136,7 @@ class DealingPolicy:
         Only a command run on this host may call this. Raises `OperatorError` on failure.
         """
         self._ports.save_peers(tuple(sorted(machines)))
-        if self.peer_list.threshold_for(len(machines)) != needed:
+        if self.peer_list.threshold_for(len(machines)) != needed:  # Store the threshold only if it would not follow.
             marker = replace(self._store.marker, threshold=needed, why="")
             if failure := self._try_write(lambda: self._store.mark(marker)):
                 raise OperatorError(failure)
@@ -151,7 +151,7 @@ class DealingPolicy:
         if any(self._peer_pub_keys.values()) or any(self._holdings.peer_epochs.values()):
             return KeyExistsElsewhere(self.how_to_join)
         if self._me != self.peer_list.members[0]:
-            return None
+            return None  # The replica with the lowest ID starts the DKG.
         threshold = self.peer_list.own_threshold
         if problem := self.peer_list.objection_to(self.peer_list.members, threshold):
             return problem
@@ -163,11 +163,12 @@ class DealingPolicy:
 
     def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:
         """Return the plan for resharing to these replicas, or the problem that prevents it."""
-        if (
-            problem := self._absent_recipients(members)
+        problem = (
+            self._absent_recipients(members)
             or self.peer_list.disagreement(members)
             or self.peer_list.why_ineligible(members)
-        ):
+        )
+        if problem:
             return problem
         if (source := self._holdings.resharing_source) is None:
             return NoLocalShare()
@@ -178,15 +179,18 @@ class DealingPolicy:
             return NotAParty()
         if problem := self._try_write(self._store.check_disk):
             return problem
-        newest = self._store.epochs[-1].number
-        highest = self._max_epoch_number
-        reported = (stored.number for others in self._holdings.peer_epochs.values() for stored in others)
-        plausible = [number for number in reported if number <= highest]
-        # Exceed every epoch number in use, except for those so high that a peer must have made them up.
-        number = 1 + max([newest, *plausible])
+        number = self._next_epoch_number()
         now = int(self._ports.wall())
         threshold = self.peer_list.own_threshold
         return plan_next(self._ports.random(32), now, source, number, dealers, members, threshold)
+
+    def _next_epoch_number(self) -> int:
+        """Return a number above every epoch in use, ignoring any so high that a peer must have made it up."""
+        own_newest = self._store.epochs[-1].number
+        max_plausible = self._max_epoch_number
+        reported = (stored.number for epochs in self._holdings.peer_epochs.values() for stored in epochs)
+        plausible = [number for number in reported if number <= max_plausible]
+        return max([own_newest, *plausible]) + 1
 
     def _absent_recipients(self, members: tuple[str, ...]) -> Problem | None:
         missing = self._offline(members)
@@ -197,34 +201,42 @@ class DealingPolicy:
 
     @property
     def _max_epoch_number(self) -> int:
-        """The highest acceptable number for the latest epoch, assuming that at most one peer lies about its own."""
+        """The highest epoch number that we are prepared to believe a peer has."""
+        # Allow a bounded step beyond our own newest epoch. It grows with that epoch's age, so that replicas whose
+        # numbers are far apart eventually agree.
         newest = self._store.epochs[-1]
         age_seconds = max(0, int(self._ports.wall()) - newest.since)
         local_limit = newest.number + MAX_EPOCH_INCREMENT + age_seconds
-        reported = sorted(
+        # At most one peer lies, so a number that two peers have reached is credible too.
+        newest_of_each_peer = sorted(
             max((stored.number for stored in epochs), default=0) for epochs in self._holdings.peer_epochs.values()
         )
-        second_highest = reported[-2] if len(reported) > 1 else 0
+        second_highest = newest_of_each_peer[-2] if len(newest_of_each_peer) > 1 else 0
         return max(local_limit, second_highest)
 
     def _recipients(self) -> tuple[str, ...]:
         """Return the replicas that will receive a share at the next resharing."""
         if self._holdings.are_current_signers(self.peer_list.identities, self.peer_list.own_threshold):
-            return self.peer_list.members
+            return self.peer_list.members  # A replica may be omitted only during a membership change.
         return self.peer_list.recipients(self._holdings.connected)
 
     def _dealers(self, source: Epoch) -> list[str] | Problem:
-        """Return the dealers, or a problem if there are too few."""
+        """Return the holders of `source` that will deal the new shares, or a problem if there are too few.
+
+        Holders that are being removed deal only if the others are too few, so that they cannot block their removal.
+        """
         holders = self._holdings.connected_holders(source)
         if len(holders) < source.threshold:
             return TooFewDealers(source.threshold, tuple(holders), tuple(source.holders))
-        willing = [member for member in holders if self.peer_list.agrees(member)]
-        staying = [member for member in willing if member in self.peer_list.members]
+        # A holder would refuse to take part if its peer list or threshold differs from ours.
+        agreeing = [member for member in holders if self.peer_list.agrees(member)]
+        staying = [member for member in agreeing if member in self.peer_list.members]
         if len(staying) >= source.threshold:
             return staying
-        # If none of them disagrees, then all are willing, and there are enough of them.
         disagreement = self.peer_list.disagreement(tuple(holders))
-        return disagreement if disagreement and len(willing) < source.threshold else willing
+        if disagreement and len(agreeing) < source.threshold:
+            return disagreement
+        return agreeing
 
     # ------------------------------------------------------------------------------------------------------- objections
 
@@ -232,20 +244,23 @@ class DealingPolicy:
         """Return the reason this replica will not take part in a session, or None if it will."""
         if problem := self._objection_to_plan(plan):
             return problem
-        members = frozenset(member.id for member in plan.members)
-        has_only_recipients = members.issuperset(plan.parties)
-        if not self._session_allowance.take((members, has_only_recipients), self._ports.clock()):
+        # Each set of recipients has its own rate limit, and a second one for sessions with outside dealers. A peer
+        # therefore cannot use up the limit of a session that it is not a party to, such as the one that removes it.
+        recipients = frozenset(member.id for member in plan.members)
+        has_only_recipients = recipients.issuperset(plan.parties)
+        if not self._session_allowance.take((recipients, has_only_recipients), self._ports.clock()):
             return Verbatim(BUSY)
         return self._try_write(self._store.check_disk)
 
     def _objection_to_plan(self, plan: DealingPlan) -> Problem | None:
-        """Validate a plan against the state in memory."""
+        """Check a plan's key, recipients and number against what this replica knows, without touching the disk."""
         members = tuple(member.id for member in plan.members)
         dealers = tuple(dealer.id for dealer in plan.dealers)
         if self._me not in (*members, *dealers):
             return Verbatim(BUSY)
         epochs = self._store.epochs
-        staged_key = epochs[0].group_key if epochs else b""  # `key` is set only once an epoch is in use.
+        # The marker gets the public key only once an epoch is in use. Until then, a staged epoch may already have one.
+        staged_key = epochs[0].group_key if epochs else b""
         if problem := self._objection_to_key(plan, self.key or staged_key):
             return problem
         if problem := self.peer_list.objection_to(members, plan.threshold):
@@ -253,7 +268,7 @@ class DealingPolicy:
         if left_out := tuple(member for member in self._recipients() if member not in members):
             return RecipientsLeftOut(left_out)
         if epochs:
-            is_whole = epochs[-1].number == 0
+            is_whole = epochs[-1].number == 0  # Epoch 0 stands for the unsplit key.
             if is_whole and not self.is_split_requested:
                 return SplitNotOrdered()
             if plan.number <= epochs[-1].number:
@@ -273,7 +288,10 @@ class DealingPolicy:
         return len(with_same_holders) >= MAX_INCOMPLETE_EPOCHS
 
     def _objection_to_key(self, plan: DealingPlan, known_key: bytes) -> Problem | None:
-        """Return the reason not to accept a share of this key. For an unknown key, we cannot tell who else has it."""
+        """Return an objection unless the plan is for the key that we know, or both we and the plan have none yet.
+
+        We accept no share of an unknown key, because we cannot tell who else has that key.
+        """
         if plan.group_key == known_key:
             return None
         return DifferentKey() if known_key else UnknownPublicKey(self.how_to_join)
@@ -281,17 +299,15 @@ class DealingPolicy:
     def _objection_to_deal(
         self, plan: DealingPlan, members: tuple[str, ...], dealers: tuple[str, ...]
     ) -> Problem | None:
-        """Return the reason, if any, to reject the plan's dealers or its parameters, which we recompute to compare."""
+        """Return the reason, if any, to reject the plan's dealers or its other parameters."""
         source = self._source_epoch_of(plan)
-        # The sender chooses the source, so also consult ours. Otherwise a leaving holder could keep this replica in
-        # sessions for shares that only it claims to have.
-        for epoch in filter(None, (source, self._holdings.resharing_source)):
-            our_dealers = self._dealers(epoch)
-            if isinstance(our_dealers, list) and {*dealers} - {*members, *our_dealers}:
-                return LeavingDealers()
-        # This reshares an epoch that we do not have, so we can receive a share but cannot deal one.
+        if self._has_needless_dealers(source, members, dealers):
+            return LeavingDealers()
         if source is None and plan.group_key:
+            # The plan reshares an epoch that we do not have, so we can receive a share but cannot deal one.
             return SourceSharesMissing() if self._me in dealers else None
+
+        # Check the remaining parameters by building the plan ourselves, and comparing the two.
         try:
             if source is None:
                 expected = plan_first(plan.context, plan.since, self.peer_list.members, plan.threshold)
@@ -302,6 +318,18 @@ class DealingPolicy:
         except ValueError as error:
             return Verbatim(str(error))
         return None if is_in_sequence and plan == expected else UnexpectedPlan()
+
+    def _has_needless_dealers(self, source: Epoch | None, members: tuple[str, ...], dealers: tuple[str, ...]) -> bool:
+        """Return True if a plan has a dealer that receives no new share, and that we would not have chosen."""
+        # The sender chooses the source epoch, so also check against the one that we would choose. Otherwise a leaving
+        # holder could keep this replica in sessions for shares that only it claims to have.
+        for epoch in (source, self._holdings.resharing_source):
+            if epoch is None:
+                continue
+            our_dealers = self._dealers(epoch)
+            if isinstance(our_dealers, list) and not set(dealers) <= {*members, *our_dealers}:
+                return True
+        return False
 
     def _source_epoch_of(self, plan: DealingPlan) -> Epoch | None:
         return next((epoch for epoch in self._store.epochs if epoch.id == plan.source), None)

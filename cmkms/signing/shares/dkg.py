@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from functools import reduce
 from typing import Annotated, Final, TypeVar
 
@@ -94,12 +95,14 @@ def _check_plan(plan: DealingPlan) -> None:
     """Require distinct IDs and distinct nonzero indices. The dealers of a new key have no indices."""
     members = {member.id for member in plan.members}
     dealers = {dealer.id for dealer in plan.dealers}
+    # Index 0 would be the secret itself. Removing it makes the set too small, just as a duplicate does.
     member_indices = {member.index for member in plan.members} - {0}
     dealer_indices = {dealer.index for dealer in plan.dealers} - {0}
     are_members_distinct = len(members) == len(member_indices) == len(plan.members)
     if not are_members_distinct or not 0 < plan.threshold <= len(members):
         raise ValueError("the plan has invalid members or an invalid threshold")
-    are_indices_valid = not plan.group_key or len(dealer_indices) == len(plan.dealers)
+    is_new_key = not plan.group_key
+    are_indices_valid = is_new_key or len(dealer_indices) == len(plan.dealers)
     if len(dealers) != len(plan.dealers) or not are_indices_valid:
         raise ValueError("the plan has invalid dealers")
 
@@ -108,6 +111,7 @@ PLAN: Final = Record(DealingPlan, _check_plan)
 
 
 def plan_first(context: bytes, since: int, members: Sequence[str], threshold: int) -> DealingPlan:
+    """Return the plan for generating a new key, in which every member is also a dealer."""
     ids = sorted(members)
     return DealingPlan(
         context=context,
@@ -131,15 +135,20 @@ def plan_next(
     """
     if len({*dealers}) < old.threshold or any(dealer not in old.holders for dealer in dealers):
         raise ValueError(f"resharing requires {old.threshold} of the holders {', '.join(sorted(old.holders))}")
+    # A holder keeps its index, and each newcomer gets one that has never been used.
     last_index = old.last_index
     receivers = []
     for member in sorted(members):
-        if member not in old.holders:
+        if member in old.holders:
+            index = old.holders[member]
+        else:
             last_index += 1
-        receivers.append(Receiver(member, old.holders.get(member, last_index)))
-    old_holders = tuple(
-        Dealer(name, old.holders[name], old.public_shares.get(old.holders[name], b"")) for name in sorted(dealers)
-    )
+            index = last_index
+        receivers.append(Receiver(member, index))
+    old_holders = []
+    for dealer in sorted(dealers):
+        index = old.holders[dealer]
+        old_holders.append(Dealer(dealer, index, public_share=old.public_shares.get(index, b"")))
     return DealingPlan(
         context=context,
         source=old.id,
@@ -147,7 +156,7 @@ def plan_next(
         since=since,
         threshold=threshold,
         members=tuple(receivers),
-        dealers=old_holders,
+        dealers=tuple(old_holders),
         group_key=old.group_key,
         last_index=last_index,
     )
@@ -182,7 +191,7 @@ class _Deal(Struct, frozen=True):
     sealed: Annotated[bytes, Sized[bytes]("B", 255)]
 
 
-class _Dealt(Struct, frozen=True):
+class _Confirmation(Struct, frozen=True):
     """Step 3: a digest of each dealer's commitments, and a proof that the member knows its share."""
 
     digests: Annotated[tuple[bytes, ...], Many("B", MAX_PARTIES, _DIGEST)]
@@ -196,8 +205,8 @@ class _Blame(Struct, frozen=True):
     why: Annotated[str, sentence(200)]
 
 
-_Message = _Box | _Deal | _Dealt | _Blame
-_MESSAGES: Final = OneOf[_Message]({1: Record(_Box), 2: Record(_Deal), 3: Record(_Dealt), 4: Record(_Blame)})
+_Message = _Box | _Deal | _Confirmation | _Blame
+_MESSAGES: Final = OneOf[_Message]({1: Record(_Box), 2: Record(_Deal), 3: Record(_Confirmation), 4: Record(_Blame)})
 
 
 # -------------------------------------------------------------------------------------------------------------- session
@@ -215,6 +224,14 @@ class Failed(Struct, frozen=True):
     who: _Replica
     why: Annotated[str, sentence(200)]
     by: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Contribution:
+    """One dealer's part of the local replica's new share, and of every member's public share."""
+
+    share: Scalar = field(repr=False)
+    public_shares: dict[int, Element]
 
 
 class DealingSession:
@@ -239,7 +256,7 @@ class DealingSession:
         self._parties = plan.parties
         self._boxes: dict[str, _Box] = {}
         self._deals: dict[str, _Deal] = {}
-        self._confirmations: dict[str, _Dealt] = {}
+        self._confirmations: dict[str, _Confirmation] = {}
         self._decryption_key: PrivateKey | None = PrivateKey.generate()
         self._encryption_key = bytes(self._decryption_key.public_key)
         self._coefficients: list[Scalar] = []
@@ -254,11 +271,16 @@ class DealingSession:
     @property
     def awaited_parties(self) -> list[str]:
         """The parties whose messages have not arrived, in the first step that is incomplete."""
-        boxes = {*self._member_indices} - {*self._boxes} if self._coefficients else set[str]()
-        deals = {*self._dealers} - {*self._deals} if self._me in self._member_indices else set[str]()
-        return sorted(boxes or deals or {*self._member_indices} - {*self._confirmations})
+        members = self._member_indices.keys()
+        is_dealer = bool(self._coefficients)
+        if is_dealer and (without_box := members - self._boxes.keys()):
+            return sorted(without_box)
+        if self._me in members and (without_deal := set(self._dealers) - self._deals.keys()):
+            return sorted(without_deal)
+        return sorted(members - self._confirmations.keys())
 
     def receive(self, sender: str, data: bytes) -> None:
+        """Handle a party's message. One that is malformed or does not fit the sender's role aborts the session."""
         if sender not in self._parties or self.result is not None:
             return
         try:
@@ -273,22 +295,25 @@ class DealingSession:
             self._blame(sender, "it sent a message that its role does not allow")
 
     def _handle(self, sender: str, message: _Message) -> None:
+        """Store a message, and take the next step once all parties' messages for the current one have arrived."""
         if self.result is not None:
             return
+        members = self._member_indices.keys()
         match message:
             case _Box():
-                if self._record(self._boxes, sender, message) and {*self._boxes} >= {*self._member_indices}:
+                is_new = self._record(self._boxes, sender, message)
+                if is_new and self._boxes.keys() >= members:
                     self._deal()
             case _Deal(box=box) if box != self._encryption_key:
                 self._blame(self._me, f"it was restarted: {sender} used a different encryption key for it")
-            case _Deal() if self._me in self._member_indices:
-                if self._record(self._deals, sender, message) and {*self._deals} >= {*self._dealers}:
+            case _Deal() if self._me in members:
+                is_new = self._record(self._deals, sender, message)
+                if is_new and self._deals.keys() >= set(self._dealers):
                     self._combine_deals()
-            case _Dealt():
-                if self._record(self._confirmations, sender, message) and {*self._confirmations} >= {
-                    *self._member_indices
-                }:
-                    self._compare_digests()
+            case _Confirmation():
+                is_new = self._record(self._confirmations, sender, message)
+                if is_new and self._confirmations.keys() >= members:
+                    self._conclude()
             case _Blame(who=culprit, why=reason):
                 self._end(Failed(culprit, reason, sender))
 
@@ -320,53 +345,67 @@ class DealingSession:
             self._send([member], _Deal(commitments, proof, box, sealed))
 
     def _combine_deals(self) -> None:
-        """Verify each dealer's message, then compute the local share and all public shares."""
+        """Step 3: verify each dealer's message, add them up to the new epoch, and confirm that to all parties."""
         group = self._group
         plan = self.plan
         local_index = self._member_indices[self._me]
-        dealer_indices = [dealer.index for dealer in plan.dealers]
-        shares = []
-        publics = []
+        contributions = []
         for dealer in plan.dealers:
-            deal = self._deals[dealer.id]
             try:
-                share, commitments = self._open_deal(dealer, deal)
-                public = {index: commitment_at(group, commitments, index) for index in self._member_indices.values()}
-                if group.base(share) != public[local_index]:
-                    raise ValueError("the share that it sent does not match its commitments")  # noqa: TRY301
+                contribution = self._verified_contribution(dealer)
             except ValueError as error:
                 self._blame(dealer.id, str(error))
                 return
-            if plan.group_key:
-                # In a resharing, the dealers' secrets are shares of the key, so their sum must be weighted.
-                factor = weight(group, dealer.index, dealer_indices)
-                share = group.multiply(factor, share)
-                public = {index: group.scale(factor, element) for index, element in public.items()}
-            shares.append(share)
-            publics.append(public)
+            # In a resharing, the dealers' secrets are shares of the key, so their sum must be weighted.
+            contributions.append(self._weighted(contribution, dealer) if plan.group_key else contribution)
+
         try:
-            public = {index: reduce(group.combine, [part[index] for part in publics]) for index in publics[0]}
-            key = interpolate_public(group, public)
-            if plan.group_key and key != plan.group_key:
+            public_shares = {
+                index: reduce(group.combine, [contribution.public_shares[index] for contribution in contributions])
+                for index in contributions[0].public_shares
+            }
+            group_key = interpolate_public(group, public_shares)
+            if plan.group_key and group_key != plan.group_key:
                 raise ValueError  # noqa: TRY301 - handled like a sum that is the identity
         except ValueError:
-            # Each part is valid on its own, so the last dealer must have chosen its part based on the others.
-            self._blame("", "the new shares do not belong to this key")
+            # Each part is valid on its own, so the last dealer must have chosen its part based on the others. We cannot
+            # tell which dealer that was.
+            self._blame(culprit="", reason="the new shares do not belong to this key")
             return
-        self._epoch = epoch = Epoch(
+
+        secret_share = reduce(group.add, [contribution.share for contribution in contributions])
+        self._epoch = Epoch(
             id=self.id,
             number=plan.number,
             since=plan.since,
             threshold=plan.threshold,
-            group_key=key,
+            group_key=group_key,
             holders=self._member_indices,
-            public_shares=public,
+            public_shares=public_shares,
             last_index=plan.last_index,
             index=local_index,
-            secret_share=reduce(group.add, shares),
+            secret_share=secret_share,
         )
         digests = tuple(hashlib.sha256(b"".join(self._deals[dealer].commitments)).digest() for dealer in self._dealers)
-        self._send(self._parties, _Dealt(digests, self._prove(epoch.secret_share, public[local_index], b"member")))
+        proof = self._prove(secret_share, public_shares[local_index], b"member")
+        self._send(self._parties, _Confirmation(digests, proof))
+
+    def _verified_contribution(self, dealer: Dealer) -> _Contribution:
+        """Check a dealer's share for us against its commitments. Raises `ValueError` if its message is invalid."""
+        group = self._group
+        share, commitments = self._open_deal(dealer, self._deals[dealer.id])
+        public_shares = {index: commitment_at(group, commitments, index) for index in self._member_indices.values()}
+        if group.base(share) != public_shares[self._member_indices[self._me]]:
+            raise ValueError("the share that it sent does not match its commitments")
+        return _Contribution(share, public_shares)
+
+    def _weighted(self, contribution: _Contribution, dealer: Dealer) -> _Contribution:
+        """Scale a dealer's contribution by its Lagrange coefficient among all the dealers."""
+        group = self._group
+        factor = weight(group, dealer.index, [other.index for other in self.plan.dealers])
+        share = group.multiply(factor, contribution.share)
+        public_shares = {index: group.scale(factor, element) for index, element in contribution.public_shares.items()}
+        return _Contribution(share, public_shares)
 
     def _open_deal(self, dealer: Dealer, deal: _Deal) -> tuple[Scalar, list[Element]]:
         """Return a dealer's decrypted share and its commitments. Raises `ValueError` if its message is invalid."""
@@ -384,32 +423,37 @@ class DealingSession:
             raise ValueError("the share that it sent cannot be decrypted") from None
         return group.decode_scalar(share), commitments
 
-    def _compare_digests(self) -> None:
-        """Compare the members' digests, and complete the session if they all match."""
-        first = min(self._member_indices)
-        if others := [
-            member for member, dealt in self._confirmations.items() if len(dealt.digests) != len(self._dealers)
-        ]:
-            self._blame(others[0], "it reported a different set of dealers")
+    def _conclude(self) -> None:
+        """Step 4: complete the session if all members have received the same deals and know their new shares."""
+        if not self._check_digests():
             return
-        for member, dealt in self._confirmations.items():
-            for dealer, digest, expected in zip(
-                self._dealers, dealt.digests, self._confirmations[first].digests, strict=True
-            ):
-                if digest != expected:
-                    self._blame(dealer, f"{member} and {first} received different messages from it")
-                    return
         epoch = self._epoch
         if epoch is None:  # This replica only dealt.
-            self._end(Made(None))
+            self._end(Made(epoch=None))
             return
-        for member, dealt in self._confirmations.items():
+        for member, confirmation in self._confirmations.items():
+            public_share = epoch.public_shares[self._member_indices[member]]
             try:
-                self._check_proof(dealt.proof, epoch.public_shares[self._member_indices[member]], member, b"member")
+                self._check_proof(confirmation.proof, public_share, member, b"member")
             except ValueError as error:
                 self._blame(member, str(error))
                 return
         self._end(Made(epoch))
+
+    def _check_digests(self) -> bool:
+        """Return True if every member reports the same commitments from each dealer. Otherwise, abort the session."""
+        for member, confirmation in self._confirmations.items():
+            if len(confirmation.digests) != len(self._dealers):
+                self._blame(member, "it reported a different set of dealers")
+                return False
+        first_member = min(self._member_indices)
+        expected_digests = self._confirmations[first_member].digests
+        for member, confirmation in self._confirmations.items():
+            for dealer, digest, expected in zip(self._dealers, confirmation.digests, expected_digests, strict=True):
+                if digest != expected:
+                    self._blame(dealer, f"{member} and {first_member} received different messages from it")
+                    return False
+        return True
 
     # -------------------------------------------------------------------------------------------------------- internals
 
@@ -422,6 +466,7 @@ class DealingSession:
             self._handle(self._me, message)
 
     def _blame(self, culprit: str, reason: str) -> None:
+        """Abort the session for all parties, including this one. `culprit` is empty if it is unknown."""
         self._send(self._parties, _Blame(culprit, reason))
 
     def _end(self, result: Made | Failed) -> None:
@@ -431,6 +476,7 @@ class DealingSession:
         self._decryption_key = None
 
     def _prove(self, secret: Scalar, public: Element, role: bytes) -> _Proof:
+        """Return a Schnorr proof that this replica knows the `secret` behind `public`."""
         group = self._group
         nonce = group.random_scalar()
         commitment = group.base(nonce)
@@ -438,6 +484,7 @@ class DealingSession:
         return _Proof(commitment, group.add(nonce, group.multiply(challenge, secret)))
 
     def _check_proof(self, proof: _Proof, public: Element, prover: str, role: bytes) -> None:
+        """Raise `ValueError` unless this Schnorr proof shows that `prover` knows the secret behind `public`."""
         group = self._group
         commitment = group.decode_element(proof.commitment)
         response = group.decode_scalar(proof.response)
@@ -446,5 +493,6 @@ class DealingSession:
             raise ValueError("it failed to prove that it knows its share")
 
     def _challenge(self, public: Element, commitment: Element, prover: str, role: bytes) -> Scalar:
+        """Return a proof's challenge. It covers the session, prover and role, so that no proof can be reused."""
         parts = [b"cmkms knows v1", role, self.id, prover.encode(), public, commitment]
         return self._group.hash_to_scalar(b"".join(len(part).to_bytes(2, "big") + part for part in parts))

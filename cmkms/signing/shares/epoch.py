@@ -50,15 +50,15 @@ class Epoch(Unpicklable):
         return self.holders.get(holder) == self.index and group.base(self.secret_share) == public
 
 
-def share_of_another(group: Group, known: Iterable[Epoch], theirs: Epoch) -> Epoch | None:
+def share_of_another(group: Group, known: Iterable[Epoch], claimed: Epoch) -> Epoch | None:
     """Return another holder's share of a known epoch, or None if it does not match.
 
-    Only the index and the secret share are taken from `theirs`, because the rest cannot be trusted.
+    Only the index and the secret share are taken from `claimed`, because the rest cannot be trusted.
     """
-    local = next((epoch for epoch in known if epoch.id == theirs.id), None)
-    if local is None or group.base(theirs.secret_share) != local.public_shares.get(theirs.index):
+    known_epoch = next((epoch for epoch in known if epoch.id == claimed.id), None)
+    if known_epoch is None or group.base(claimed.secret_share) != known_epoch.public_shares.get(claimed.index):
         return None
-    return replace(local, index=theirs.index, secret_share=theirs.secret_share)
+    return replace(known_epoch, index=claimed.index, secret_share=claimed.secret_share)
 
 
 def split_key(group: Group, secret: Scalar, threshold: int, replicas: Sequence[str]) -> dict[str, Epoch]:
@@ -91,8 +91,8 @@ def take_shares(
 ) -> dict[str, Epoch]:
     """Return each replica's copy of epoch 1 for an imported key. `shares` maps each replica to its index and share."""
     holders = {replica: index for replica, (index, _) in shares.items()}
-    public = {index: group.base(share) for index, share in shares.values()}
-    epoch_id = hashlib.sha256(b"".join(public.values())).digest()
+    public_shares = {index: group.base(share) for index, share in shares.values()}
+    epoch_id = hashlib.sha256(b"".join(public_shares.values())).digest()
     return {
         replica: Epoch(
             id=epoch_id,
@@ -101,8 +101,8 @@ def take_shares(
             threshold=threshold,
             group_key=group_key,
             holders=holders,
-            public_shares=public,
-            last_index=max(public),
+            public_shares=public_shares,
+            last_index=max(public_shares),
             index=index,
             secret_share=share,
         )

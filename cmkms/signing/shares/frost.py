@@ -93,11 +93,14 @@ class Signing:
         has_duplicates = len(self._indices) != len(signatories)
         if has_duplicates or self._indices != tuple(sorted(self._indices)):
             raise ValueError("the signatories are unsorted or contain duplicates")
-        encoded = b"".join([ED25519.scalar(at) + hiding + binding for at, (hiding, binding) in signatories])
-        self.digest: Final = group_key + _hash(b"msg" + message) + _hash(b"com" + encoded + roster)
+        encoded_commitments = b"".join(
+            [ED25519.scalar(index) + hiding + binding for index, (hiding, binding) in signatories]
+        )
+        self.digest: Final = group_key + _hash(b"msg" + message) + _hash(b"com" + encoded_commitments + roster)
         """Identifies the message, its signers and their commitments."""
-        self._factors = {
-            at: ED25519.hash_to_scalar(_CONTEXT + b"rho" + self.digest + ED25519.scalar(at)) for at in self._indices
+        self._binding_factors = {
+            index: ED25519.hash_to_scalar(_CONTEXT + b"rho" + self.digest + ED25519.scalar(index))
+            for index in self._indices
         }
 
     def __getitem__(self, index: int) -> Commitment | None:
@@ -106,18 +109,19 @@ class Signing:
 
     def share(self, index: int, nonces: Nonces, secret_share: Scalar) -> Scalar:
         """Return the signature share of the signer with this index. Raises `ValueError` for an invalid commitment."""
-        nonce = ED25519.add(nonces.hiding, ED25519.multiply(nonces.binding, self._factors[index]))
-        if "_nonce" not in self.__dict__:  # The cached property has not been computed yet.
-            # Deriving the local part from the secret nonces is five times faster.
-            others = [self._part(at) for at in self._indices if at != index]
-            self._nonce = reduce(ED25519.combine, others, ED25519.base(nonce))
-        return ED25519.add(nonce, ED25519.multiply(self._weighted(index), secret_share))
+        own_nonce = ED25519.add(nonces.hiding, ED25519.multiply(nonces.binding, self._binding_factors[index]))
+        if "_group_commitment" not in self.__dict__:
+            # Fill in the cached property ourselves, because our public nonce is five times faster to derive from the
+            # secret nonces than from our commitment.
+            public_nonces = [self._public_nonce(other) for other in self._indices if other != index]
+            self._group_commitment = reduce(ED25519.combine, public_nonces, ED25519.base(own_nonce))
+        return ED25519.add(own_nonce, ED25519.multiply(self._weighted_challenge(index), secret_share))
 
     def is_share(self, index: int, share: Scalar, public_share: Element) -> bool:
         """Return True if `share` is valid for this signer and its public share."""
         try:
-            expected = ED25519.combine(self._part(index), ED25519.scale(self._weighted(index), public_share))
-            return ED25519.base(share) == expected
+            key_part = ED25519.scale(self._weighted_challenge(index), public_share)
+            return ED25519.base(share) == ED25519.combine(self._public_nonce(index), key_part)
         except ValueError:
             return False
 
@@ -132,23 +136,24 @@ class Signing:
 
     def signature(self, shares: Iterable[Scalar]) -> bytes:
         """Aggregate the shares of all signers. The signature is valid if every share is."""
-        return self._nonce + reduce(ED25519.add, shares)
+        return self._group_commitment + reduce(ED25519.add, shares)
 
     @cached_property
-    def _nonce(self) -> Element:
-        """The group commitment R, which is the sum of all public nonces and the first half of the signature."""
-        return reduce(ED25519.combine, [self._part(at) for at in self._indices])
+    def _group_commitment(self) -> Element:
+        """The sum R of all signers' public nonces, which is the first half of the signature."""
+        return reduce(ED25519.combine, [self._public_nonce(index) for index in self._indices])
 
     @cached_property
     def _challenge(self) -> Scalar:
-        return ED25519.hash_to_scalar(self._nonce + self._group_key + self._message)
+        return ED25519.hash_to_scalar(self._group_commitment + self._group_key + self._message)
 
-    def _part(self, index: int) -> Element:
+    def _public_nonce(self, index: int) -> Element:
         """Return a signer's public nonce. Raises `ValueError` unless both commitments have prime order (RFC 9591)."""
         hiding, binding = self._commitments[index]
-        return ED25519.combine(_decode(hiding), ED25519.decode_and_scale(self._factors[index], binding))
+        return ED25519.combine(_decode(hiding), ED25519.decode_and_scale(self._binding_factors[index], binding))
 
-    def _weighted(self, index: int) -> Scalar:
+    def _weighted_challenge(self, index: int) -> Scalar:
+        """Return the challenge times a signer's Lagrange coefficient, by which that signer multiplies its key share."""
         return ED25519.multiply(self._challenge, _weight(index, self._indices))
 
 

@@ -74,8 +74,10 @@ class Ed25519:
 
     def decode_scalar(self, data: bytes) -> Scalar:
         zero = bytes(self.scalar_bytes)
-        # A canonical scalar is unchanged by the reduction, whose input must be padded to twice its length.
-        if len(data) != self.scalar_bytes or data == zero or self._reduce(data + zero) != data:
+        if len(data) != self.scalar_bytes or data == zero:
+            raise ValueError(INVALID_SCALAR)
+        # A scalar is canonical if reducing it changes nothing. The reduction takes an input of twice the length.
+        if self._reduce(data + zero) != data:
             raise ValueError(INVALID_SCALAR)
         return Scalar(data)
 
@@ -130,6 +132,7 @@ _IDENTITY: Final = (1).to_bytes(Ed25519.element_bytes, "little")
 
 
 def _element(function: Callable[..., bytes], *operands: bytes) -> Element:
+    """Call a libsodium function that returns a point. Raise `ValueError` if it fails or returns the identity."""
     try:
         result = function(*operands)
     except (CryptoError, RuntimeError):

@@ -78,12 +78,15 @@ class Holdings:
 
     def are_current_signers(self, machines: Mapping[str, bytes], threshold: int) -> bool:
         """Return True if the current signers are exactly these replicas (by ID and identity), with this threshold."""
-        # Our threshold is 0 while the roster is unknown, in which case any threshold matches.
-        if machines.keys() != {*self.guards} or self._threshold not in {0, threshold}:
+        if machines.keys() != set(self.guards) or not self._matches_threshold(threshold):
             return False
         members = () if self._roster is None else self._roster.members
-        # An empty identity means that none is listed, so it matches any.
+        # A peer entry without a fingerprint has an empty identity, which matches any.
         return all(machines.get(member.id) in {b"", member.identity} for member in members)
+
+    def _matches_threshold(self, threshold: int) -> bool:
+        """Return True if this is the roster's threshold, or if that is not known yet."""
+        return not self._threshold or self._threshold == threshold
 
     @property
     def connected(self) -> list[str]:
@@ -109,50 +112,56 @@ class Holdings:
         return epoch.id not in self._store.staged
 
     def dealt_to(self, members: Iterable[str], threshold: int, recipients: Iterable[str]) -> bytes:
-        """Return the ID of the newest epoch dealt to these replicas with this threshold, or empty bytes.
+        """Return the ID of the newest complete epoch that was dealt to these members, or empty bytes if there is none.
 
-        `recipients` are the replicas that are receiving their shares now.
+        `recipients` are those of the members that are getting their shares now. Others may be offline, and get theirs
+        at the next resharing.
         """
-        wanted = {*members}
-        if self._me not in wanted:
-            return self._dealt_to_others(wanted, {*recipients})
-        connected_recipients = {*recipients} & {*self.connected}
+        intended_holders = set(members)
+        if self._me not in intended_holders:
+            return self._dealt_to_others(intended_holders, set(recipients))
+        connected_recipients = set(recipients).intersection(self.connected)
         if len(connected_recipients) < threshold:
             return b""
-        matching = [epoch for epoch in self._store.epochs if _covers(epoch, wanted) and epoch.threshold == threshold]
-        # A host that replaces a lost one has no share yet.
-        delivered = [
-            epoch
-            for epoch in matching
-            if self.was_complete(epoch) and connected_recipients <= {*self.connected_holders(epoch)}
-        ]
+
+        def is_delivered(epoch: Epoch) -> bool:
+            if not _covers(epoch, intended_holders) or epoch.threshold != threshold:
+                return False
+            # The holders' IDs are not enough. A host that replaces a lost one has the same ID, but no share yet.
+            return self.was_complete(epoch) and connected_recipients.issubset(self.connected_holders(epoch))
+
+        delivered = [epoch for epoch in self._store.epochs if is_delivered(epoch)]
         return max(delivered, key=lambda epoch: epoch.number).id if delivered else b""
 
-    def _dealt_to_others(self, wanted: set[str], recipients: set[str]) -> bytes:
-        """Answer `dealt_to` from the peers' reports, because this replica was only a dealer."""
-        newest = max((epoch.number for epoch in self._store.epochs), default=0)
-        users: dict[bytes, set[str]] = {}
-        for member, reported in self.peer_epochs.items():
-            for stored in reported:
-                if stored.number > newest and not stored.staged:
-                    users.setdefault(stored.id, set()).add(member)
-        for epoch_id, holders in users.items():
-            if recipients <= holders <= wanted:
+    def _dealt_to_others(self, intended_holders: set[str], recipients: set[str]) -> bytes:
+        """Answer `dealt_to` on a replica that is leaving. It gets no new epoch, so it relies on the peers."""
+        own_newest = self._newest_number
+        holders_by_epoch: dict[bytes, set[str]] = {}
+        for member, reported_epochs in self.peer_epochs.items():
+            for stored in reported_epochs:
+                if stored.number > own_newest and not stored.staged:
+                    holders_by_epoch.setdefault(stored.id, set()).add(member)
+        # Look for a newer epoch that every recipient has, and that no outsider has.
+        for epoch_id, holders in holders_by_epoch.items():
+            if recipients <= holders <= intended_holders:
                 return epoch_id
         return b""
 
+    @property
+    def _newest_number(self) -> int:
+        """The number of the newest local epoch, or 0 if there is none."""
+        return max((epoch.number for epoch in self._store.epochs), default=0)
+
     def thresholds(self, members: tuple[str, ...]) -> list[int]:
-        """Return the threshold of each epoch that has exactly these holders, oldest first."""
-        return [
-            stored.threshold
-            for stored in self._store.epochs
-            if self.was_complete(stored) and {*stored.holders} == {*members}
-        ]
+        """Return the threshold of each completed epoch that has exactly these holders, oldest first."""
+        completed = [epoch for epoch in self._store.epochs if self.was_complete(epoch)]
+        return [epoch.threshold for epoch in completed if set(epoch.holders) == set(members)]
 
     def doubt(self, number: int) -> None:
         """Avoid this epoch for now, because the replicas that report it are not signing with it."""
         self._avoided_numbers |= {number}
-        if all(epoch.number in self._avoided_numbers for epoch in self._store.epochs if self._has_enough_shares(epoch)):
+        candidates = [epoch for epoch in self._store.epochs if self._has_enough_shares(epoch)]
+        if all(epoch.number in self._avoided_numbers for epoch in candidates):
             self._avoided_numbers = frozenset()  # No alternative is left, so try them all again.
 
     def may_sign_with(self, epoch: Epoch) -> bool:
@@ -163,18 +172,21 @@ class Holdings:
         roster = self._roster
         if roster is None:
             return True
-        holders = {*epoch.holders}
+        if epoch.threshold < self._threshold:
+            return False
+        holders = set(epoch.holders)
         members = {member.id for member in roster.members}
         if roster.epoch in {b"", IN_SHARES}:
-            # Some holders may have been excluded from the first roster.
-            return epoch.threshold >= self._threshold and holders >= members
-        # Any number qualifies if the epoch that the roster names is not stored here.
-        min_number = next((stored.number for stored in self._store.epochs if stored.id == roster.epoch), 0)
-        return epoch.number >= min_number and epoch.threshold >= self._threshold and holders <= members
+            # The roster names no particular epoch. All of its members must be holders, but there may be further
+            # holders, which were left out of the activation.
+            return holders >= members
+        # Otherwise, only the named epoch and its resharings qualify. If it is not stored here, any number will do.
+        named_number = next((stored.number for stored in self._store.epochs if stored.id == roster.epoch), 0)
+        return epoch.number >= named_number and holders <= members
 
     def _fits_roster(self, epoch: Epoch) -> bool:
         """Return True if this epoch is for the current roster rather than a planned one."""
-        return self._threshold in {0, epoch.threshold} and _covers(epoch, {*self.guards})
+        return self._matches_threshold(epoch.threshold) and _covers(epoch, set(self.guards))
 
     @property
     def current(self) -> Epoch | None:
@@ -192,10 +204,12 @@ class Holdings:
         return max(usable, key=lambda epoch: self._rank(epoch, avoiding), default=None)
 
     def _is_usable(self, epoch: Epoch) -> bool:
+        """Return True if an epoch was once complete or, failing that, enough guards have it to sign."""
         if self.was_complete(epoch):
             return True
-        # Until the key is established, only a complete epoch may be used.
-        return bool(self._store.marker.key) and self._has_enough_shares(epoch)
+        # A new key must not be used until one of its epochs is complete. Only then does the marker record the key.
+        is_key_established = bool(self._store.marker.key)
+        return is_key_established and self._has_enough_shares(epoch)
 
     def _rank(self, epoch: Epoch, avoiding: frozenset[int]) -> _SigningRank:
         return _SigningRank(
@@ -224,53 +238,69 @@ class Holdings:
 
     @property
     def replaced_epochs(self) -> tuple[Epoch, ...]:
-        """The epochs that precede the newest complete one that fits the roster."""
+        """The epochs that a newer one has replaced. The newer one must fit the roster, and be complete right now."""
         epochs = self._store.epochs
-        done = (
-            stored.number
-            for stored in epochs
-            if self._fits_roster(stored) and self.was_complete(stored) and self.is_complete(stored)
-        )
-        newest = max(done, default=0)
-        return tuple(epoch for epoch in epochs if epoch.number < newest)
+        successors = [
+            epoch
+            for epoch in epochs
+            if self._fits_roster(epoch) and self.was_complete(epoch) and self.is_complete(epoch)
+        ]
+        newest_number = max((epoch.number for epoch in successors), default=0)
+        return tuple(epoch for epoch in epochs if epoch.number < newest_number)
 
     @property
     def retained_epoch(self) -> Epoch | None:
-        """The old epoch that is retained under rule 4."""
-        older = self.replaced_epochs
-        if not older or not self.keeps_a_spare:
+        """The replaced epoch that is kept as a fallback, because its successor would not survive the loss of a share.
+
+        After a change from 2 of 3 to 3 of 3, for example, the 2-of-3 shares are kept.
+        """
+        replaced = self.replaced_epochs
+        if not replaced or not self.keeps_a_spare:
             return None
-        successor = next((epoch for epoch in self._store.epochs if epoch.number > older[-1].number), None)
+        last_replaced = replaced[-1]
+        successor = next((epoch for epoch in self._store.epochs if epoch.number > last_replaced.number), None)
         if successor is None or has_a_spare(successor):
             return None
-        return next((epoch for epoch in reversed(older) if has_a_spare(epoch)), None)
+        # Only an epoch that does survive the loss of a share is of any use as a fallback.
+        return next((epoch for epoch in reversed(replaced) if has_a_spare(epoch)), None)
 
     @property
     def epochs_to_delete(self) -> tuple[Epoch, ...]:
-        """The epochs to delete under rules 3 and 4."""
-        epochs = self._store.epochs
-        guards = {*self.guards}
-        if self._me in guards:
+        """The local epochs that are no longer needed."""
+        if self._me in self.guards:
             return tuple(epoch for epoch in self.replaced_epochs if epoch is not self.retained_epoch)
-        # We rely on the guards' reports of a newer epoch. Assume that as many of them may lie as shares may be lost,
-        # and at least one.
-        liars = max([1, *(len(epoch.holders) - epoch.threshold for epoch in epochs)])
-        newest = max((epoch.number for epoch in epochs), default=0)
-        all_have_newer = all(
-            any(stored.number > newest and not stored.staged for stored in self.epochs_of(guard)) for guard in guards
-        )
-        too_few = max(liars, self._threshold) if self.keeps_a_spare else 0
-        return epochs if all_have_newer and len(guards) > too_few else ()
+        # This replica has been removed, so it gets no new share. It deletes all of its old ones, or none.
+        return self._store.epochs if self._can_guards_do_without_us() else ()
+
+    def _can_guards_do_without_us(self) -> bool:
+        """Return True if a removed replica can be sure that the remaining guards have the key in newer shares."""
+        guards = set(self.guards)
+        if not guards or not all(self._reports_newer_epoch(guard) for guard in guards):
+            return False
+        if not self.keeps_a_spare:
+            return True
+        # We have only the guards' word for it, so at least one of them must be honest. Assume that as many may lie as
+        # our epochs can afford to lose shares, and always at least one.
+        spare_shares = max((len(epoch.holders) - epoch.threshold for epoch in self._store.epochs), default=0)
+        has_honest_guard = len(guards) > max(spare_shares, 1)
+        # If signing needs every guard, one lost disk would destroy the key, so our share remains as a fallback.
+        has_spare_guard = len(guards) > self._threshold
+        return has_honest_guard and has_spare_guard
+
+    def _reports_newer_epoch(self, member: str) -> bool:
+        """Return True if a replica reports a complete epoch that is newer than any of ours."""
+        own_newest = self._newest_number
+        return any(stored.number > own_newest and not stored.staged for stored in self.epochs_of(member))
 
     def to_announce(self, current: Epoch | None) -> tuple[StoredEpoch, ...]:
         """Return `current`, preceded by as many of the newest other epochs as fit into an announcement."""
-        others = [epoch for epoch in self._store.epochs if epoch is not current]
-        used = () if current is None else (current,)
-        room = MAX_ANNOUNCED - len(used)
-        return self._summarize((*others[-room:], *used))
+        other_epochs = [epoch for epoch in self._store.epochs if epoch is not current]
+        current_epochs = [] if current is None else [current]
+        room = MAX_ANNOUNCED - len(current_epochs)
+        return self._summarize([*other_epochs[-room:], *current_epochs])
 
     def _summarize(self, epochs: Iterable[Epoch]) -> tuple[StoredEpoch, ...]:
-        return tuple(StoredEpoch(epoch.id, epoch.number, not self.was_complete(epoch)) for epoch in epochs)
+        return tuple(StoredEpoch(epoch.id, epoch.number, staged=not self.was_complete(epoch)) for epoch in epochs)
 
 
 def has_a_spare(epoch: Epoch) -> bool:
@@ -278,7 +308,7 @@ def has_a_spare(epoch: Epoch) -> bool:
     return epoch.threshold < len(epoch.holders)
 
 
-def _covers(epoch: Epoch, wanted: set[str]) -> bool:
-    """Return True if an epoch was dealt to all of `wanted`, or to enough replicas to tolerate one lost share."""
-    holders = {*epoch.holders}
-    return holders == wanted or (holders < wanted and has_a_spare(epoch))
+def _covers(epoch: Epoch, members: set[str]) -> bool:
+    """Return True if an epoch was dealt to exactly these members, or to a subset that can afford to lose a share."""
+    holders = set(epoch.holders)
+    return holders == members or (holders < members and has_a_spare(epoch))

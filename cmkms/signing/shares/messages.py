@@ -124,9 +124,9 @@ class LatestReports:
         self._by_key: dict[KeyId, dict[bytes, bytes]] = {}
 
     def note(self, key_id: KeyId, data: bytes) -> None:
-        """Keep a message if it is a report, within limits that no honest peer reaches."""
+        """Keep a message if it is one of the announcements, within limits that no honest peer reaches."""
         has_room = key_id in self._by_key or len(self._by_key) < 2 * MAX_CLUSTER_KEYS
-        tag = data[:1]
+        tag = data[:1]  # The first byte identifies the type of the message.
         is_report = tag in self._TAGS and len(data) <= self._MAX_BYTES
         if is_report and has_room:
             self._by_key.setdefault(key_id, {})[tag] = data

@@ -55,26 +55,29 @@ class SavedPeers:
 
     def threshold_for(self, count: int) -> int:
         """Return the operator's threshold if it is a possible majority of `count` holders, or else the default."""
-        wanted = self._store.marker.threshold
-        return wanted if count // 2 < wanted <= count else usual_threshold(count)
+        configured = self._store.marker.threshold  # This is 0 if the operator has set none.
+        is_majority = count // 2 < configured <= count
+        return configured if is_majority else usual_threshold(count)
 
     def matches(self, machines: Mapping[str, bytes], threshold: int) -> bool:
         """Return True if the list already consists of these replicas, with this threshold."""
-        return {**self.identities} == {**machines} and self.threshold_for(len(machines)) == threshold
+        return dict(self.identities) == dict(machines) and self.threshold_for(len(machines)) == threshold
 
     def why_ineligible(self, members: tuple[str, ...]) -> Problem | None:
         """Return the reason these replicas cannot receive shares, or None if they can."""
         others = [member for member in members if member != self.me]
-        if unknown := tuple(other for other in others if not self.identities.get(other)):
-            return FingerprintMissing(unknown, self.me)
+        without_fingerprint = tuple(other for other in others if not self.identities.get(other))
+        if without_fingerprint:
+            return FingerprintMissing(without_fingerprint, self.me)
         authenticated = [other for other in others if other in self.authenticated]
-        if strangers := tuple(other for other in authenticated if self.authenticated[other] != self.identities[other]):
-            return IdentityMismatch(strangers, self.me)
+        mismatched = tuple(other for other in authenticated if self.authenticated[other] != self.identities[other])
+        if mismatched:
+            return IdentityMismatch(mismatched, self.me)
         return SingleHolder() if len(members) < MIN_HOLDERS else None
 
     def objection_to(self, members: tuple[str, ...], threshold: int) -> Problem | None:
         """Return the reason this replica refuses to reshare to these members with this threshold, if any."""
-        if {*members} - {*self.members}:
+        if not set(members).issubset(self.members):
             return RecipientsNotListed(self.members, members)
         if threshold != self.own_threshold:
             return ThresholdDiffers(self.own_threshold, threshold)
@@ -84,16 +87,20 @@ class SavedPeers:
         """Return True unless a replica has reported a list or threshold that differs from ours."""
         if member == self.me or member not in self.reported_lists:
             return True
-        reported = self.reported_lists[member]
-        if reported.keys() != {*self.members}:
+        their_list = self.reported_lists[member]
+        if their_list.keys() != set(self.members):
             return False
-        third_parties = reported.keys() - {member, self.me}
-        if any(reported[name] != self.identities[name] for name in third_parties):
+        # Compare only the identities of the other replicas. The connection has authenticated the two of us.
+        third_parties = their_list.keys() - {member, self.me}
+        if any(their_list[name] != self.identities[name] for name in third_parties):
             return False
         return member not in self.peer_thresholds or self.peer_thresholds[member] == self.own_threshold
 
     def recipients(self, connected: Iterable[str]) -> tuple[str, ...]:
-        """Return the share recipients: the agreeing replicas if they exceed the threshold, or else the whole list."""
+        """Return the replicas that should receive new shares during a membership change.
+
+        Those that are offline or have another peer list are omitted, but only if the rest can afford to lose a share.
+        """
         willing = tuple(member for member in self.members if member in {*connected} and self.agrees(member))
         return willing if len(willing) > self.own_threshold else self.members
 

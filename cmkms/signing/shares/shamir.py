@@ -18,15 +18,16 @@ def polynomial(group: Group, secret: Scalar, threshold: int) -> list[Scalar]:
 
 
 def value_at(group: Group, coefficients: Sequence[Scalar], index: int) -> Scalar:
-    """Return the share of the holder with this index."""
-    at = group.scalar(index)
-    return reduce(lambda value, coefficient: group.add(group.multiply(value, at), coefficient), reversed(coefficients))
+    """Return the share of the holder with this index, by evaluating the polynomial there with Horner's method."""
+    x = group.scalar(index)
+    return reduce(lambda value, coefficient: group.add(group.multiply(value, x), coefficient), reversed(coefficients))
 
 
 def commitment_at(group: Group, commitments: Sequence[Element], index: int) -> Element:
     """Return the public share for this index. Raises `ValueError` if the share would be zero."""
-    at = group.scalar(index)
-    return reduce(lambda value, commitment: group.combine(group.scale(at, value), commitment), reversed(commitments))
+    # This is Horner's method, as in `value_at`, but on the public counterparts of the coefficients.
+    x = group.scalar(index)
+    return reduce(lambda value, commitment: group.combine(group.scale(x, value), commitment), reversed(commitments))
 
 
 def weight(group: Group, index: int, indices: Collection[int]) -> Scalar:
@@ -41,12 +42,12 @@ def weight(group: Group, index: int, indices: Collection[int]) -> Scalar:
 
 def interpolate(group: Group, shares: Mapping[int, Scalar]) -> Scalar:
     """Reconstruct the secret from shares keyed by index. With too few shares, the result is silently wrong."""
-    return reduce(group.add, [group.multiply(weight(group, at, shares), share) for at, share in shares.items()])
+    return reduce(group.add, [group.multiply(weight(group, index, shares), share) for index, share in shares.items()])
 
 
 def interpolate_public(group: Group, shares: Mapping[int, Element]) -> Element:
     """Reconstruct the public key from public shares keyed by index."""
-    return reduce(group.combine, [group.scale(weight(group, at, shares), share) for at, share in shares.items()])
+    return reduce(group.combine, [group.scale(weight(group, index, shares), share) for index, share in shares.items()])
 
 
 def usual_threshold(count: int) -> int:

@@ -119,6 +119,7 @@ class SharedKey(SigningKey):
     def sign_extension(
         self, request: SignVoteRequest, granted: bytes, signature: bytes, on_signature: OnSignature
     ) -> None:
+        """Sign a precommit's extension, unless its signature was already produced together with the precommit's."""
         extension = request.vote.extension
         message = extension_of(granted, extension)
         if message is None:
@@ -128,9 +129,10 @@ class SharedKey(SigningKey):
             return
         session = self._sessions.get(message)
         if session is None:
+            # The precommit's signature proves to the other replicas that its extension may be signed.
             _, hrs = chain_and_hrs_of(granted)
             precommit = SignedPrecommit(self._epochs.key_id, granted, signature)
-            session = self._begin(_SigningSession(hrs, precommit, extension, (message,)))
+            session = self._begin(_SigningSession(hrs, precommit, extension, messages=(message,)))
         session.callbacks.append(on_signature)
         self._request_shares(session)
 
@@ -160,6 +162,7 @@ class SharedKey(SigningKey):
                 self._start_attempt(session)
             if session.request is not None and member in session.members:
                 return replace(session.request, about=message)
+        # This guard is not asked for a share, but the message is still a chance to restock its commitments.
         if epoch is not None and self._needs_commitments(member, epoch):
             self._asked_for_commitments.add(member)
             return Cosign(_NO_ATTEMPT, epoch.number, signatories=(), extension=None, about=message)
@@ -175,11 +178,13 @@ class SharedKey(SigningKey):
         if answer.attempt in self._attempts:
             self._add_shares(member, answer)
         elif answer.commitments:
-            for waiting in [session for session in self._sessions.values() if session.request is None]:
-                self._request_shares(waiting)
+            # The new commitments may let us start the sessions that have had too few so far.
+            stalled_sessions = [session for session in self._sessions.values() if session.request is None]
+            for session in stalled_sessions:
+                self._request_shares(session)
         guard_response = answer.answer
         if guard_response is None or guard_response.rpc == _FOR_SHARES:
-            return None
+            return None  # The quorum did not send this request.
         return guard_response
 
     def _add_shares(self, member: str, answer: Cosigned) -> None:
@@ -187,14 +192,15 @@ class SharedKey(SigningKey):
         session, collection, attempt = self._attempts[answer.attempt]
         guard_response = answer.answer
         is_accepted = isinstance(guard_response, Answered) and isinstance(guard_response.decision, Accepted)
-        guard_allows = guard_response is None or is_accepted
+        guard_allows = guard_response is None or is_accepted  # Extensions and raw bytes do not involve the guard.
         # A replica's configuration may forbid raw bytes, so a response without shares is normal for them.
         expects_shares = guard_allows and not isinstance(session.about, SignRawBytesRequest)
         if expects_shares and not answer.shares:
-            # The replica has lost the nonces for its commitments.
+            # The replica must have lost its nonces, so the rest of its commitments are useless too.
             self._stock.forget(member)
-        for liar in collection.add_shares(attempt, member, answer.shares):
-            self._blame(liar)
+        faulty_members = collection.add_shares(attempt, member, answer.shares)
+        for faulty_member in faulty_members:
+            self._blame(faulty_member)
         if collection.signatures and not session.signatures:
             session.signatures = collection.signatures
             self._adapt_timeout(session, answer.attempt)
@@ -205,7 +211,8 @@ class SharedKey(SigningKey):
     def peer_up(self, member: str) -> None:
         self._connected.add(member)
         self._asked_for_commitments.discard(member)
-        for session in [session for session in self._sessions.values() if not session.signatures]:
+        unfinished_sessions = [session for session in self._sessions.values() if not session.signatures]
+        for session in unfinished_sessions:
             self._request_shares(session)
 
     def peer_down(self, member: str) -> None:
@@ -225,6 +232,7 @@ class SharedKey(SigningKey):
         self._stock.validate_ahead()
 
     def _session_for(self, accept: Accept) -> _SigningSession:
+        """Create the session that signs a vote or proposal, together with any extension that the node has sent."""
         _, hrs = chain_and_hrs_of(accept.sign_bytes)
         extension = self._expected_extensions.get(hrs)
         extension_bytes = None if extension is None else extension_of(accept.sign_bytes, extension)
@@ -234,18 +242,21 @@ class SharedKey(SigningKey):
         return _SigningSession(hrs, about, extension, messages=(accept.sign_bytes, extension_bytes))
 
     def _begin(self, session: _SigningSession) -> _SigningSession:
+        """Register a session and start its timer."""
         self._sessions[session.messages[0]] = session
         self._start_timer(session)
-        without_guards = [other for other in self._sessions.values() if not isinstance(other.about, Accept)]
-        if len(without_guards) > _MAX_STORED:
-            self._end(without_guards[0])
+        # A vote's session ends together with the vote. Nothing else limits the other sessions, so evict the oldest.
+        non_vote_sessions = [other for other in self._sessions.values() if not isinstance(other.about, Accept)]
+        if len(non_vote_sessions) > _MAX_STORED:
+            self._end(non_vote_sessions[0])
         return session
 
     def _end(self, session: _SigningSession) -> None:
         self._sessions.pop(session.messages[0], None)
         if session.timer is not None:
             session.timer.cancel()
-        for number in [number for number, (other, _, _) in self._attempts.items() if other is session]:
+        attempt_numbers = [number for number, (owner, _, _) in self._attempts.items() if owner is session]
+        for number in attempt_numbers:
             del self._attempts[number]
 
     def _finish(self, session: _SigningSession) -> None:
@@ -253,7 +264,7 @@ class SharedKey(SigningKey):
         if not session.signatures or not session.callbacks:
             return
         self._end(session)
-        if session.extension is not None:
+        if session.extension is not None:  # The extension is the last message. Keep its signature for `sign_extension`.
             self._extension_signatures[session.messages[-1]] = session.signatures[-1]
             if len(self._extension_signatures) > _MAX_STORED:
                 oldest = next(iter(self._extension_signatures))
@@ -276,8 +287,8 @@ class SharedKey(SigningKey):
         self._attempt_number += 1
         self._attempts[self._attempt_number] = session, session.collection, attempt
         session.members = attempt.members
-        kind = CosignRawBytes if isinstance(session.about, SignRawBytesRequest) else Cosign
-        session.request = kind(
+        request_type = CosignRawBytes if isinstance(session.about, SignRawBytesRequest) else Cosign
+        session.request = request_type(
             self._attempt_number, epoch.number, attempt.signatories, session.extension, session.about
         )
         return True
@@ -288,25 +299,27 @@ class SharedKey(SigningKey):
             return
         self._start_timer(session)
         if session.tries == _MAX_IMMEDIATE_ATTEMPTS:
-            return
+            return  # The timer will reset the count and try again.
         session.tries += 1
         if self._start_attempt(session) and session.request is not None:
             for member in session.members:
                 self._ask(member, session.request)
             return
+        # No attempt could start, perhaps because we have too few commitments.
         if (epoch := self._epochs.for_signing) is not None:
             self._request_commitments(session, epoch)
 
     def _request_commitments(self, session: _SigningSession, epoch: Epoch) -> None:
+        """Ask for new commitments from every replica of which we have too few."""
         about = session.about
         request_type = Cosign
         if isinstance(about, SignRawBytesRequest):
             request_type = CosignRawBytes
-            about = replace(about, raw_bytes=b"")  # Nothing is signed yet.
+            about = replace(about, raw_bytes=b"")  # Nothing is signed yet, so there is no need to send the bytes.
         request = request_type(_NO_ATTEMPT, epoch.number, signatories=(), extension=None, about=about)
-        lacking = [member for member in self._order() if self._needs_commitments(member, epoch)]
-        asked = {member for member in lacking if self._ask(member, request)}
-        self._asked_for_commitments |= asked
+        low_on_stock = [member for member in self._order() if self._needs_commitments(member, epoch)]
+        reached = {member for member in low_on_stock if self._ask(member, request)}
+        self._asked_for_commitments |= reached
 
     def _needs_commitments(self, member: str, epoch: Epoch) -> bool:
         """Return True if we need to ask this replica for new commitments."""
@@ -316,29 +329,30 @@ class SharedKey(SigningKey):
 
     def _start_timer(self, session: _SigningSession) -> None:
         if session.timer is None:
-            session.timer = self._timer(
-                max(self._retry_after_seconds, session.retry_seconds), partial(self._replace_silent, session)
-            )
+            delay = max(self._retry_after_seconds, session.retry_seconds)
+            session.timer = self._timer(delay, partial(self._replace_silent, session))
 
     def _replace_silent(self, session: _SigningSession) -> None:
-        """Ask other replicas in place of the silent ones."""
+        """Handle a session's timeout by asking other replicas in place of the silent ones."""
         session.timer = None
         session.tries = 0
         if isinstance(session.about, SignRawBytesRequest):
-            # Other replicas may not allow or support raw bytes. That must not disrupt votes, so keep the epoch.
+            # The other replicas may simply not allow or support raw bytes. That is no reason to switch the epoch that
+            # votes use, so only retry, at growing intervals.
             session.retry_seconds += max(self._retry_after_seconds, session.retry_seconds)
             if session.retry_seconds >= _RAW_BYTES_SECONDS:
                 self._end(session)
             else:
                 self._request_shares(session)
             return
+        # The replicas that report the current epoch are not signing with it, so try another if there is one.
         epoch = self._epochs.for_signing
         if epoch is not None and session.request is not None and session.request.epoch == epoch.number:
             self._epochs.doubt(epoch.number)
         self._request_shares(session)
 
     def _adapt_timeout(self, session: _SigningSession, attempt: int) -> None:
-        """Wait longer next time if the silent replicas were merely slow."""
-        # An earlier attempt has completed before the latest one, so we gave up on its replicas too soon.
+        """Wait longer before replacing silent replicas if the `attempt` that succeeded was not the latest one."""
+        # In that case its replicas were merely slow, and we gave up on them too soon.
         if session.request is not None and session.request.attempt != attempt:
             self._retry_after_seconds = min(2 * self._retry_after_seconds, _MAX_WAIT_SECONDS)

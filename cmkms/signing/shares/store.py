@@ -111,7 +111,7 @@ class ShareStore:
         self._paths: dict[bytes, Path] = {}
         if is_owner:
             for unfinished in self._directory.glob(".share-*"):
-                overwrite(unfinished)  # left by a process that was killed while writing a share
+                overwrite(unfinished)  # A process was killed while it was writing this share.
         for path in sorted(self._directory.glob("share-*")):
             try:
                 content = read_secret(path, _MAX_FILE_BYTES)
@@ -148,14 +148,17 @@ class ShareStore:
         remove_durably(probe)
 
     def stage(self, epoch: Epoch) -> None:
+        """Store a new epoch without putting it to use yet."""
         make_private_dir(self._directory)
         path = self._directory / f"share-{epoch.number}{_STAGED}"
         content = encode_epoch(epoch)
         write_durably(path, content if self._sealer is None else self._sealer.seal(content, epoch.group_key))
         self._add(epoch, path, staged=True)
-        for damaged in {*self._directory.glob("share-*")} - {*self._paths.values()}:
-            with suppress(DiskError):  # the next startup reports it
-                overwrite(damaged)
+        # Any share file that we have not loaded is corrupt or another replica's, and the new share supersedes it.
+        unusable_files = set(self._directory.glob("share-*")) - set(self._paths.values())
+        for path_to_wipe in unusable_files:
+            with suppress(DiskError):  # If the file remains, the next startup reports it.
+                overwrite(path_to_wipe)
 
     def disown(self, epoch: Epoch) -> None:
         """Ignore a share that belongs to another replica. Its file is deleted when the next epoch is stored."""
@@ -171,9 +174,9 @@ class ShareStore:
         if not self.marker.key:
             # Record the key before anyone can see it, so that it is never regenerated.
             self.mark(replace(self.marker, key=epoch.group_key))
-        used = path.with_name(path.name.removesuffix(_STAGED))
-        rename_durably(path, used)
-        self._paths[epoch_id] = used
+        final_path = path.with_name(path.name.removesuffix(_STAGED))
+        rename_durably(path, final_path)
+        self._paths[epoch_id] = final_path
         self.staged = self.staged - {epoch_id}
 
     def wipe(self, epoch_id: bytes) -> None:
@@ -195,8 +198,10 @@ class ShareStore:
         for epoch in other.epochs:
             if epoch not in self.epochs:
                 self.stage(epoch)
-            if epoch.id in self.staged - other.staged:
+            is_staged_only_here = epoch.id in self.staged and epoch.id not in other.staged
+            if is_staged_only_here:
                 self.use(epoch.id)
+        # Move the other replicas' backups, and then delete what is left of the other store.
         for path in other._directory.glob(f"{_SEALED}*"):
             write_durably(self._directory / path.name, read_secret(path, _MAX_FILE_BYTES))
             remove_durably(path)
@@ -217,6 +222,7 @@ class ShareStore:
                 remove_durably(path)
 
     def sealed(self) -> list[bytes]:
+        """Return the stored shares of the other replicas, each encrypted to the recovery key."""
         return [read_secret(path, _MAX_FILE_BYTES) for path in sorted(self._directory.glob(f"{_SEALED}*"))]
 
     def look_for_key(self) -> bool:
@@ -247,7 +253,7 @@ def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
         ) from None
     shares = []
     for sealed in store.sealed():
-        with suppress(ValueError, CryptoError):  # another holder could have sent anything
+        with suppress(ValueError, CryptoError):  # Another holder could have sent anything.
             decrypted = decode_epoch(store.group, box.decrypt(sealed))
             if share := share_of_another(store.group, store.epochs, decrypted):
                 shares.append(share)
@@ -256,8 +262,8 @@ def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
 
 def share_files(home: Home, key_id: KeyId) -> list[Path]:
     """Return every file that holds a share of this key, including those stored for the recovery key."""
-    folder = home.chain_dir(key_id)
-    return sorted(path for pattern in ("share-*", ".share-*", f"{_SEALED}*") for path in folder.glob(pattern))
+    directory = home.chain_dir(key_id)
+    return sorted(path for pattern in ("share-*", ".share-*", f"{_SEALED}*") for path in directory.glob(pattern))
 
 
 def overwrite(path: Path) -> None:

@@ -100,8 +100,8 @@ def test_invalid_plan_is_rejected():
     [
         (lambda: dkg._Box(bytes(32)), "b", "a"),
         (lambda: dkg._Box(b"\1" + bytes(31)), "b", "a"),
-        (lambda: dkg._Dealt((), dkg._Proof(b"", b"")), "a", "b"),
-        (lambda: dkg._Dealt((bytes(32),) * 9, dkg._Proof(b"", b"")), "a", "b"),
+        (lambda: dkg._Confirmation((), dkg._Proof(b"", b"")), "a", "b"),
+        (lambda: dkg._Confirmation((bytes(32),) * 9, dkg._Proof(b"", b"")), "a", "b"),
         (lambda: dkg._Blame("two words", "x"), "b", "a"),
     ],
 )
