@@ -65,7 +65,8 @@ class _RequestRecorder:
 
     def signed(self, event: SignEvent) -> None:
         if event.reason == "regression" and self._is_relay(event.who):
-            # The node has its response already. Only the record waits, until the peers have reported their signatures.
+            # A relay sends each request to several replicas, so this may be a late copy of one that a peer has signed.
+            # The node has its response already. We only put off recording it until the peers have reported.
             asyncio.get_running_loop().call_later(REPORT_SECONDS, self._record_unless_copy, event)
         else:
             self._record(event)
@@ -76,13 +77,14 @@ class _RequestRecorder:
             self._record(event)
 
     def _record(self, event: SignEvent) -> None:
+        """Log and count a request. If it was not signed, add whatever this replica knows about the cause."""
         if event.result == "refused":
             self.refusals[event.label] += 1
             is_blocked = event.reason == RejectedBecause.SEALED.value
             sentry_problem = all_of(self._key.rpc_problems) if is_blocked else None
             if sentry_problem:
                 event = replace(event, detail=f"{event.detail}. Failing sentry: {sentry_problem}")
-        elif event.result == "gone":
+        elif event.result == "gone":  # The node disconnected while its request was being held.
             event = replace(event, reason="outage", detail=text_of(self._key.waiting_for))
         self._request_log.signed(event)
         self._recent.record_request(event)
@@ -165,29 +167,34 @@ class ChainNodes:
             await self.changed.wait()
 
     def _update_links(self) -> None:
-        """Link to each node, except while this replica could only mislead or stall them. Other links stay open."""
+        """Open and close links so that they match the configured nodes. A link that is still needed stays open."""
         oldest_key = self.served[0]
         is_left_out = self._is_left_out
         if is_left_out and not self._was_left_out:
             self._services.log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
         self._was_left_out = is_left_out
+
+        # Choose the nodes to dial: the configured ones, and any that they replace but that are still being served. Dial
+        # none if we could only stall them, or might offer them a retired key.
         may_dial = not is_left_out and self._chain_id not in self._rotation.unconfirmed_chains
-        wanted = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
+        addresses = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
         noise = noise_identity(
-            replace(oldest_key.config, validator_addrs=wanted), oldest_key.files.home, oldest_key.consensus_key
+            replace(oldest_key.config, validator_addrs=addresses), oldest_key.files.home, oldest_key.consensus_key
         )
         needs_noise = may_dial and oldest_key.config.has_noise_node
         self._update_noise_problem(oldest_key, is_missing=needs_noise and noise is None)
-        self._rename_links(wanted)
+        self._rename_links(addresses)
 
-        # A Noise link can stay open only if its identity is unchanged.
-        plain = {address for address in wanted if address.scheme is not Scheme.NOISE}
-        kept = wanted if noise is not None and noise == self._noise_identity else plain
-        for job in self._leave([link for link in self.links if link.address not in kept]):
+        # Close the links that are no longer needed. A Noise link can stay open only if our Noise identity is unchanged.
+        without_noise = {address for address in addresses if address.scheme is not Scheme.NOISE}
+        may_stay_open = addresses if noise is not None and noise == self._noise_identity else without_noise
+        for job in self._leave([link for link in self.links if link.address not in may_stay_open]):
             job.cancel()
+
+        # Join a link to each distinct address. A Noise address cannot be dialed until we have an identity.
         self._noise_identity = noise
         user = LinkUser(self._chain_id, self._keys, self, noise)
-        dialable = (address for address in dict.fromkeys(wanted) if noise is not None or address in plain)
+        dialable = (address for address in dict.fromkeys(addresses) if noise is not None or address in without_noise)
         self.links = tuple(self._services.links.join(address, user) for address in dialable)
         self._publish_node_list()
         self._check_serving()
@@ -199,10 +206,10 @@ class ChainNodes:
             self.noise_problem = NoiseIdentityMissing(self._chain_id, key.files.home.noise_key_file(key.key_id))
             self._services.log.warning(str(self.noise_problem))
 
-    def _rename_links(self, wanted: Sequence[ValidatorAddress]) -> None:
+    def _rename_links(self, addresses: Sequence[ValidatorAddress]) -> None:
         """Keep the links whose nodes are now listed under another address, so that they need not reconnect."""
-        for link, address in product(self.links, wanted):
-            is_renamed = link.address not in wanted and link.is_served_at(address)
+        for link, address in product(self.links, addresses):
+            is_renamed = link.address not in addresses and link.is_served_at(address)
             if is_renamed and self._services.links.find(address) is None:
                 link.rename(address)
 
@@ -223,21 +230,23 @@ class ChainNodes:
 
     def _check_serving(self) -> None:
         """Record the nodes that this replica has just lost, and interrupt the guards if none is left."""
-        before = self._served_links
+        previously_served = self._served_links
         self._served_links = [link for link in self.links if link.is_served]
-        for link in before:
+        for link in previously_served:
             if link not in self._served_links:
                 self._services.recent.requests.node_disconnected(self._chain_id, str(link.address))
-        if before and not self._served_links:
+        if previously_served and not self._served_links:
             for key in self.served:
                 key.node_disconnected()
 
     @property
     def problems(self) -> list[str]:
         """The current errors on the node connections."""
-        links = (link.status() for link in self.links)
+        statuses = (link.status() for link in self.links)
         return [
-            f"{link.address}: {link.detail}" for link in links if link.state in {"dialling", "refused"} and link.detail
+            f"{status.address}: {status.detail}"
+            for status in statuses
+            if status.state in {"dialling", "refused"} and status.detail
         ]
 
     @property
@@ -269,25 +278,26 @@ class ChainNodes:
         replacement = self._replacement
         if not replacement.old:
             return None
-        problem = NewNodeNotVoting if self._links_that_reached(replacement.new) else FormerNodesServed
-        return problem(self._chain_id, tuple(map(str, replacement.new)), tuple(map(str, replacement.old)))
+        problem_type = NewNodeNotVoting if self._links_that_reached(replacement.new) else FormerNodesServed
+        return problem_type(self._chain_id, tuple(map(str, replacement.new)), tuple(map(str, replacement.old)))
 
     def leave_replaced_nodes(self) -> None:
         """Disconnect from the replaced nodes once a new one works."""
         replacement = self._replacement
-        new = self._links_that_reached(replacement.new)
-        if not new:
+        new_links = self._links_that_reached(replacement.new)
+        if not new_links:
             return
-        old = [link for link in self.links if link.address in replacement.old]
-        if any(can_replace(link, old, self._chain_id, self._services.recent.requests) for link in new):
+        old_links = [link for link in self.links if link.address in replacement.old]
+        if any(can_replace(link, old_links, self._chain_id, self._services.recent.requests) for link in new_links):
             self._services.log.info("leaving the replaced nodes", chain=self._chain_id)
             for key in self.served:
                 key.loaded = replace(key.loaded, replacement=NodeReplacement())
             self.changed.set()
-        elif self._requeued_for is not replacement and not self._is_served_by_any_replica(new):
-            # The new address may lead to the same node, which accepts it only once we give up our place in its queue.
+        elif self._requeued_for is not replacement and not self._is_served_by_any_replica(new_links):
+            # The new address may lead to the same node, which serves one connection at a time. Hang up the old one,
+            # once, so that the node can accept the new one.
             self._requeued_for = replacement
-            for link in old:
+            for link in old_links:
                 if link.connection and not link.connection.relay:
                     link.connection.hang_up()
 

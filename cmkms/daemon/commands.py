@@ -82,9 +82,11 @@ class Commands:
             return NodeProblems()
         connections = tuple(map(str, nodes.problems))
         key = nodes.served[-1]
+        # Around a hard fork, the nodes may be running the other chain. The sentries are then expected to run it too, so
+        # their errors are not worth reporting.
         siblings = siblings_of(key, self._live_config.current, self._replica.key_rotation)
-        if running := running_instead(key, siblings, self._recent.requests):  # The sentries are expected to run it too.
-            return NodeProblems(connections, running_instead=running.chain_id)
+        if other_chain := running_instead(key, siblings, self._recent.requests):
+            return NodeProblems(connections, running_instead=other_chain.chain_id)
         return NodeProblems(connections, tuple(map(str, nodes.rpc_problems)))
 
     def reload(self, removed: str | None) -> None:
@@ -100,7 +102,7 @@ class Commands:
         if not live.save_peer_lines([*lines]):
             return False
         self._log.warning("this replica is loading the new peer list", peers=", ".join(lines))
-        # A standalone replica opens its guards under different rules.
+        # A standalone replica opens its guards under different rules, so becoming or ceasing to be one takes a restart.
         must_restart = len(live.at_start.peers) == 1 or len(live.current.peers) == 1
         if must_restart:
             self._lifecycle.restart_soon()

@@ -70,16 +70,16 @@ class Faults:
         Returns:
             A version of the error that is safe to display.
         """
-        shown = _presentable(error)
-        reason = problem_of(shown)
+        displayable = _presentable(error)
+        reason = problem_of(displayable)
         now = time.monotonic()
         if isinstance(error, BrokenInvariantError | GuardBugError):
             self._fatal(error)
-            return shown
+            return displayable
         self._recent[subject] = reason, now
         if self._repeats.setdefault(subject, RepeatFilter()).should_log(reason, now):
             self._log.error("unexpected error; the replica keeps running", subject=subject, exc_info=error)
-        return shown
+        return displayable
 
     def reporter(self, subject: str) -> Callable[[BaseException], None]:
         """Return a callback that reports errors for `subject`."""
@@ -104,5 +104,9 @@ class Faults:
 
     @property
     def problems(self) -> list[Problem]:
-        since = time.monotonic() - SHOWN_SECONDS
-        return [JobFailed(subject, reason) for subject, (reason, at) in self._recent.items() if at > since]
+        shown_since = time.monotonic() - SHOWN_SECONDS
+        return [
+            JobFailed(subject, reason)
+            for subject, (reason, failed_at) in self._recent.items()
+            if failed_at > shown_since
+        ]

@@ -63,10 +63,11 @@ class _Job(NamedTuple):
     future: Future[Load]
 
     def is_for(self, config: NodeConfig, key_config: ChainConfig) -> bool:
-        return (self.key_config, self.config.key_stores, self.config.peers) == (
-            key_config,
-            config.key_stores,
-            config.peers,
+        """Return True if this job was started with the same settings, as far as they affect loading the key."""
+        return (
+            self.key_config == key_config
+            and self.config.key_stores == config.key_stores
+            and self.config.peers == config.peers
         )
 
 
@@ -91,7 +92,10 @@ class KeyLoader:
         return any(job.future.done() for job in self._jobs.values())
 
     def load_at_startup(self, config: NodeConfig, former: Mapping[KeyId, LoadedKey]) -> dict[KeyId, Load]:
-        """Load all keys, waiting for as long as there is none to serve. `former` is as for `load`."""
+        """Start loading all keys, and wait until at least one is usable or all have finished.
+
+        `former` holds the keys that were being served before an in-process restart.
+        """
         futures = self._start_loads(config, config.chains, former, open_already=(), at_startup=True)
         finished, unfinished = wait(futures, timeout=0)
         while unfinished and not any(future.result().is_usable for future in finished):
@@ -123,7 +127,7 @@ class KeyLoader:
     ) -> list[Future[Load]]:
         """Begin the loads that are not already pending, and return their futures."""
         jobs = dict[KeyId, _Job]()
-        begun = list[Future[Load]]()
+        new_futures = list[Future[Load]]()
         for key_config in key_configs:
             job = self._jobs.get(key_config.id)
             if job is None or not job.is_for(config, key_config):
@@ -131,10 +135,10 @@ class KeyLoader:
                     self._load, config, key_config, former.get(key_config.id), open_already, at_startup=at_startup
                 )
                 job = _Job(config, key_config, begin_loading(config, key_config, load))
-                begun.append(job.future)
+                new_futures.append(job.future)
             jobs[key_config.id] = job
         self._jobs = jobs
-        return begun
+        return new_futures
 
     def _collect(self, awaited: Iterable[Future[Load]]) -> dict[KeyId, Load]:
         """Give the `awaited` loads a grace period, then remove and return all loads that have finished."""
@@ -156,22 +160,27 @@ class KeyLoader:
         *,
         at_startup: bool,
     ) -> Load:
+        """Open a key's shares and load the key. This may run on its own thread, and returns any error in the result."""
+        key_id = key_config.id
         errors = ChainErrors()
         shares = None
-        lacks_shares = True
+        share_store_failed = True  # This holds unless the block below gets past `open_shares`.
         if at_startup:
             extend_startup()
-        with errors.catching(key_config.id):
-            shares = None if key_config.id in open_already else open_shares(config, key_config.id)
-            lacks_shares = False
+        with errors.catching(key_id):
+            shares = None if key_id in open_already else open_shares(config, key_id)
+            share_store_failed = False
             key = load_key(config, key_config, self.log, waits=at_startup, former=former)
-        if at_startup and isinstance(errors.get(key_config.id), LoginSuspendedError):
-            self._delayed_by_login[key_config.id] = key_config.key
-        began_at_startup = at_startup or self._delayed_by_login.get(key_config.id) == key_config.key
+
+        # If a rejected credential holds up a load at startup, the later retries count as part of that load, so that
+        # `--never-signed` still applies to them.
+        if at_startup and isinstance(errors.get(key_id), LoginSuspendedError):
+            self._delayed_by_login[key_id] = key_config.key
+        began_at_startup = at_startup or self._delayed_by_login.get(key_id) == key_config.key
         return Load(
-            key=errors.get(key_config.id) or key,  # `key` is unbound after an error.
+            key=errors.get(key_id) or key,  # `key` is unbound after an error.
             shares=shares,
-            share_store_failed=lacks_shares,
+            share_store_failed=share_store_failed,
             began_at_startup=began_at_startup,
-            never_signed=began_at_startup and key_config.id in self.never_signed,
+            never_signed=began_at_startup and key_id in self.never_signed,
         )

@@ -58,7 +58,7 @@ class LiveConfig:
         """Save `members` as the peer list, using the addresses entered on this host. May raise `CmkmsError`."""
         config = self.current
         known_peers = (*config.peer_setting, *self.at_start.peers, *config.peers)
-        lines = {peer.id: str(peer) for peer in known_peers}  # The latest address wins.
-        wanted = [lines[member] for member in sorted({*members, config.id}) if member in lines]
-        if wanted != [str(peer) for peer in config.peers]:
-            self.save_peer_lines(wanted)
+        lines_by_id = {peer.id: str(peer) for peer in known_peers}  # The latest address wins.
+        new_lines = [lines_by_id[member] for member in sorted({*members, config.id}) if member in lines_by_id]
+        if new_lines != [str(peer) for peer in config.peers]:
+            self.save_peer_lines(new_lines)

@@ -38,13 +38,16 @@ class LoadErrors:
     def update(self, errors: Mapping[KeyId, CmkmsError], served: Container[KeyId]) -> None:
         """Replace the recorded errors, and log any new ones."""
         now = time.monotonic()
-        before = {**self.of_unserved_keys, **self.of_new_settings}
+        previous_errors = {**self.of_unserved_keys, **self.of_new_settings}
         self.of_unserved_keys = {key_id: error for key_id, error in errors.items() if key_id not in served}
         self.of_new_settings = {key_id: error for key_id, error in errors.items() if key_id in served}
-        scheduled = {key_id: retry_at for key_id, retry_at in self._retry_at.items() if retry_at > now}
-        self._retry_at = {key_id: scheduled.get(key_id, now + RETRY_SECONDS) for key_id in errors}
+
+        # A key whose retry is still in the future keeps that time. Every other failing key gets a new one.
+        future_retries = {key_id: retry_at for key_id, retry_at in self._retry_at.items() if retry_at > now}
+        self._retry_at = {key_id: future_retries.get(key_id, now + RETRY_SECONDS) for key_id in errors}
+
         for key_id, error in errors.items():
-            if key_id not in before or before[key_id].args != error.args:
+            if key_id not in previous_errors or previous_errors[key_id].args != error.args:
                 self._log_error(key_id, error, is_served=key_id in served)
 
     def _log_error(self, key_id: KeyId, error: CmkmsError, *, is_served: bool) -> None:

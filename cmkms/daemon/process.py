@@ -106,34 +106,39 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
     configure_logging(config.log_level, config.log_format)
     log: Log = ChainsLog()
     log_unraisable(log)
-    unknown = never_signed - {*config.chain_ids, *(key.id for key in config.chains)}
-    if unknown:
-        raise OperatorError(f"--never-signed {', '.join(sorted(unknown))}: no such chain in the configuration")
+    unknown_chains = never_signed - {*config.chain_ids, *(key.id for key in config.chains)}
+    if unknown_chains:
+        raise OperatorError(f"--never-signed {', '.join(sorted(unknown_chains))}: no such chain in the configuration")
     for warning in check_home(config):
         log.warning(warning)
     make_private_dir(config.home.data_dir)
     lock = HomeLock(config.home, f"cmkms start --id {config.id}")
     served: Mapping[KeyId, LoadedKey] = {}
-    handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
+    original_handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
     try:
         remove_unfinished_writes(config.home)
-        while True:
+        while True:  # Each iteration is one run of the replica, and an in-process restart begins the next.
             loader = KeyLoader(log, never_signed)
             keys, errors = load_keys(config, loader, served)
             live = LiveConfig(config, load)
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 lifecycle, config, served = runner.run(_run_once(live, keys, errors, loader, log))
-            # asyncio has removed its signal handlers, and PID 1 in a container ignores signals that have none.
-            for number, handler in handlers.items():
+            # asyncio has removed its signal handlers. Restore ours, because PID 1 in a container ignores a signal that
+            # has none.
+            for number, handler in original_handlers.items():
                 signal.signal(number, handler)
             if lifecycle.exit_code or not lifecycle.is_restarting:
                 return lifecycle.exit_code
+
+            # Prepare the restart.
             suspend_watchdog()  # Loading the keys may wait for a key store.
             never_signed |= live.generated_keys
             for key_id in lifecycle.lost_guards.keys() & served.keys():
                 _give_up_guard(served[key_id], lifecycle.lost_guards[key_id], log)
     except RefusedError:
-        time.sleep(REFUSED_SECONDS)
+        time.sleep(
+            REFUSED_SECONDS
+        )  # We are restarted at once, and a key store may lock out a client that keeps trying.
         raise
     finally:
         lock.close()
@@ -142,7 +147,8 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
 def _give_up_guard(loaded: LoadedKey, roster: Roster | None, log: Log) -> None:
     """Set a lost guard aside at an operator's request. Its replacement joins at the next membership change."""
     try:
-        result = f"set aside as {', '.join(map(str, set_guard_aside(loaded.files, Disk(), roster)))}"
+        new_paths = set_guard_aside(loaded.files, Disk(), roster)
+        result = f"set aside as {', '.join(map(str, new_paths))}"
     except CmkmsError as error:
         result = f"cannot set it aside: {error}"
     log.warning("replacing the lost guard at an operator's request", chain=loaded.files.key_id, what=result)
@@ -234,6 +240,7 @@ class _Daemon:
         # SIGHUP means that the terminal was closed. Under `nohup` it is ignored, and we leave it that way.
         if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
             loop.add_signal_handler(signal.SIGHUP, lifecycle.stop)
+
         await self._network.start()
         self._schedule.start()
         await self._chains.start(self._errors)
@@ -248,6 +255,7 @@ class _Daemon:
             "retrying DNS lookups": self._lookups.keep_retrying,
         }
         tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]
+
         await lifecycle.started.wait()
         # These objects live until exit, so freeze them to keep garbage collection pauses from delaying votes.
         gc.collect()
@@ -263,8 +271,10 @@ class _Daemon:
         )
         notify("READY=1")
         start_watchdog(loop.call_later)
+
         await lifecycle.ended.wait()
-        if lifecycle.exit_code or not lifecycle.is_restarting:  # systemd kills a process that lingers after this.
+        # Do not announce an in-process restart, because systemd kills a process that lingers after this notification.
+        if lifecycle.exit_code or not lifecycle.is_restarting:
             notify("STOPPING=1")
         await self._shut_down(tasks)
         return _FinishedRun(lifecycle, self._live_config.current, {key_id: key.loaded for key_id, key in keys.items()})
@@ -286,12 +296,16 @@ class _Daemon:
     async def _hand_over(self) -> None:
         """Finish pending signatures and transfer leadership. The new leader serves any requests that remain."""
         replica = self._replica
-        until = partial(wait_until, interval=_POLL_SECONDS)
+
+        def has_answered_nodes() -> bool:
+            return not any(key.signer.node_request_count for key in replica.keys.values())
+
         replica.stop_accepting()
-        await until(lambda: not replica.has_pending_requests, FINISH_SECONDS)
-        if replica.resign():
-            await until(self._has_other_leader, HAND_OVER_SECONDS)
-        await until(lambda: not any(key.signer.node_request_count for key in replica.keys.values()), FINISH_SECONDS)
+        await wait_until(lambda: not replica.has_pending_requests, FINISH_SECONDS, interval=_POLL_SECONDS)
+        is_handing_over = replica.resign()
+        if is_handing_over:
+            await wait_until(self._has_other_leader, HAND_OVER_SECONDS, interval=_POLL_SECONDS)
+        await wait_until(has_answered_nodes, FINISH_SECONDS, interval=_POLL_SECONDS)
 
     def _has_other_leader(self) -> bool:
         leader, _ = self._replica.others.leader()
@@ -307,9 +321,10 @@ class _Daemon:
         self._history.missed(chain_id, miss)
 
     def _host_names(self) -> set[str]:
-        started = self._live_config.at_start
+        """Return every host in the configuration: our own listeners, the peers, the nodes and the RPC endpoints."""
+        at_start = self._live_config.at_start
         current = self._live_config.current
-        hosts = {started.raft_addr.host, started.http_addr.host}
+        hosts = {at_start.raft_addr.host, at_start.http_addr.host}
         hosts.update(peer.addr.host for peer in current.peers)
         for settings in current.chains:
             hosts.update(address.host for address in settings.validator_addrs)

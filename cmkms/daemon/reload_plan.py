@@ -65,31 +65,38 @@ class ReloadPlan(Struct, frozen=True):
     needs_restart: bool
 
     def in_effect(self, working: Iterable[ChainConfig]) -> NodeConfig:
-        """Return the effective configuration, in which served keys not in `working` keep their old settings."""
+        """Return the configuration that is in effect once the keys in `working` have taken their new settings."""
         served = self.old.served
+        # Each line overrides the previous one: a served key keeps its old settings unless it is among `working`.
         settings = {key.id: key for key in self.config.chains}
         settings |= {key_id: served[key_id] for key_id in served.keys() - self.drop}
         settings |= {key.id: key for key in working}
         # The served keys keep their order, and new ones follow.
-        order = dict.fromkeys([*served, *settings])
-        return replace(self.config, chains=tuple(settings[key_id] for key_id in order if key_id in settings))
+        still_served = [key_id for key_id in served if key_id in settings]
+        new = [key_id for key_id in settings if key_id not in served]
+        return replace(self.config, chains=tuple(settings[key_id] for key_id in (*still_served, *new)))
 
 
 def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
     """Compare a running replica with a freshly read configuration. Has no side effects."""
+    # A served key that is missing from the file is closed only if it has ended, or an operator has removed it.
     listed = {key.id for key in new.chains}
     served = old.served
     missing = [key_id for key_id in served if key_id not in listed]
     drop = frozenset(key_id for key_id in missing if old.may_drop(key_id))
     unlisted = tuple(key_id for key_id in missing if key_id not in drop)
-    wanted = (*(served[key_id] for key_id in unlisted), *new.chains)
+    chains_to_serve = (*(served[key_id] for key_id in unlisted), *new.chains)
 
-    config = replace(with_chains(old.config, new), chains=wanted)
+    config = replace(with_chains(old.config, new), chains=chains_to_serve)
     config = without_faulty(config, dict(new.faulty))
     config = within_key_limit(config, served.keys() - drop)
-    # New key store settings may fix a failing key, so retry it.
-    retry = old.failing if new.key_stores != old.config.key_stores else old.failing & old.stale
+
+    # Load the keys that are new or have new settings. Also reload a failing key if there are key store settings that it
+    # has not tried, because those may fix it.
+    have_stores_changed = new.key_stores != old.config.key_stores
+    retry = old.failing if have_stores_changed else old.failing & old.stale
     load = tuple(key for key in config.chains if served.get(key.id) != key or key.id in retry)
+
     # Any difference other than in the chains and key stores needs a restart.
     needs_restart = with_chains(new, old.config) != old.config
     return ReloadPlan(old, config, load, drop, unlisted, needs_restart)

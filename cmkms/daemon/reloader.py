@@ -71,16 +71,10 @@ class Reloader:
     async def run(self) -> None:
         """Watch `config.toml`, and reload it whenever that is needed, until canceled."""
         file = self._config.at_start.home.config_file
-        wanted = self._config.reload_wanted
         repeats = RepeatFilter()
         last_version: object = None
         while True:
-            is_loading = bool(self._loader.pending) and self._read_error is None
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_LOADING_SECONDS if is_loading else CONFIG_SECONDS):
-                    await wanted.wait()
-            is_requested = wanted.is_set()
-            wanted.clear()
+            is_requested = await self._wait_for_request()
             if self._config.has_new_peers:
                 self._config.has_new_peers = False
                 await self._chains.apply_peer_list()
@@ -99,8 +93,23 @@ class Reloader:
             self._read_error = None
             await self._reload(config, is_new=is_new)
 
+    async def _wait_for_request(self) -> bool:
+        """Wait until a reload is requested or it is time to poll again. Return True in the first case."""
+        request = self._config.reload_wanted
+        is_loading = bool(self._loader.pending) and self._read_error is None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_LOADING_SECONDS if is_loading else CONFIG_SECONDS):
+                await request.wait()
+        is_requested = request.is_set()
+        request.clear()
+        return is_requested
+
     def _has_keys_to_open(self) -> bool:
-        """Return True if a retry is due, a load has finished, or a key fails that has newer settings to try."""
+        """Return True if a key needs a reload although the file is unchanged.
+
+        That is so if its retry is due, if its load has finished, or if it fails and has yet to try the newer settings
+        of its key store.
+        """
         if self._errors.is_retry_due or self._loader.has_finished_loads:
             return True
         for key_id, key in self._keys_with_old_stores.items():
@@ -111,7 +120,8 @@ class Reloader:
 
     async def _reload(self, config: NodeConfig, *, is_new: bool) -> None:
         """Apply `config`. `is_new` is False if this only retries or collects keys, with the file unchanged."""
-        plan = plan_reload(self._chains.running(self._config.removed_chains, self._keys_with_old_stores), config)
+        running = self._chains.running(self._config.removed_chains, self._keys_with_old_stores)
+        plan = plan_reload(running, config)
         before = self._settings_and_keys()
         self._config.removed_chains.clear()
         if not plan.needs_restart:
@@ -119,16 +129,19 @@ class Reloader:
         elif is_new:
             self._needs_restart = True
             self._log.warning("config.toml has changes that require a restart; restart one replica at a time")
+
+        # If the key store settings have changed, every open key now predates them.
         if config.key_stores != plan.old.config.key_stores:
-            self._keys_with_old_stores = {key_id: key for key_id, (_, key) in before.items()}
+            self._keys_with_old_stores = {key_id: consensus_key for key_id, (_, consensus_key) in before.items()}
         loads = await self._load(plan, retry_all=is_new)
         await self._chains.apply(plan, loads)
-        # A key that has been loaded again is no longer stale.
+        # A key that was loaded again is a new object, and has the new settings.
         self._keys_with_old_stores = {
             key_id: open_key.consensus_key
             for key_id, open_key in self._keys.items()
             if open_key.consensus_key is self._keys_with_old_stores.get(key_id)
         }
+
         if before != self._settings_and_keys():
             self._log.info("config.toml has changed", chains=", ".join(self._keys))
 

@@ -55,8 +55,10 @@ class RotatedKeyWriter:
 
     @property
     def stored(self) -> Mapping[KeyId, RotatedKey]:
+        """The contents of `keys.json`, which is reread whenever it has changed."""
         home = self._config.at_start.home
-        if (version := file_version(home.rotated_keys_file)) != self._file_version:
+        version = file_version(home.rotated_keys_file)
+        if version != self._file_version:
             with suppress(ConfigError):  # The config reload reports this error.
                 self._stored = read_rotated_keys(home)
                 self._file_version = version
@@ -81,8 +83,8 @@ class RotatedKeyWriter:
         return now > self._added_at.get(key_id, 0) + _LOAD_SECONDS
 
     def _store(self, key_id: KeyId, key: NewKeyMaterial, entry: RotatedKey) -> None:
-        # Until a `key move` has been picked up by a reload, the running configuration would put the new key in a plain
-        # file.
+        # Read the key's location from disk. After a `key move` that no reload has picked up yet, the running
+        # configuration would put the new key in a plain file.
         config = self._config.with_saved_chains()
         if not config.keys_of(chain_of(key_id)):
             raise ConfigError(f"{config.home.config_file}: chain {chain_of(key_id)} is missing or invalid")
@@ -90,7 +92,7 @@ class RotatedKeyWriter:
 
     def discard(self, key_id: KeyId, reason: Problem, *, is_foreign: bool = False) -> None:
         changes = {"is_discarded": True}
-        if is_foreign:  # Never clear an earlier finding.
+        if is_foreign:  # Leave the flag alone otherwise, so that an earlier finding is never cleared.
             changes["is_foreign"] = True
         write = partial(update_rotated_key, self._config.at_start.home, key_id, **changes)
         self._start_write(key_id, f"the pending key is discarded: {reason}", write)
@@ -120,16 +122,19 @@ class RotatedKeyWriter:
         self._writes[key_id] = begin_job(self._run(key_id, event, write), self._faults.reporter(chain_of(key_id)))
 
     async def _run(self, key_id: KeyId, event: str, write: Callable[[], None]) -> None:
-        before = self.stored.get(key_id)
+        """Run `write` on a thread, and request a reload if it succeeds. Log `event` if the key's entry changed."""
+        entry_before = self.stored.get(key_id)
         try:
             await asyncio.to_thread(write)
         except CmkmsError as error:
-            if key_id not in self._failures or self._failures[key_id].reason != problem_of(error):
+            reason = problem_of(error)
+            is_new_failure = key_id not in self._failures or self._failures[key_id].reason != reason
+            if is_new_failure:
                 self._log.error("cannot store the new key on this replica", chain=key_id, reason=str(error))
-            self._failures[key_id] = _Failure(problem_of(error), time.monotonic() + _RETRY_SECONDS)
+            self._failures[key_id] = _Failure(reason, retry_at=time.monotonic() + _RETRY_SECONDS)
         else:
             self._failures.pop(key_id, None)
-            if self.stored.get(key_id) != before:
+            if self.stored.get(key_id) != entry_before:
                 self._log.info(event, chain=key_id)
                 self._history.note("note", f"{chain_of(key_id)}: {event}", KEYS)
             self._config.reload_wanted.set()

@@ -99,12 +99,12 @@ class PolledNodes:
         self.use(tuple(self._urls.values()))
 
     def use(self, urls: Sequence[str], /) -> Sequence[str]:
-        wanted = _by_name(urls)
-        # A name omits the URL's path, so the URLs must be compared too.
-        kept = {node.name: node for node in self._polled if wanted.get(node.name) == self._urls[node.name]}
-        removed = [node for node in self._polled if node.name not in kept]
-        self._polled = [kept.get(name) or self._start_node(name, url) for name, url in wanted.items()]
-        self._urls = wanted
+        new_urls = _by_name(urls)
+        # An endpoint keeps running only if both its name and its URL are unchanged. The name omits the URL's path.
+        unchanged = {node.name: node for node in self._polled if new_urls.get(node.name) == self._urls[node.name]}
+        removed = [node for node in self._polled if node.name not in unchanged]
+        self._polled = [unchanged.get(name) or self._start_node(name, url) for name, url in new_urls.items()]
+        self._urls = new_urls
         for node in removed:
             node.end()
         return [node.name for node in removed]
@@ -199,7 +199,8 @@ class _PolledNode:
         self.standstill: Standstill | None = None
         self.is_own = False
         """Whether the endpoint was last seen to lead only to the validator's own node. This is only for monitoring."""
-        self._classify_at = self._recheck_at = 0.0
+        self._classify_at = 0.0
+        self._recheck_at = 0.0
         self._requested_polls: set[Poll] = set()
         self._backoff = _PAUSE_SECONDS
         self._survey_at = 0.0
@@ -251,7 +252,7 @@ class _PolledNode:
         """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
         interval = _THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _WATCH_SECONDS
         if (now := self._clock()) >= self._query_requested_at + interval:
-            self._queried_height = 0
+            self._queried_height = 0  # Without a height, only the tip is queried.
             self._query_requested_at = now
             self._vote_worker.wake()
 
@@ -266,6 +267,7 @@ class _PolledNode:
         self._power_worker.stop()
 
     def _read_power(self) -> None:
+        """Wait until the voting power is requested, and query it. This runs on the power thread."""
         self._power_worker.wanted.wait()
         self._power_worker.wanted.clear()
         if not self._power_worker.is_stopped:
@@ -276,20 +278,22 @@ class _PolledNode:
         """Wait until a poll is requested, run it and deliver the results. This runs on the poll thread."""
         self._poll_worker.wanted.wait()
         self._poll_worker.wanted.clear()
-        poll = Poll(0)  # Merge the flags of all polls that were requested in the meantime.
-        while self._requested_polls:
-            poll |= self._requested_polls.pop()
+        poll = self._take_requested_polls()
         if self._poll_worker.is_stopped or not poll:
             return
+
         report, precommits = self.reader.read(poll, self._last_vote_height)
         self.blocks, included = self.reader.read_blocks(report)
         self.report = report
         is_responding = report.is_behind or not report.trouble
+        # The explanation for a halt no longer applies once the endpoint has another block, or has stopped responding.
         has_moved_on = self.standstill is not None and self.standstill.tip != report.height
         if has_moved_on or not is_responding:
             self.standstill = None
         self._deliver(self._listener.report, self.name, report, precommits)
         self._deliver(self._listener.included, self.name, included)
+
+        # The results are delivered, so the follow-up queries cannot delay them.
         if Poll.STANDSTILL in poll and is_responding:
             self.standstill = self._observer.explain_standstill(report.height)
         if is_responding:
@@ -297,8 +301,15 @@ class _PolledNode:
             self._recheck_format()
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)
 
+    def _take_requested_polls(self) -> Poll:
+        """Merge the flags of all polls that have been requested since the last one. The result may have none."""
+        merged = Poll(0)
+        while self._requested_polls:
+            merged |= self._requested_polls.pop()
+        return merged
+
     def _recheck_format(self) -> None:
-        """Request unreadable votes again now and then, so that the warning ends once the endpoint is repaired."""
+        """If the endpoint's votes were unreadable, try them again now and then, so that a repair ends the warning."""
         now = self._clock()
         if self._observer.unreadable and now >= self._recheck_at:
             self._recheck_at = now + IDLE_SECONDS
@@ -306,24 +317,25 @@ class _PolledNode:
 
     def _classify(self) -> None:
         """Update `is_own`, which tells whether the endpoint leads only to the validator's own node."""
-        if self.reader.node_address not in self._addresses:
+        if self.reader.node_address not in self._addresses:  # The node that responded has another validator's key.
             self.is_own = False
             self._classify_at = 0.0
         elif self._observer.backends.is_own_node:
             self.is_own = True
         elif (now := time.monotonic()) >= self._classify_at:
             self._classify_at = now + IDLE_SECONDS
-            # The observer remembers every former sentry, but a restored replica would not, so we classify from scratch.
+            # The observer remembers any sentry that was ever behind this endpoint. A replica that is restored would
+            # not, so classify the endpoint from scratch, as that replica would.
             backends = Backends(NodeRpc(self._url, patience=0), self._addresses)
             with suppress(RpcError):
                 backends.classify()
                 self.is_own = backends.is_own_node
 
     def _observe(self) -> None:
-        """Wait for a query and run it, or survey the endpoint if that is due first."""
-        until_survey = max(0.0, self._survey_at - time.monotonic())
-        is_wanted = self._vote_worker.wanted.wait(until_survey)
-        if not is_wanted:
+        """Wait for a query and run it, or survey the endpoint if that is due first. This runs on the vote thread."""
+        seconds_until_survey = max(0.0, self._survey_at - time.monotonic())
+        has_query = self._vote_worker.wanted.wait(seconds_until_survey)
+        if not has_query:
             self._survey()
             return
         if self._vote_worker.is_stopped:
@@ -335,8 +347,9 @@ class _PolledNode:
             self._pause_after_query(height)
 
     def _pause_after_query(self, height: int) -> None:
+        """Sleep between two queries for the votes, and back off if the endpoint fails or the chain is halted."""
         self._recent_heights.append(height)
-        is_halted = self._recent_heights.count(height) == _PROMPT_QUERIES
+        is_halted = self._recent_heights.count(height) == _PROMPT_QUERIES  # All recent queries were for this height.
         if self._observer.problem or is_halted:
             self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS)
         else:
@@ -345,20 +358,23 @@ class _PolledNode:
 
     def _query(self, height: int) -> None:
         """Query the votes at `height`, or only the tip if it is 0, and deliver each observation as it arrives."""
-        began = resumed = self._clock()
+        started_at = resumed_at = self._clock()
         observations = self._observer.show(height) if height else self._observer.show_tip()
         for observation in observations:
-            # Each view of the votes is a new response, but the blocks all come from the first.
-            queried_at = resumed if isinstance(observation, VoteObservation) else began
+            # The guard needs to know when each observation was requested. The generator sends a new request for each
+            # view of the votes, after it has been resumed. The blocks all come from its first response.
+            queried_at = resumed_at if isinstance(observation, VoteObservation) else started_at
             self._deliver(self._listener.observe, self.name, observation, queried_at)
-            resumed = self._clock()
+            resumed_at = self._clock()
 
     def _survey(self) -> None:
         """Discover the backends behind the endpoint before a vote depends on them. A vote interrupts the survey."""
-        self._survey_at = time.monotonic() + (IDLE_SECONDS if self._listener.is_active() else INACTIVE_SECONDS)
+        interval = IDLE_SECONDS if self._listener.is_active() else INACTIVE_SECONDS
+        self._survey_at = time.monotonic() + interval
         if self._is_surveyed and self._observer.backends.has_sentry:
             return
         for _ in self._observer.survey():
+            # Pause between the survey's requests, and give way as soon as a vote needs this thread.
             if self._vote_worker.wanted.wait(_PAUSE_SECONDS):
                 self._is_surveyed = False
                 return

@@ -94,13 +94,14 @@ class ServedChains:
 
     async def _close(self, closing: OpenKey, next_key: ConsensusKey | None = None) -> None:
         """Close a key, even if `_serve` failed partway. `next_key` is the key that is about to replace it, if any."""
-        if (nodes := self._nodes.get(closing.chain_id)) is not None:
-            others = [key for key in nodes.served if key is not closing]
+        nodes = self._nodes.get(closing.chain_id)
+        if nodes is not None:
+            remaining_keys = [key for key in nodes.served if key is not closing]
             if next_key is not None:
-                nodes.drop_requests(closing)
-            elif not others:
+                nodes.drop_requests(closing)  # The nodes stay connected, because the key is about to be reopened.
+            elif not remaining_keys:
                 await end_jobs(nodes.disconnect())
-            nodes.use(others)
+            nodes.use(remaining_keys)
         self._replica.remove_key(closing.key_id)
         if is_async(closing.consensus_key) and closing.consensus_key is not next_key:
             closing.consensus_key.end()
@@ -132,6 +133,7 @@ class ServedChains:
             await self._save_signatures()
 
     async def _save_signatures(self) -> None:
+        """Save a few keys' last signatures, starting with the keys that have waited longest for their turn."""
         outdated = [key.saved_signature for key in self._replica.keys.values() if key.saved_signature.is_outdated]
         outdated.sort(key=lambda file: file.attempted_at)
         for file in outdated[:_SAVED_AT_ONCE]:
@@ -147,12 +149,17 @@ class ServedChains:
             if recent.clock() - due_at >= STALL_SECONDS:  # The event loop was blocked or the process was paused.
                 recent.pause = Period(due_at, recent.clock())
             for chain_id, watch in self._watches.items():
-                if keys := self._nodes[chain_id].served:
-                    try:
-                        links = self._nodes[chain_id].links
-                        watch.tick(recent.clock(), self._key_in_use(keys), keys, links, len(self._watches))
-                    except Exception as error:  # noqa: BLE001 - keep watching the other chains
-                        self._services.faults.report(chain_id, error)
+                self._tick_watch(chain_id, watch)
+
+    def _tick_watch(self, chain_id: ChainId, watch: ChainWatch) -> None:
+        nodes = self._nodes[chain_id]
+        keys = nodes.served
+        if not keys:
+            return
+        try:
+            watch.tick(self._ports.recent.clock(), self._key_in_use(keys), keys, nodes.links, len(self._watches))
+        except Exception as error:  # noqa: BLE001 - keep watching the other chains
+            self._services.faults.report(chain_id, error)
 
     # ----------------------------------------------------------------------------------------------------------- reload
 
@@ -169,7 +176,10 @@ class ServedChains:
         )
 
     async def apply_peer_list(self) -> None:
-        """Switch to the saved peer list. An active guard follows its roster instead, so its key keeps signing."""
+        """Switch to the saved peer list.
+
+        A key that is not active yet is reopened with the new list. An active one follows its roster, and keeps signing.
+        """
         config = self._config.current
         errors = ChainErrors({**self._errors.of_unserved_keys, **self._errors.of_new_settings})
         self._replica.set_peer_list(peer_list(config))
@@ -179,6 +189,7 @@ class ServedChains:
                 await self._replace(key.loaded, errors)
         self._errors.update(errors, self._replica.keys)
         await self._network.set_peers(config.peers, config.removed, authorities_of(config, self._replica))
+        # Record the new peer list as the one in use, but leave the chains in `at_start` as they were.
         self._config.at_start = with_chains(config, self._config.at_start)
 
     async def apply(self, plan: ReloadPlan, loads: Mapping[KeyId, Load]) -> None:
@@ -190,6 +201,8 @@ class ServedChains:
         new_settings = [loaded.config for loaded in usable]
         self._config.use_chains(plan.in_effect(new_settings))
         await self._drop_removed(plan)
+
+        # Give each loaded key its new settings, in place if its guard can stay open.
         for loaded in usable:
             await asyncio.sleep(0)  # Yield to the other chains' votes.
             served = keys.get(loaded.config.id)
@@ -206,7 +219,7 @@ class ServedChains:
             # Peers without a fingerprint recognize each other by their consensus keys.
             self._network.set_authorities(authorities_of(self._config.current, self._replica))
         self._errors.update(errors, keys)
-        # Do not keep closing a working guard just to see whether it opens with the new settings.
+        # If a working key failed to take its new settings, do not retry, because each attempt may close its guard.
         for settings in new_settings:
             if settings.id in errors and settings.id in plan.old.served:
                 self._errors.stop_retrying(settings.id)
@@ -224,10 +237,11 @@ class ServedChains:
         """Start managing the shares that were opened, and return the keys to serve. Record the others' errors."""
         usable: list[LoadedKey] = []
         for key in plan.load:
-            if (load := loads.get(key.id)) is None:
-                # It is still loading or waiting for a retry, so its last error stands.
-                if (error := self._errors.of_key(key.id)) is not None:
-                    errors[key.id] = error
+            load = loads.get(key.id)
+            if load is None:
+                # The key is still loading or waiting for a retry, so its last error stands.
+                if (last_error := self._errors.of_key(key.id)) is not None:
+                    errors[key.id] = last_error
                 continue
             with errors.catching(key.id):
                 if load.shares is not None and key.id not in self._replica.sharings:
@@ -249,22 +263,25 @@ class ServedChains:
             is_unchanged = served.config == loaded.config
             if is_unchanged or not key_problem(served.consensus_key):
                 raise UnavailableError(problem)
+        # The guard would refuse a different key, so reject it here without closing the guard first. A rotated key is
+        # exempt, because a pending one can be replaced by a peer's.
         is_other_key = served.is_active and served.pub_key != loaded.key.pub_key
-        if is_other_key and not loaded.config.is_rotated:  # A pending key can be replaced by a peer's.
-            raise OperatorError(key_objection(loaded.files))  # As the guard would, but without closing it first.
+        if is_other_key and not loaded.config.is_rotated:
+            raise OperatorError(key_objection(loaded.files))
         return loaded
 
     def _update(self, key: OpenKey, loaded: LoadedKey) -> None:
         """Apply new settings to a key that keeps its guard open and its nodes connected."""
-        noise_identity(loaded.config, loaded.files.home, loaded.key)  # If this fails, nothing has changed.
-        former = key.consensus_key
+        # This is called only for its errors, so that a failure leaves the key unchanged.
+        noise_identity(loaded.config, loaded.files.home, loaded.key)
+        former_key = key.consensus_key
         nodes = self._nodes[key.chain_id]
         if is_async(loaded.key):
             loaded.key.begin()
         key.adopt(loaded)
-        nodes.use(nodes.served)
-        if is_async(former) and former is not key.consensus_key:
-            former.end()
+        nodes.use(nodes.served)  # The keys are the same, but the connections must pick up their new settings.
+        if is_async(former_key) and former_key is not key.consensus_key:
+            former_key.end()
 
     async def _replace(self, loaded: LoadedKey, errors: ChainErrors, *, is_unused: bool = False) -> None:
         """Open a key, closing any served version first. On failure, record the error and restore the previous version.
@@ -283,11 +300,15 @@ class ServedChains:
             self._ports.recent.add_chain(chain_id)
             never_signed = is_unused or key_id in self._config.generated_keys
             versions = [loaded]
+
+        # Open the new version or, if that fails, the previous one.
         for version in versions:
             with errors.catching(key_id):
-                # Not run in a thread, because a restart in the meantime would leave the guard open and locked.
+                # This does not run on a thread, because a restart in the meantime would leave the guard open and
+                # locked.
                 await self._serve(self._replica.add_key(version, never_signed=never_signed))
-                break  # Not reached after an error, so the previous version is tried next.
+                break  # An error skips this line.
+
         if self.keys_of(chain_id):
             self._nodes[chain_id].connect()
             if loaded.config.is_rotated:

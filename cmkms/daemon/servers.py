@@ -69,6 +69,8 @@ class Servers:
             await http.stop()
 
     async def _bind_http(self) -> socket.socket:
+        """Bind the HTTP address, retrying until that succeeds. Startup does not wait beyond the first failure."""
+
         def failed(reason: str, count_to_log: int) -> None:
             self.http_state = "not served"
             self._http_problem = NoStatusPage(reason)

@@ -97,10 +97,11 @@ class SharedLinks:
         return [self._links.pop(link).job]
 
     def _context(self, address: ValidatorAddress, users: _Users) -> ConnectionContext:
-        """Return the settings for new connections. A node admits one Noise identity, which is the oldest chain's."""
+        """Return the settings for new connections over a link that these chains share."""
         listed = partial(self._chains_at, address)
         in_listed_order = [users.by_chain[chain] for chain in listed() if chain in users.by_chain]
-        # A replaced node is still served although no chain lists it.
+        # A node admits only one Noise identity, so use that of the first chain in the configuration. A replaced node is
+        # still served although no chain lists it, in which case we use the chain that joined first.
         first = in_listed_order[0] if in_listed_order else next(iter(users.by_chain.values()))
         report = self._faults.reporter(first.chain_id)
         return ConnectionContext(

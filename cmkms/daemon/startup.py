@@ -25,7 +25,8 @@ _SHARES_RETRY_SECONDS: Final = 2.0
 def remove_unfinished_writes(home: Home) -> None:
     """Delete the temporary files that a killed process left in `data/`. The caller must hold the home's lock."""
     with suppress(OSError):
-        for path in home.data_dir.rglob(f".*.{'[0-9a-f]' * 16}.tmp"):  # See `cmkms.core.files.write_durably`.
+        # `write_durably` names its temporary files `.NAME.<16 hex digits>.tmp`.
+        for path in home.data_dir.rglob(f".*.{'[0-9a-f]' * 16}.tmp"):
             path.unlink()
 
 
@@ -44,6 +45,7 @@ def load_keys(config: NodeConfig, loader: KeyLoader, former: Mapping[KeyId, Load
             errors[key_id] = load.key
             continue
         with errors.catching(key_id):
+            # A whole key gets a share store too, so that it can be split later.
             if (unsplit := unsplit_shares(config, load.key)) is not None:
                 shares[key_id] = unsplit
             loaded.append(load.key)
@@ -61,10 +63,11 @@ def starting(errors: ChainErrors, key_id: KeyId) -> AbstractContextManager[None]
 def require_a_chain(usable: Sized, errors: ChainErrors) -> None:
     """Raise the chains' combined errors if no chain is usable or worth waiting for.
 
-    A restart cannot help with a rejected credential, and in a container the remedies need a running process.
+    We keep running after a rejected credential too. A restart would not help, and in a container the commands that fix
+    it need a running process.
     """
-    awaited = KeyNotGeneratedError | StillLoadingError | LoginSuspendedError
-    if not len(usable) and not any(isinstance(error, awaited) for error in errors.values()):
+    worth_waiting_for = KeyNotGeneratedError | StillLoadingError | LoginSuspendedError
+    if not len(usable) and not any(isinstance(error, worth_waiting_for) for error in errors.values()):
         raise _combined(list(errors.values()))
 
 
@@ -87,7 +90,10 @@ def _load_despite_outage(config: NodeConfig, loader: KeyLoader, former: Mapping[
 
 
 def _is_outage(error: object) -> bool:
-    """Return True for a transient error, except a bug or denied access (fast retries could cause a lockout)."""
+    """Return True for a transient error that is safe to retry quickly.
+
+    That excludes a bug, and also denied access, because a key store may lock out a client that keeps trying.
+    """
     return isinstance(error, UnavailableError) and not isinstance(error, RefusedError | InternalError)
 
 

@@ -74,8 +74,8 @@ class StatusReporter:
         config = self._config.at_start
         replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)
-        problems = [*filter(None, (stall, *self._local_problems()))]
-        standalone = NodeStatus(
+        problems = [problem for problem in (stall, *self._local_problems()) if problem]
+        standalone_status = NodeStatus(
             id=config.id,
             version=__version__,
             uptime_seconds=round(time.monotonic() - self._started, 3),
@@ -86,24 +86,32 @@ class StatusReporter:
             maintenance=self._history.maintained_until,
             troubles=tuple(map(str, problems)),
             problems=tuple(
-                ProblemStatus(one.code, adapt_remedy(one.remedy), one.diagnosis, one.instruction) for one in problems
+                ProblemStatus(problem.code, adapt_remedy(problem.remedy), problem.diagnosis, problem.instruction)
+                for problem in problems
             ),
         )
         if len(config.peers) == 1:
-            return standalone
+            return standalone_status
+        return self._with_cluster(standalone_status, is_stalled=bool(stall))
+
+    def _with_cluster(self, status: NodeStatus, *, is_stalled: bool) -> NodeStatus:
+        """Add the leader and the peers to a status. `is_stalled` means that this replica's own process is stalling."""
+        replica = self._replica
         links = self._network.statuses()
         lease = self._lease()
         leader_id = "" if lease is None else lease.leader
-        # The leader is not necessarily in the peer list.
-        addresses = {link.id: link.address for link in links} | {peer.id: str(peer.addr) for peer in config.peers}
-        # A removed replica may still be in the peer list.
+        # The leader is not necessarily in the peer list, so take the addresses from the connections too.
+        addresses = {link.id: link.address for link in links}
+        addresses |= {peer.id: str(peer.addr) for peer in self._config.at_start.peers}
+        # Hide a removed replica that is still in the peer list, unless it is connected. Before any key is active, there
+        # are no members, and every peer is shown.
         members = replica.others.identities
-        shown = [link for link in links if link.connected or link.id in members or not members]
-        peers = peer_statuses(shown, replica.others)
-        if stall:  # A peer that gives up on a stalled handshake seems to reject it.
+        shown_links = [link for link in links if link.connected or link.id in members or not members]
+        peers = peer_statuses(shown_links, replica.others)
+        if is_stalled:  # A peer that gives up on our stalled handshake only seems to reject us.
             peers = tuple(replace(peer, rejects_us=False, detail="") if peer.rejects_us else peer for peer in peers)
         return replace(
-            standalone,
+            status,
             is_leader=replica.leadership.leads,
             leader_id=leader_id,
             leader_addr=addresses.get(leader_id, ""),
@@ -111,7 +119,7 @@ class StatusReporter:
             lease=lease,
             handover=replica.placement.handover,
             peers=tuple(map(self._with_guards_by_chain, peers)),
-            advice="" if stall else text_of(replica.latency_problem),  # A stall inflates every round trip.
+            advice="" if is_stalled else text_of(replica.latency_problem),  # A stall inflates every round trip.
         )
 
     def log_reminders(self) -> None:
@@ -128,16 +136,17 @@ class StatusReporter:
 
     def _local_problems(self) -> list[Problem]:
         """Return the problems on this host, which the peers cannot see."""
-        listen_problem = self._network.trouble
-        return [
-            *([Unreachable(self._config.at_start.id, listen_problem)] if listen_problem else []),
-            *self._machine_problems(),
-            *filter(None, (nodes.noise_problem for nodes in self._nodes.values())),
-            *filter(None, (nodes.replaced_nodes_warning for nodes in self._nodes.values())),
-            *(ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in self._errors.of_new_settings),
-            *(SettingsNotApplied(key_id, problem_of(error)) for key_id, error in self._errors.of_new_settings.items()),
-            *self._faults.problems,
-        ]
+        problems: list[Problem] = []
+        if listen_problem := self._network.trouble:
+            problems.append(Unreachable(self._config.at_start.id, listen_problem))
+        problems += self._machine_problems()
+        problems += [problem for nodes in self._nodes.values() if (problem := nodes.noise_problem)]
+        problems += [problem for nodes in self._nodes.values() if (problem := nodes.replaced_nodes_warning)]
+        settings_errors = self._errors.of_new_settings
+        problems += [ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in settings_errors]
+        problems += [SettingsNotApplied(key_id, problem_of(error)) for key_id, error in settings_errors.items()]
+        problems += self._faults.problems
+        return problems
 
     def _lease(self) -> LeaseStatus | None:
         leader, term = self._replica.others.leader()
@@ -145,18 +154,22 @@ class StatusReporter:
             return None
         lease = self._replica.leadership.lease
         now = self._ports.environment.clock()
-        remaining = lease.until - now if lease is not None and lease.leader == leader else 0.0
-        return LeaseStatus(leader, term, round(max(0.0, remaining), 3))
+        # We may know of the leader only through a peer, in which case we have no lease for it.
+        remaining_seconds = lease.until - now if lease is not None and lease.leader == leader else 0.0
+        return LeaseStatus(leader, term, round(max(0.0, remaining_seconds), 3))
 
     def _chain_statuses(self) -> tuple[ChainStatus, ...]:
         """Return the status of every chain in configuration order, followed by any misconfigured chains."""
-        shown: dict[str, ChainStatus] = {key.chain_id: self._status_or_error(key) for key in self._chains.in_use}
-        refused = [
-            (key_id, error) for key_id, error in self._errors.of_unserved_keys.items() if chain_of(key_id) not in shown
-        ]
-        shown |= {self._shown_name(key_id): self._error_status(key_id, error) for key_id, error in refused}
-        order = dict.fromkeys([*self._config.current.chain_ids, *shown])
-        return tuple(shown[name] for name in order if name in shown)
+        statuses: dict[str, ChainStatus] = {key.chain_id: self._status_or_error(key) for key in self._chains.in_use}
+        # A key that failed to load gets a status of its own only if its chain has no working key.
+        load_errors = {
+            key_id: error for key_id, error in self._errors.of_unserved_keys.items() if chain_of(key_id) not in statuses
+        }
+        statuses |= {
+            self._shown_name(key_id): self._error_status(key_id, error) for key_id, error in load_errors.items()
+        }
+        names_in_order = dict.fromkeys([*self._config.current.chain_ids, *statuses])
+        return tuple(statuses[name] for name in names_in_order if name in statuses)
 
     def _status_or_error(self, key: OpenKey) -> ChainStatus:
         try:
@@ -165,6 +178,7 @@ class StatusReporter:
             return self._error_status(key_id_of(key.chain_id, 1), self._faults.report(key.chain_id, error))
 
     def _error_status(self, key_id: KeyId, error: CmkmsError) -> ChainStatus:
+        """Return a placeholder status that shows only the error, with an empty address and public key."""
         guard = OwnGuardStatus("refused", str(self._config.at_start.home.guard_file(key_id)))
         status = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard)
         problem = problem_of(error)
@@ -181,12 +195,12 @@ class StatusReporter:
         rotation = self._replica.key_rotation
         keys = ValidatorKeys(nodes.served, self._ports.keys.stored)
         siblings = siblings_of(key, self._config.current, rotation)
-        running = running_instead(key, siblings, self._ports.recent.requests)
+        running_sibling = running_instead(key, siblings, self._ports.recent.requests)
         status = self._statuses.status(
             key,
             validator_report(key, nodes.served, rotation.retirement),
             unloaded_key=self._why_unloaded(key, keys),
-            is_on_standby=running is not None,
+            is_on_standby=running_sibling is not None,
         )
         status = replace(
             status,
@@ -197,7 +211,7 @@ class StatusReporter:
             keys=key_statuses(keys),
         )
         status = with_relay_rejections(status, nodes.links)
-        return status if running is None else on_standby(status, key, running)
+        return status if running_sibling is None else on_standby(status, key, running_sibling)
 
     def _why_unloaded(self, in_use: OpenKey, keys: ValidatorKeys) -> Problem | None:
         """Return why the key with which the validator signs is not open on this replica, or None if it is."""
@@ -213,14 +227,14 @@ class StatusReporter:
 
         The name of a chain that is not configured here is untrusted input from the peer, so it is quoted.
         """
-        current = {key.key_id: key.chain_id for key in self._chains.in_use}
-        served_chains = {*current.values()}
-        unopened = {key_id: self._shown_name(key_id) for key_id in self._errors.of_unserved_keys}
+        chains_by_current_key = {key.key_id: key.chain_id for key in self._chains.in_use}
+        served_chains = set(chains_by_current_key.values())
+        unserved_names = {key_id: self._shown_name(key_id) for key_id in self._errors.of_unserved_keys}
         guards = []
         for guard in peer.guards:
             key_id = KeyId(guard.chain_id)
-            if key_id in current:
-                guards.append(replace(guard, chain_id=current[key_id]))
+            if key_id in chains_by_current_key:
+                guards.append(replace(guard, chain_id=chains_by_current_key[key_id]))
             elif chain_of(key_id) not in served_chains:
-                guards.append(replace(guard, chain_id=unopened.get(key_id) or quoted(key_id)))
+                guards.append(replace(guard, chain_id=unserved_names.get(key_id) or quoted(key_id)))
         return replace(peer, guards=tuple(guards))

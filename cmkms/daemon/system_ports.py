@@ -76,7 +76,9 @@ class ProcessSupervisor:
         self.save_peers: Final = config.save_members
 
     def key_generated(self, key_id: KeyId, *, is_new: bool) -> None:
-        if is_new and number_of(key_id) == 1:  # A rotation activates its key only after asking the chain about it.
+        # A chain's first key activates itself. A rotated key does not, because the rotation first asks the chain about
+        # it.
+        if is_new and number_of(key_id) == 1:
             self._config.generated_keys.add(key_id)
         self._config.reload_wanted.set()
 
