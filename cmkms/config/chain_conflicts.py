@@ -30,11 +30,12 @@ def without_own_addresses(config: NodeConfig) -> NodeConfig:
     """
 
     def usable(key: ChainConfig) -> ChainConfig:
-        own = {addr: setting for addr in key.validator_addrs if (setting := config.own_listener_at(addr))}
-        nodes = tuple(addr for addr in key.validator_addrs if addr not in own)
+        # Map each such address to the setting that makes this replica listen there.
+        own_listeners = {addr: setting for addr in key.validator_addrs if (setting := config.own_listener_at(addr))}
+        nodes = tuple(addr for addr in key.validator_addrs if addr not in own_listeners)
         if not nodes:
             return key  # `_ConflictIndex.conflicts` reports this as an error.
-        ignored = tuple(OwnValidatorAddress(str(addr), setting) for addr, setting in own.items())
+        ignored = tuple(OwnValidatorAddress(str(addr), setting) for addr, setting in own_listeners.items())
         return structs.replace(key, validator_addrs=nodes, ignored_addrs=ignored)
 
     return replace(config, chains=tuple(map(usable, config.chains)))
@@ -45,7 +46,8 @@ def chain_conflicts(config: NodeConfig) -> list[str]:
     counts = Counter(key.id for key in config.chains)
     conflicts = [_describe_duplicate(key_id) for key_id in sorted(counts) if counts[key_id] > 1]
     index = _ConflictIndex(config)
-    for key in {key.id: key for key in config.chains}.values():
+    distinct_keys = {key.id: key for key in config.chains}.values()
+    for key in distinct_keys:
         conflicts += index.conflicts(key)
         index.add(key)
     return conflicts
@@ -53,18 +55,18 @@ def chain_conflicts(config: NodeConfig) -> list[str]:
 
 def without_faulty(config: NodeConfig, faulty: dict[KeyId, str]) -> NodeConfig:
     """Drop each chain that conflicts with an earlier one, recording the reason in `faulty`."""
-    kept: dict[KeyId, ChainConfig] = {}
+    accepted: dict[KeyId, ChainConfig] = {}
     index = _ConflictIndex(config)
     for key in config.chains:
-        conflicts = [_describe_duplicate(key.id)] if key.id in kept else index.conflicts(key)
+        conflicts = [_describe_duplicate(key.id)] if key.id in accepted else index.conflicts(key)
         if conflicts:
             faulty[key.id] = "; ".join(conflicts)
         else:
-            kept[key.id] = key
+            accepted[key.id] = key
             index.add(key)
-    if not kept:
+    if not accepted:
         raise_problems(list(faulty.values()))
-    return replace(config, chains=tuple(kept.values()), faulty=faulty)
+    return replace(config, chains=tuple(accepted.values()), faulty=faulty)
 
 
 def check_key_limit(keys: int, replicas: int) -> None:
@@ -80,11 +82,11 @@ def within_key_limit(config: NodeConfig, served: Collection[KeyId] = ()) -> Node
     """
     if len(config.peers) <= 1:
         return config
-    new = [key.id for key in config.chains if key.id not in served]
+    new_ids = [key.id for key in config.chains if key.id not in served]
     room = max(0, MAX_CLUSTER_KEYS - len(served))
-    excess = {key_id: f"chain {key_id} cannot be served: {_KEY_LIMIT}" for key_id in new[room:]}
-    kept = tuple(key for key in config.chains if key.id not in excess)
-    return replace(config, chains=kept, faulty={**config.faulty, **excess})
+    excess = {key_id: f"chain {key_id} cannot be served: {_KEY_LIMIT}" for key_id in new_ids[room:]}
+    within_limit = tuple(key for key in config.chains if key.id not in excess)
+    return replace(config, chains=within_limit, faulty={**config.faulty, **excess})
 
 
 def _describe_duplicate(key_id: KeyId) -> str:
@@ -108,32 +110,40 @@ class _ConflictIndex:
 
     def conflicts(self, key: ChainConfig) -> list[str]:
         """Return a key's conflicts with the keys added so far and within its own settings."""
-        conflicts: list[str] = []
-        name = toml_string(key.id)
-        chain_id = toml_string(key.chain_id)
+        return [*self._sibling_conflicts(key), *self._state_file_conflicts(key), *self._node_conflicts(key)]
+
+    def _sibling_conflicts(self, key: ChainConfig) -> list[str]:
+        """Check that this key has the same nodes as the first key of its chain."""
         first = self._first_keys.get(key.chain_id, key)
-        if {*first.validator_addrs} != {*key.validator_addrs}:
-            message = (
-                f"{toml_string(first.id)} and {name} look like two keys for chain {chain_id}, but have different nodes"
-            )
-            conflicts.append(f"{message}; if they are separate chains, run a separate replica for each")
-        state_owner = self._state_files.get(_real_state_path(key), key.id)
-        if state_owner != key.id:
-            message = f"chains {toml_string(state_owner)} and {name} share the state file {key.state_file}"
-            conflicts.append(f"{message}; give each chain its own key and state")
-        nodes: set[str] = set()
+        if set(first.validator_addrs) == set(key.validator_addrs):
+            return []
+        names = f"{toml_string(first.id)} and {toml_string(key.id)}"
+        message = f"{names} look like two keys for chain {toml_string(key.chain_id)}, but have different nodes"
+        return [f"{message}; if they are separate chains, run a separate replica for each"]
+
+    def _state_file_conflicts(self, key: ChainConfig) -> list[str]:
+        owner = self._state_files.get(_real_state_path(key), key.id)
+        if owner == key.id:
+            return []
+        message = f"chains {toml_string(owner)} and {toml_string(key.id)} share the state file {key.state_file}"
+        return [f"{message}; give each chain its own key and state"]
+
+    def _node_conflicts(self, key: ChainConfig) -> list[str]:
+        conflicts: list[str] = []
+        seen_nodes: set[str] = set()
         for addr in key.validator_addrs:
             node = _node_location(addr)
             owner, owner_addr = self._nodes.get(node, (key.chain_id, addr))
+            # Two chains may share a node, as in a hard fork, but only if they write its address in the same way.
             if owner != key.chain_id and owner_addr != addr:
-                message = f"chains {toml_string(owner)} and {chain_id} share the validator {addr}"
+                message = f"chains {toml_string(owner)} and {toml_string(key.chain_id)} share the validator {addr}"
                 conflicts.append(f"{message}; if one is a hard fork of the other, write it as {owner_addr} for both")
-            elif node in nodes:
+            elif node in seen_nodes:
                 # A node accepts only one signer connection, so a second one would wait forever.
                 conflicts.append(f"validator_addr lists {addr} twice; expected each node once")
             elif setting := self._config.own_listener_at(addr):
                 conflicts.append(f"validator_addr {addr} is this replica's own {setting}; expected the node's address")
-            nodes.add(node)
+            seen_nodes.add(node)
         return conflicts
 
 

@@ -101,8 +101,10 @@ class DirectoryInfo(Struct, frozen=True):
 def classify_directory(path: Path) -> DirectoryInfo:
     """Classify the directory at `path`. This never raises; an unreadable directory is `DirectoryKind.UNREADABLE`."""
     directory = _inspect(path)
-    # Viewed in isolation, priv/ looks like a relay's home.
-    if directory.kind in {*USABLE_FOR_NEW_HOME, DirectoryKind.RELAY} and (home := _home_around(path)) is not None:
+    # A directory that seems usable may be part of a home. So may a relay's home, which looks like a replica's priv/.
+    may_be_inside_home = directory.kind in USABLE_FOR_NEW_HOME or directory.kind is DirectoryKind.RELAY
+    home = _home_around(path) if may_be_inside_home else None
+    if home is not None:
         return DirectoryInfo(path, DirectoryKind.INSIDE_HOME, homes=(str(home),))
     return directory
 
@@ -120,6 +122,7 @@ def _home_around(path: Path) -> Path | None:
 
 
 def _inspect(path: Path) -> DirectoryInfo:
+    """Classify a directory by its contents or, if they cannot be read, by the error."""
     try:
         return _classify(path)
     except FileNotFoundError as error:
@@ -135,7 +138,7 @@ def _inspect(path: Path) -> DirectoryInfo:
 
 def has_begun(home: Home) -> bool:
     """Return whether a guard in this home has ever been activated, even if it has since been lost."""
-    markers_dir = home.activation_marker(KeyId("")).parent
+    markers_dir = home.activation_marker(KeyId("")).parent  # Every key's marker is in the same directory.
     if any(markers_dir.glob("*.json")):
         return True
     records = map(readable_record, home.data_dir.glob("*/guard"))
@@ -148,11 +151,16 @@ def _classify(path: Path) -> DirectoryInfo:
         return DirectoryInfo(path, DirectoryKind.EMPTY)
     home = Home(path)
     setting_names = _setting_names(path / "config.toml")
-    if (kind := _cmkms_home_kind(home, entry_names, setting_names)) is not None:
+    kind = _cmkms_home_kind(home, entry_names, setting_names)
+    if kind is not None:
         return DirectoryInfo(path, kind)
-    fields = {key for pattern in CONFIG_FILES for file in path.glob(pattern) for key in _setting_names(file)}
-    if foreign := fields & _SIGNER_BY_SETTING.keys():
-        return DirectoryInfo(path, DirectoryKind.OTHER_SIGNER, _SIGNER_BY_SETTING[min(foreign)])
+
+    # Recognize another signer by a setting that only its configuration has.
+    config_files = (file for pattern in CONFIG_FILES for file in path.glob(pattern))
+    all_setting_names = {name for file in config_files for name in _setting_names(file)}
+    if telltale_names := all_setting_names & _SIGNER_BY_SETTING.keys():
+        return DirectoryInfo(path, DirectoryKind.OTHER_SIGNER, signer=_SIGNER_BY_SETTING[min(telltale_names)])
+
     homes = tuple(name for name in sorted(entry_names) if _is_home(path / name))
     return DirectoryInfo(path, DirectoryKind.HOMES, homes=homes) if homes else DirectoryInfo(path, DirectoryKind.OTHER)
 

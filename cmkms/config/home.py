@@ -169,15 +169,16 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
         with ExitStack() as opened:
             directory_fd = _open_directory(path.parent, opened)
             _check_directory(path.parent, directory_fd)
-            version = _kubernetes_data_dir(path.name, directory_fd)
-            if version:
-                directory_fd = _open_directory(Path(version), opened, within=directory_fd)
-                _check_directory(path.parent / version, directory_fd)
+            # In a Kubernetes volume, `path` is a symlink. Open its target in the subdirectory instead.
+            volume_dir = _kubernetes_data_dir(path.name, directory_fd)
+            if volume_dir:
+                directory_fd = _open_directory(Path(volume_dir), opened, within=directory_fd)
+                _check_directory(path.parent / volume_dir, directory_fd)
             descriptor = os.open(path.name, OPEN_FOR_READING | os.O_NOFOLLOW, dir_fd=directory_fd)
             opened.callback(os.close, descriptor)
             # With `subPath`, Kubernetes mounts the file itself rather than its directory.
             is_mounted = os.fstat(descriptor).st_dev != os.fstat(directory_fd).st_dev
-            _check_secret(path, descriptor, directory_fd, max_bytes, is_volume=is_mounted or version is not None)
+            _check_secret(path, descriptor, directory_fd, max_bytes, is_volume=is_mounted or volume_dir is not None)
             return read_at_most(descriptor, path, max_bytes)
     except OSError as error:
         raise SecretFileError(why_unreadable(path, error)) from None
@@ -189,7 +190,7 @@ def is_private(path: Path) -> bool:
 
 
 def _open_directory(path: Path, opened: ExitStack, within: int | None = None) -> int:
-    """Open a directory until `opened` closes. One that is `within` another's descriptor must not be a symlink."""
+    """Open a directory, and have `opened` close it. If `path` is relative to `within`, it must not be a symlink."""
     no_link = 0 if within is None else os.O_NOFOLLOW
     descriptor = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC | no_link, dir_fd=within)
     opened.callback(os.close, descriptor)
@@ -205,15 +206,16 @@ def _kubernetes_data_dir(name: str, directory_fd: int) -> str | None:
     links = (name, _CURRENT_FILES)
     try:
         owners = {os.stat(link, dir_fd=directory_fd, follow_symlinks=False).st_uid for link in links}
-        file = os.readlink(name, dir_fd=directory_fd)
-        version = os.readlink(_CURRENT_FILES, dir_fd=directory_fd)
+        file_target = os.readlink(name, dir_fd=directory_fd)
+        data_target = os.readlink(_CURRENT_FILES, dir_fd=directory_fd)
     except OSError:
         return None
     owners.add(os.fstat(directory_fd).st_uid)
-    if owners != {0}:
+    is_owned_by_root = owners == {0}
+    if not is_owned_by_root:
         return None
-    has_volume_layout = file == f"{_CURRENT_FILES}/{name}" and "/" not in version
-    return version if has_volume_layout else None
+    has_volume_layout = file_target == f"{_CURRENT_FILES}/{name}" and "/" not in data_target
+    return data_target if has_volume_layout else None
 
 
 def _exposed_bits(
@@ -231,13 +233,14 @@ def _exposed_bits(
     granted_bits = status.st_mode & bits
     if not granted_bits & stat.S_IRWXG:
         return granted_bits
-    if access := _access_list(path):
-        group_bits = granted_bits >> 3
-        group_has_others = any(entry.permissions & group_bits for entry in access if entry.is_for_others)
+    # The group has access. That is harmless only if it extends to nobody but the current user.
+    if acl := _access_list(path):
+        group_permissions = granted_bits >> 3  # An ACL entry holds its permissions in the lowest three bits.
+        group_has_others = any(entry.permissions & group_permissions for entry in acl if entry.is_for_others)
     else:
         inherits_group = bool(directory.st_mode & stat.S_ISGID) and directory.st_gid == status.st_gid
-        is_volume = is_volume or inherits_group
-        group_has_others = not is_volume or not _is_private_group(status.st_gid)
+        looks_like_volume = is_volume or inherits_group
+        group_has_others = not looks_like_volume or not _is_private_group(status.st_gid)
     return granted_bits if group_has_others else granted_bits & stat.S_IRWXO
 
 
@@ -270,20 +273,22 @@ def _is_private_group(group: int) -> bool:
     """Return whether the current user is the only known member of a group."""
     if group not in {os.getegid(), *os.getgroups()}:
         return False
-    ours = {user.pw_name for user in pwd.getpwall() if user.pw_uid == os.geteuid()}
+    own_names = {user.pw_name for user in pwd.getpwall() if user.pw_uid == os.geteuid()}
     members = {user.pw_name for user in pwd.getpwall() if user.pw_gid == group}
     with suppress(KeyError):
         members.update(grp.getgrgid(group).gr_mem)
-    return members <= ours
+    return members <= own_names
 
 
 def _check_directory(directory: Path, descriptor: int) -> None:
+    """Raise `SecretFileError` if another user could replace the files in this directory."""
     status = os.fstat(descriptor)
     if status.st_uid not in {os.geteuid(), 0}:
         message = f"{directory} is owned by user {status.st_uid}, who could replace the secrets in it"
         raise SecretFileError(f"{message}; {_remedy_for_owner(directory, status)}")
     # In a sticky directory such as /tmp, users cannot replace each other's files.
-    if not status.st_mode & stat.S_ISVTX and _exposed_bits(status, status, f"/proc/self/fd/{descriptor}", 0o022):
+    is_sticky = bool(status.st_mode & stat.S_ISVTX)
+    if not is_sticky and _exposed_bits(status, status, f"/proc/self/fd/{descriptor}", stat.S_IWGRP | stat.S_IWOTH):
         message = (
             f"{directory} is writable by other users (mode {_octal_mode(status)}), who could replace the secrets in it"
         )
@@ -291,6 +296,7 @@ def _check_directory(directory: Path, descriptor: int) -> None:
 
 
 def _check_secret(path: Path, descriptor: int, directory_fd: int, max_bytes: int, *, is_volume: bool) -> None:
+    """Raise `SecretFileError` unless the open file is regular, private, of a trusted owner and within `max_bytes`."""
     status = os.fstat(descriptor)
     if not stat.S_ISREG(status.st_mode):
         raise SecretFileError(f"{path} is not a regular file; put the file itself at this path")
@@ -314,10 +320,12 @@ def _remedy_for_mount(path: Path, status: os.stat_result) -> str:
     Mounted secrets are world-readable by default: Docker uses mode 0444, and Kubernetes and the Vault Agent Injector
     use 0644.
     """
+    # Compare with the grandparent's device, so that a mount of either the file or its directory is noticed.
     is_mounted = status.st_dev != path.parent.parent.stat().st_dev
     if not is_mounted:
         return ""
-    if status.st_uid == os.geteuid() and not os.statvfs(path).f_flag & os.ST_RDONLY:
+    can_chmod = status.st_uid == os.geteuid() and not os.statvfs(path).f_flag & os.ST_RDONLY
+    if can_chmod:
         return ""
     return (
         "the file is mounted, so set its owner and mode at the source: on the host, with defaultMode: 0400 "
@@ -327,6 +335,7 @@ def _remedy_for_mount(path: Path, status: os.stat_result) -> str:
 
 
 def _remedy_for_owner(path: Path, status: os.stat_result) -> str:
+    """Return advice for a file or directory that belongs to another user."""
     if os.geteuid() != 0 and path.parent.stat().st_uid == os.geteuid():
         # This usually means that the file was copied into the home as root.
         return f"run: sudo chown {shlex.quote(user_name(os.geteuid()))} {_shell_quoted(path)}"
@@ -356,7 +365,8 @@ def check_private_dir(path: Path) -> None:
             advice = f"{IF_EXISTING.format('replica')}. Only for a new replica, run `cmkms init`"
             raise OperatorError(f"{path}: {error.strerror}. {advice}") from None
         mode = os.fstat(directory_fd).st_mode
-        if mode & stat.S_ISVTX and mode & 0o022:
+        is_like_tmp = mode & stat.S_ISVTX and mode & (stat.S_IWGRP | stat.S_IWOTH)
+        if is_like_tmp:  # `_check_directory` accepts such a directory for a single secret.
             raise SecretFileError(f"{path} is shared by all users; a home needs a private directory")
         _check_directory(path, directory_fd)
 

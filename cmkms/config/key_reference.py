@@ -59,23 +59,7 @@ class KeyReference(Struct, frozen=True):
 
 def parse_key_reference(text: str, home: Path) -> KeyReference:
     """Parse `PATH` or `STORE:NAME`, optionally followed by `#` and the public key."""
-    store, colon, name = _with_store(text, home).partition(":")
-    store = KEY_STORE_ALIASES.get(store, store)
-    looks_like_key = is_key(text) or is_key(name)
-    if looks_like_key and not (home / text).exists():
-        raise ValueError(
-            "this looks like the key itself, which anyone who can read this file would obtain; specify the key's "
-            "path or store instead"
-        )
-    if not text or not text.isprintable():
-        raise ValueError("expected an absolute path, or a path relative to the home")
-    if not colon and store in _STORES:
-        raise ValueError(f"expected {text}:NAME")
-    if not colon or store not in {FILE, *_STORES}:  # The whole text is a path, unless the store is misspelled.
-        if colon and (near := difflib.get_close_matches(store.lower(), _STORES, 1)):
-            raise ValueError(f"expected a path or STORE:NAME; did you mean {near[0]}:{name}?")
-        store = FILE
-        name = text
+    store, name = _split_store(text, home)
     pub_key = ""
     if match := _PUB_KEY.search(name):
         name = name[: match.start()]
@@ -89,7 +73,34 @@ def parse_key_reference(text: str, home: Path) -> KeyReference:
     return KeyReference(store, name, pub_key)
 
 
+def _split_store(text: str, home: Path) -> tuple[str, str]:
+    """Split a key reference into its store and the rest. Text that names no store is a path in the `file` store."""
+    store, colon, name = _with_store(text, home).partition(":")
+    store = KEY_STORE_ALIASES.get(store, store)
+    looks_like_key = is_key(text) or is_key(name)
+    if looks_like_key and not (home / text).exists():
+        raise ValueError(
+            "this looks like the key itself, which anyone who can read this file would obtain; specify the key's "
+            "path or store instead"
+        )
+    if not text or not text.isprintable():
+        raise ValueError("expected an absolute path, or a path relative to the home")
+    if not colon:
+        if store in _STORES:
+            raise ValueError(f"expected {text}:NAME")
+        return FILE, text
+    if store in {FILE, *_STORES}:
+        return store, name
+    # A path may contain a colon, but a prefix that resembles a store's name is probably a typo.
+    if similar_stores := difflib.get_close_matches(store.lower(), _STORES, n=1):
+        raise ValueError(f"expected a path or STORE:NAME; did you mean {similar_stores[0]}:{name}?")
+    return FILE, text
+
+
 def _with_store(text: str, home: Path) -> str:
-    """Complete a bare AWS KMS alias or ARN. Read as a path, it would make `key move` write the key to a plain file."""
+    """Prefix a bare AWS KMS alias or ARN with its store, unless a file with that name exists.
+
+    If it were read as a path, `key move` would write the key to a plain file.
+    """
     is_aws = text.startswith(("arn:", "alias/")) and not os.path.lexists(home / text.partition("#")[0])
     return f"aws-kms:{text}" if is_aws else text

@@ -77,7 +77,11 @@ def load_running_config(flags: Flags, environ: Mapping[str, str], content: str |
 def resolve_config(
     flags: Flags, environ: Mapping[str, str], content: str | None = None, *, skip_faulty: bool = False
 ) -> tuple[NodeConfig, tuple[EffectiveValue, ...]]:
-    """Load the configuration, and return it together with each effective value and its source."""
+    """Load the configuration, and return it together with each effective value and its source.
+
+    With `skip_faulty`, a chain with invalid settings is moved to `NodeConfig.faulty` instead of raising ConfigError.
+    """
+    # Parse each value by itself.
     home, home_source = find_home(flags, environ)
     table = read_config_file(home) if content is None else parse_toml(content)
     reader = Reader(home.config_file, table, flags, environ)
@@ -86,28 +90,37 @@ def resolve_config(
     check_variables(environ, reader.problems)
     reader.record(settings.HOME, (str(home.path),), home_source)
     given_peers = reader.given(settings.PEER)
-    tables = table.get(CHAIN_TABLE)
-    if given_peers and not skip_faulty and isinstance(tables, list):
+    chain_tables = table.get(CHAIN_TABLE)
+    if given_peers and not skip_faulty and isinstance(chain_tables, list):
         # Check this early too, because examining thousands of tables is slow.
-        check_key_limit(len(tables), len(given_peers.texts))
+        check_key_limit(len(chain_tables), len(given_peers.texts))
     config = read_values(reader, home)
     raise_problems(reader.problems)
-    label = given_peers.label if given_peers else settings.PEER.key
-    faults = [f"{label}: {fault}" for fault in peer_list_errors(config.peers, config.id)]
-    if config.raft_addr.port == 0 and len(config.peers) > 1:
-        message = f"raft_addr {config.raft_addr}: port 0 selects a random port, which the other replicas cannot find"
-        faults.append(f"{message}. Use the port from this replica's entry in peer")
-    raise_problems(faults)
+
+    # Check the values against each other.
+    _check_peers(config, label=given_peers.label if given_peers else settings.PEER.key)
     config = without_own_addresses(config)
     if reader.faulty is None:
         raise_problems(chain_conflicts(config))
     else:
         config = without_faulty(config, reader.faulty)
-    config = _with_saved_peers(replace(config, given=given_outside_file(flags, environ)), reader)
+
+    # The saved peer list comes before the key limit, which applies only to a cluster.
+    config = replace(config, given=given_outside_file(flags, environ))
+    config = _with_saved_peers(config, reader)
     if skip_faulty:
         config = within_key_limit(config)
     check_key_limit(len(config.chains), len(config.peers))
     return config, tuple(reader.values)
+
+
+def _check_peers(config: NodeConfig, label: str) -> None:
+    """Raise ConfigError if the peer list is invalid or cannot reach us. `label` says where the list came from."""
+    faults = [f"{label}: {fault}" for fault in peer_list_errors(config.peers, config.id)]
+    if config.raft_addr.port == 0 and len(config.peers) > 1:
+        message = f"raft_addr {config.raft_addr}: port 0 selects a random port, which the other replicas cannot find"
+        faults.append(f"{message}. Use the port from this replica's entry in peer")
+    raise_problems(faults)
 
 
 def _with_saved_peers(config: NodeConfig, reader: Reader) -> NodeConfig:
@@ -139,10 +152,12 @@ def save_peer_list(config: NodeConfig, lines: Sequence[str]) -> NodeConfig:
     except ValueError as error:
         raise ConfigError(f"the peer list: {error}") from None
     raise_problems([f"the peer list {fault}" for fault in peer_list_errors(peers, config.id)])
-    after = _with_peers(config, peers, config.removed.union(peer.id for peer in config.peers))
-    check_key_limit(len(after.chains), len(after.peers))
-    write_saved_peers(config.home, SavedPeerList(peers, config.peer_setting, tuple(sorted(after.removed))))
-    return after
+    # Every ID that has been listed, and is not in the new list, counts as removed.
+    known_ids = config.removed.union(peer.id for peer in config.peers)
+    new_config = _with_peers(config, peers, removed=known_ids)
+    check_key_limit(len(new_config.chains), len(new_config.peers))
+    write_saved_peers(config.home, SavedPeerList(peers, config.peer_setting, tuple(sorted(new_config.removed))))
+    return new_config
 
 
 def load_unfinished(flags: Flags, environ: Mapping[str, str]) -> NodeConfig:
@@ -184,19 +199,20 @@ def read_values(reader: Reader, home: Home) -> NodeConfig:
 
 
 def _check_keys(reader: Reader) -> None:
+    """Report any unknown or misplaced key at the top level of the file."""
     top_level = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
     tables = (CHAIN_TABLE, settings.SHARES_TABLE, *settings.KEY_STORES, *settings.KEY_STORE_ALIASES)
     misplaced = {
         settings.HOME.key: f"cannot be set in this file; use {settings.HOME.flag}",
         settings.NEVER_SIGNED: "can only be set on the command line: --never-signed CHAIN",
     }
-    former = [*settings.FORMER_KEYS, *(setting.formerly for setting in top_level)]
-    reader.check_keys([*(setting.key for setting in top_level), *tables], misplaced, former)
+    former_names = [*settings.FORMER_KEYS, *(setting.formerly for setting in top_level)]
+    reader.check_keys([*(setting.key for setting in top_level), *tables], misplaced, ignored=former_names)
 
 
 def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Reader:
     table_reader = reader.within(name, reader.table.get(name, {}))
-    table_reader.check_keys([setting.key for setting in allowed], {})
+    table_reader.check_keys([setting.key for setting in allowed], misplaced={})
     return table_reader
 
 
@@ -204,21 +220,27 @@ def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
     """Read the key store tables. Missing values are reported by the store when it is first used."""
     stores: dict[str, Mapping[str, str]] = {}
     for store, allowed in settings.KEY_STORES.items():
-        names = [store, *(alias for alias, name in settings.KEY_STORE_ALIASES.items() if name == store)]
-        table_name = next((name for name in names if name in reader.table), store)
+        # The table may be named after the store or after one of its aliases.
+        aliases = [alias for alias, name in settings.KEY_STORE_ALIASES.items() if name == store]
+        table_name = next((name for name in (store, *aliases) if name in reader.table), store)
         table_reader = _open_table(reader, table_name, allowed)
         given = [setting for setting in allowed if table_reader.given(setting) is not None]
         if given:
             # Joining with commas is safe because none of these values can contain one.
             stores[store] = {setting.key: ",".join(map(str, table_reader.many(setting, str))) for setting in given}
-        secrets = [setting.key for setting in allowed if setting.secret and setting.key in table_reader.table]
-        for key in secrets:
-            if not names_source(str(table_reader.table[key])) and not is_private(reader.file):
-                reason = (
-                    f"this is a secret, but other users can read the file; run: chmod 600 {quote(str(reader.file))}"
-                )
-                table_reader.refuse_key(key, reason)
+        _check_inline_secrets(table_reader, allowed)
     return stores
+
+
+def _check_inline_secrets(reader: Reader, table_settings: tuple[Setting, ...]) -> None:
+    """Report each secret that is written directly into a table, if other users can read the file."""
+    for setting in table_settings:
+        if not setting.secret or setting.key not in reader.table:
+            continue
+        is_inline = not names_source(str(reader.table[setting.key]))
+        if is_inline and not is_private(reader.file):
+            reason = f"this is a secret, but other users can read the file; run: chmod 600 {quote(str(reader.file))}"
+            reader.refuse_key(setting.key, reason)
 
 
 # -------------------------------------------------------------------------------------------------------- replicas
@@ -240,19 +262,25 @@ def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
     if given is not None and not given.is_empty:
         return reader.many(settings.PEER, syntax.parse_peer)
     if not reader.partial:
-        key = settings.PEER.key
-        flag = settings.PEER.flag
-        raft_addr = reader.given(settings.RAFT_ADDR)
-        listening = None
-        with contextlib.suppress(ValueError):
-            listening = syntax.parse_listen_addr(raft_addr.texts[0]) if raft_addr and raft_addr.texts else None
-        sole = standalone_entry(replica_id or settings.ID.example, listening)
-        reader.problems.append(
-            f'{key} is missing. For a cluster, list every replica as "id=host:port" under {key} in {reader.file}, '
-            f"or pass each with {flag}, using the same list on every replica. For a standalone replica, set {key} = "
-            f"[{toml_string(str(sole))}] in {reader.file}, or pass {flag} {sole}"
-        )
+        reader.problems.append(_describe_missing_peers(reader, replica_id))
     return ()
+
+
+def _describe_missing_peers(reader: Reader, replica_id: str | None) -> str:
+    """Return the error for a missing peer list, with the exact entry that a standalone replica would need."""
+    key = settings.PEER.key
+    flag = settings.PEER.flag
+    raft_addr = reader.given(settings.RAFT_ADDR)
+    listening = None
+    if raft_addr and raft_addr.texts:
+        with contextlib.suppress(ValueError):
+            listening = syntax.parse_listen_addr(raft_addr.texts[0])
+    own_entry = standalone_entry(replica_id or settings.ID.example, listening)
+    return (
+        f'{key} is missing. For a cluster, list every replica as "id=host:port" under {key} in {reader.file}, '
+        f"or pass each with {flag}, using the same list on every replica. For a standalone replica, set {key} = "
+        f"[{toml_string(str(own_entry))}] in {reader.file}, or pass {flag} {own_entry}"
+    )
 
 
 def standalone_entry(replica_id: str, listening: HostPort | None) -> Peer:
@@ -271,11 +299,11 @@ def _read_raft_addr(reader: Reader, replica_id: str) -> HostPort:
     """Read the listen address, which defaults to this replica's address in the peer list."""
     if reader.given(settings.RAFT_ADDR) is not None:
         return reader.one(settings.RAFT_ADDR, syntax.parse_listen_addr)
-    own = _listed_addr(reader, replica_id)
-    if own is not None:
-        reader.record(settings.RAFT_ADDR, (str(own),), settings.PEER.key)
+    listed_addr = _listed_addr(reader, replica_id)
+    if listed_addr is not None:
+        reader.record(settings.RAFT_ADDR, (str(listed_addr),), settings.PEER.key)
     # The fallback is never used, because a replica that is missing from its own peer list is rejected.
-    return own or _STANDALONE_ADDR
+    return listed_addr or _STANDALONE_ADDR
 
 
 def _listed_addr(reader: Reader, replica_id: str | None) -> HostPort | None:
@@ -285,7 +313,8 @@ def _listed_addr(reader: Reader, replica_id: str | None) -> HostPort | None:
         return None
     for text in given.texts:
         with contextlib.suppress(ValueError):
-            peer = syntax.parse_peer(text.partition("#")[0])
+            without_fingerprint, _, _ = text.partition("#")
+            peer = syntax.parse_peer(without_fingerprint)
             if peer.id == replica_id:
                 return peer.addr
     return None
@@ -318,15 +347,15 @@ def find_own_entry(flags: Flags, environ: Mapping[str, str]) -> OwnEntry:
     home, _ = find_home(flags, environ)
     reader = Reader(home.config_file, read_config_file(home), flags, environ, partial=True)
     replica_id = reader.one(settings.ID, syntax.parse_replica_id)
-    listening = reader.optional(settings.RAFT_ADDR, syntax.parse_listen_addr)
+    listen_addr = reader.optional(settings.RAFT_ADDR, syntax.parse_listen_addr)
     raise_problems(reader.problems)
-    listed = _listed_addr(reader, replica_id)
-    if listening is None or not _can_be_dialed(listening):
-        return OwnEntry(home, replica_id, listed)
+    listed_addr = _listed_addr(reader, replica_id)
+    if listen_addr is None or not _can_be_dialed(listen_addr):
+        return OwnEntry(home, replica_id, listed_addr)
     # The flag overrides the peer list, whereas `raft_addr` from any other source is only a fallback.
-    if flags.raft_addr or listed is None:
-        return OwnEntry(home, replica_id, listening)
-    return OwnEntry(home, replica_id, listed)
+    if flags.raft_addr or listed_addr is None:
+        return OwnEntry(home, replica_id, listen_addr)
+    return OwnEntry(home, replica_id, listed_addr)
 
 
 def peer_list_errors(peers: tuple[Peer, ...], replica_id: str | None) -> list[str]:
@@ -382,31 +411,48 @@ def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
         )
     if not tables:
         return (_read_chain(reader, settings.CHAIN_SETTINGS, home, has_own_directory=False),)
+
     chains: list[ChainConfig] = []
     if settings.CHAIN_ID.key in reader.table:
         chains.append(_read_chain(reader, settings.CHAIN_SETTINGS, home, has_own_directory=False))
     else:
-        for given in filter(None, map(reader.given, settings.CHAIN_SETTINGS)):
-            message = f"cannot be combined with the [[{CHAIN_TABLE}]] tables in {reader.file}, which set it per chain"
-            reader.problems.append(f"{given.label}: {message}; use one form or the other")
-    above = f"must be at the top of the file, before the first [[{CHAIN_TABLE}]]"
-    misplaced = {setting.key: above for setting in settings.NODE_SETTINGS}
+        _refuse_top_level_chain_settings(reader)
+
     has_own_directory = len(tables) + len(chains) > 1
     state_files = {chain.state_file for chain in chains}
     for number, table in enumerate(cast("list[object]", tables), 1):
-        table_reader = reader.within(_table_label(table, number), table)
-        if reader.faulty is not None:
-            table_reader.problems = []  # Collect this chain's problems separately, so that they do not fail the others.
-        table_reader.check_keys(
-            [setting.key for setting in settings.CHAIN_TABLE_SETTINGS], misplaced, settings.FORMER_KEYS
-        )
-        chain = _read_chain(table_reader, settings.CHAIN_TABLE_SETTINGS, home, has_own_directory=has_own_directory)
-        if reader.faulty is not None and table_reader.problems:
-            reader.faulty[chain.id or KeyId(table_reader.name)] = "; ".join(table_reader.problems)
-        else:
-            chains.append(_with_own_state(chain, state_files, home))
-            state_files.add(chains[-1].state_file)
+        chain = _read_chain_table(reader, table, number, home, has_own_directory=has_own_directory)
+        if chain is not None:
+            chain = _with_own_state(chain, state_files, home)
+            chains.append(chain)
+            state_files.add(chain.state_file)
     return tuple(chains)
+
+
+def _refuse_top_level_chain_settings(reader: Reader) -> None:
+    """Report each chain setting outside the tables. Without a top-level chain ID, it belongs to no chain."""
+    for setting in settings.CHAIN_SETTINGS:
+        if given := reader.given(setting):
+            message = f"cannot be combined with the [[{CHAIN_TABLE}]] tables in {reader.file}, which set it per chain"
+            reader.problems.append(f"{given.label}: {message}; use one form or the other")
+
+
+def _read_chain_table(
+    reader: Reader, table: object, number: int, home: Home, *, has_own_directory: bool
+) -> ChainConfig | None:
+    """Read one `[[chain]]` table. If it is invalid and `reader` skips faulty chains, record why and return None."""
+    table_reader = reader.within(_table_label(table, number), table)
+    if reader.faulty is not None:
+        table_reader.problems = []  # Collect this chain's problems separately, so that they do not fail the others.
+    belongs_on_top = f"must be at the top of the file, before the first [[{CHAIN_TABLE}]]"
+    misplaced = {setting.key: belongs_on_top for setting in settings.NODE_SETTINGS}
+    allowed = [setting.key for setting in settings.CHAIN_TABLE_SETTINGS]
+    table_reader.check_keys(allowed, misplaced, ignored=settings.FORMER_KEYS)
+    chain = _read_chain(table_reader, settings.CHAIN_TABLE_SETTINGS, home, has_own_directory=has_own_directory)
+    if reader.faulty is not None and table_reader.problems:
+        reader.faulty[chain.id or KeyId(table_reader.name)] = "; ".join(table_reader.problems)
+        return None
+    return chain
 
 
 def _table_label(table: object, number: int) -> str:
@@ -428,6 +474,7 @@ def _read_chain(
     reader: Reader, chain_settings: tuple[Setting, ...], home: Home, *, has_own_directory: bool
 ) -> ChainConfig:
     """Read one chain, using the top-level or the table's form of `chain_settings`. Invalid values are read as None."""
+    # Only these three settings are defined differently in a table. The others are the same in both forms.
     id_setting, addr_setting, *_, rpc_setting = chain_settings
     key = reader.one(settings.KEY, partial(parse_key_reference, home=home.path))
     key_id = KeyId(reader.one(id_setting, syntax.parse_chain_id) or "")
@@ -436,15 +483,21 @@ def _read_chain(
     else:
         state_file = default_state_file(home, key, key_id if has_own_directory else None)
         reader.record(settings.STATE, (str(state_file),), "default")
+
+    # An invalid list is read as `(None,)`, and `none` parses to an empty value, so keep only the other items.
+    validator_addrs = tuple(filter(None, reader.many(addr_setting, syntax.parse_validator_addr)))
+    on_outage = reader.one(settings.ON_OUTAGE, partial(syntax.parse_choice, choices=OnOutage))
+    rpc_urls = [url for url in reader.many(rpc_setting, syntax.parse_rpc) if url]
+    raw_bytes_ids = [ids for ids in reader.many(settings.RAW_BYTES, syntax.parse_raw_bytes) if ids]
     return ChainConfig(
         id=key_id,
-        validator_addrs=tuple(filter(None, reader.many(addr_setting, syntax.parse_validator_addr))),
+        validator_addrs=validator_addrs,
         key=key,
         state_file=state_file,
         names_state=reader.given(settings.STATE) is not None,
-        on_outage=reader.one(settings.ON_OUTAGE, partial(syntax.parse_choice, choices=OnOutage)),
-        rpc=tuple(dict.fromkeys(filter(None, reader.many(rpc_setting, syntax.parse_rpc)))),
-        raw_bytes=frozenset().union(*filter(None, reader.many(settings.RAW_BYTES, syntax.parse_raw_bytes))),
+        on_outage=on_outage,
+        rpc=tuple(dict.fromkeys(rpc_urls)),  # Drop duplicates, but keep the order.
+        raw_bytes=frozenset().union(*raw_bytes_ids),
     )
 
 

@@ -301,15 +301,18 @@ class NodeConfig:
 
     def warnings_for(self, count: int) -> tuple[Problem, ...]:
         """Return warnings about settings that are valid but probably wrong for a cluster of `count` members."""
-        warnings = [warning for key in self.chains if (warning := key.warning)]
-        warnings += [warning for key in self.chains for addr in key.validator_addrs if (warning := addr.warning)]
-        warnings += [warning for key in self.chains for warning in key.ignored_addrs]
-        tolerated = (count - 1) // 2
-        if count > 1 and not tolerated:
+        warnings = [key.warning for key in self.chains if key.warning]
+        for key in self.chains:
+            warnings += [addr.warning for addr in key.validator_addrs if addr.warning]
+        for key in self.chains:
+            warnings += key.ignored_addrs
+
+        tolerated_failures = (count - 1) // 2
+        if count > 1 and not tolerated_failures:
             warnings.append(TwoReplicas())
         elif count % 2 == 0:
-            warnings.append(EvenReplicaCount(count, count - 1, count + 1, tolerated, tolerated + 1))
-        own = self.own_peer.addr
-        if count > 1 and not self.raft_addr.may_be_reached_at(own):
-            warnings.append(ListenAddressDiffers(str(self.raft_addr), str(own)))
-        return tuple(dict.fromkeys(warnings))
+            warnings.append(EvenReplicaCount(count, count - 1, count + 1, tolerated_failures, tolerated_failures + 1))
+        listed_addr = self.own_peer.addr
+        if count > 1 and not self.raft_addr.may_be_reached_at(listed_addr):
+            warnings.append(ListenAddressDiffers(str(self.raft_addr), str(listed_addr)))
+        return tuple(dict.fromkeys(warnings))  # A chain's keys share their settings, so drop the duplicates.

@@ -110,22 +110,22 @@ def update_rotated_key(home: Home, key_id: KeyId, **changes: object) -> None:
 
 def with_rotated_keys(home: Home, chains: tuple[ChainConfig, ...]) -> tuple[ChainConfig, ...]:
     """Expand each chain into one entry per live key, oldest first."""
-    keys = read_rotated_keys(home)
-    located = {key_id for key_id, entry in keys.items() if entry.key}
-    by_chain = keys_by_chain(located)
+    entries = read_rotated_keys(home)
+    # Only a rotated key has its location in `keys.json`. That of a chain's first key is in config.toml.
+    rotated_by_chain = keys_by_chain({key_id for key_id, entry in entries.items() if entry.key})
     live: list[ChainConfig] = []
     for chain in chains:
-        rotated_ids = by_chain.get(chain.chain_id, ())
+        rotated_ids = rotated_by_chain.get(chain.chain_id, ())
         for key_id in keys_of(chain.chain_id, {chain.id, *rotated_ids}):
-            entry = keys.get(key_id, RotatedKey())
+            entry = entries.get(key_id, RotatedKey())
             if entry.has_ended:
                 continue
-            # Only the key that config.toml names has no reference here.
             live.append(_later_key(home, chain, key_id, entry.key) if entry.key else chain)
     return tuple(live)
 
 
 def _later_key(home: Home, chain: ChainConfig, key_id: KeyId, reference: str) -> ChainConfig:
+    """Return the settings of a rotated key, which inherits everything but its ID, location and state file."""
     try:
         key = parse_key_reference(reference, home.path)
     except ValueError:

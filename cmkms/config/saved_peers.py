@@ -37,10 +37,13 @@ class SavedPeerList(Struct, frozen=True):
 
 def merge_peer_list(peer: tuple[Peer, ...], saved: SavedPeerList) -> tuple[Peer, ...]:
     """Merge the current value of `peer` with the saved list."""
-    now = {entry.id: entry for entry in peer}
-    before = {entry.id: entry for entry in saved.peer}
-    lines = {entry.id: entry for entry in saved.lines}
-    merged = [_merge_line(now.get(name), before.get(name), lines.get(name)) for name in sorted({*now, *lines})]
+    configured_now = {entry.id: entry for entry in peer}
+    configured_before = {entry.id: entry for entry in saved.peer}
+    saved_entries = {entry.id: entry for entry in saved.lines}
+    merged = [
+        _merge_line(configured_now.get(name), configured_before.get(name), saved_entries.get(name))
+        for name in sorted({*configured_now, *saved_entries})
+    ]
     return tuple(entry for entry in merged if entry is not None)
 
 
@@ -49,17 +52,21 @@ def _merge_line(configured_now: Peer | None, configured_before: Peer | None, sav
 
     None, as an argument or the result, means that the replica is not in that list.
     """
-    if configured_before is None:
+    if configured_before is None:  # The replica was not in `peer` when the command ran.
         return configured_now or saved
     if configured_now is None:  # The operator has deleted it from `peer` since.
         return None
     has_new_pin = configured_now.pin not in {None, configured_before.pin}
     if saved is None:  # The command removed it, and only a new identity brings it back.
         return configured_now if has_new_pin else None
-    # A fingerprint removed from `peer` stays in effect if the command had already replaced it.
+
+    # Take the address and the fingerprint from `peer` only where they have been edited since. Removing a fingerprint
+    # there has no effect if the command had already replaced it with another.
+    has_new_addr = configured_now.addr != configured_before.addr
     is_pin_removed = configured_now.pin is None and saved.pin == configured_before.pin
-    addr = saved.addr if configured_now.addr == configured_before.addr else configured_now.addr
-    return Peer(saved.id, addr, configured_now.pin if has_new_pin or is_pin_removed else saved.pin)
+    addr = configured_now.addr if has_new_addr else saved.addr
+    pin = configured_now.pin if has_new_pin or is_pin_removed else saved.pin
+    return Peer(saved.id, addr, pin)
 
 
 def read_saved_peers(home: Home) -> SavedPeerList | None:

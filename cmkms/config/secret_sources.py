@@ -59,7 +59,8 @@ def read_source(source: str, home: Path, what: str, *, again: bool = False) -> b
         case _:
             with _READ_ONCE_LOCK:
                 content = _prompt(what, again=again)
-    if not (secret := normalize_utf8(content).rstrip(_LINE_END)):
+    secret = normalize_utf8(content).rstrip(_LINE_END)
+    if not secret:
         raise SecretFileError(f"{what}: {source} is empty")
     return secret
 

@@ -58,6 +58,7 @@ class Setting(Struct, frozen=True):
 
     @property
     def variables(self) -> tuple[str, ...]:
+        """The environment variables that set this setting, in order of precedence."""
         names = [prefix + self.key for prefix in ENV_PREFIXES] if self.hint else []
         if self.formerly:
             names.append(ENV_PREFIXES[0] + self.formerly)

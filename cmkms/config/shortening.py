@@ -21,16 +21,19 @@ _WORD: Final = re.compile(r"\S+")
 
 def excerpt(text: str, limit: int = _EXCERPT_CHARS) -> str:
     """Return `text`, with an ellipsis in place of its middle if it exceeds `limit`."""
-    tail = limit // 4
-    return text if len(text) <= limit else f"{text[: limit - tail]}…{text[-tail:]}"
+    if len(text) <= limit:
+        return text
+    tail_length = limit // 4
+    head_length = limit - tail_length
+    return f"{text[:head_length]}…{text[-tail_length:]}"
 
 
 def shorten(message: str) -> str:
     """Shorten a message, but keep its start and its end, which give the source of a problem and the remedy."""
     if len(message) <= _MAX_WORD_CHARS:
         return message
-    words = _WORD.sub(lambda word: excerpt(word[0]) if len(word[0]) > _MAX_WORD_CHARS else word[0], message)
-    return excerpt(words, _MAX_CHARS)
+    with_short_words = _WORD.sub(lambda word: excerpt(word[0]) if len(word[0]) > _MAX_WORD_CHARS else word[0], message)
+    return excerpt(with_short_words, _MAX_CHARS)
 
 
 def shorten_lines(report: str) -> str:

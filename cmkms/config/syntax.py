@@ -73,14 +73,14 @@ _Choice = TypeVar("_Choice", bound=StrEnum)
 def _parse_duration(text: str, examples: str) -> Decimal:
     """Parse a Go-style duration into seconds."""
     total = Decimal(0)
-    end = 0
-    while part := _DURATION_PART.match(text, end):
+    parsed_length = 0
+    while part := _DURATION_PART.match(text, parsed_length):
         amount, unit = part.groups()
         total += Decimal(amount) * Decimal(_UNITS[unit])
-        end = part.end()
+        parsed_length = part.end()
     if text.replace(".", "").isdecimal():
         raise ValueError(f"expected a duration with a unit, such as {examples}")
-    if end == 0 or end != len(text):
+    if parsed_length == 0 or parsed_length != len(text):
         raise ValueError(f"expected a duration such as {examples}")
     return total
 
@@ -210,7 +210,8 @@ def parse_validator_addr(text: str) -> ValidatorAddress:
     if not separator:
         with contextlib.suppress(ValueError):
             return _parse_tcp(text)
-    match scheme.lower() if separator else "":
+        scheme = ""  # It is not a TCP address either, so fall through to the error that lists every form.
+    match scheme.lower():
         case "tcp":
             return _parse_tcp(rest)
         case "unix":

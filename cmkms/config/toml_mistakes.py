@@ -110,20 +110,28 @@ def read_toml(text: str) -> dict[str, Any]:
 def _explain_error(text: str, error: str) -> str:
     """Turn tomllib's `error` about the document `text` into a line number and a hint."""
     lines = text.split("\n")
-    position = _POSITION.search(error)
-    if position is None or position[1] is None:
-        # The parser reached the end of the file, which usually means an unclosed quote.
-        index = next((index for index, line in enumerate(lines) if _OPEN_QUOTE.match(line)), len(lines) - 1)
-    else:
-        index = int(position[1]) - 1
+    index = _faulty_line_index(lines, error)
+    number = index + 1
     if "overwrite" in error or "twice" in error:
-        return f"line {index + 1} duplicates an earlier setting; remove one of them"
+        return f"line {number} duplicates an earlier setting; remove one of them"
+    # Count the brackets before this line, ignoring those in strings and comments.
     earlier_code = _IN_STRINGS.sub("", "\n".join(lines[:index]))
-    if earlier_code.count("[") > earlier_code.count("]"):
+    is_inside_list = earlier_code.count("[") > earlier_code.count("]")
+    if is_inside_list:
         if re.match(rf"\s*{_STRING}", lines[index]):
-            return f"line {index + 1} is a list item; put a comma after each item, and ] after the last one"
-        return f"a list before line {index + 1} is not closed; add ] after its last item"
-    return _hint_for_line(lines[index].strip(), index + 1) or f"invalid TOML: {error}"
+            return f"line {number} is a list item; put a comma after each item, and ] after the last one"
+        return f"a list before line {number} is not closed; add ] after its last item"
+    return _hint_for_line(lines[index].strip(), number) or f"invalid TOML: {error}"
+
+
+def _faulty_line_index(lines: list[str], error: str) -> int:
+    """Return the zero-based index of the line that caused tomllib's `error`."""
+    position = _POSITION.search(error)
+    line_number = None if position is None else position[1]
+    if line_number is not None:
+        return int(line_number) - 1
+    # The parser reached the end of the file, which usually means an unclosed quote.
+    return next((index for index, line in enumerate(lines) if _OPEN_QUOTE.match(line)), len(lines) - 1)
 
 
 def _hint_for_line(line: str, number: int) -> str:

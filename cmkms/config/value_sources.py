@@ -183,20 +183,18 @@ class Reader:
 
     def many(self, setting: Setting, parse: Callable[[str], _Value]) -> tuple[_Value, ...]:
         """Parse a setting's items. If it is missing or invalid, record the problem and return `(None,)`."""
-        unread = (cast("_Value", None),)
+        no_value = (cast("_Value", None),)
         given = self.given(setting)
-        # Templates often render a missing value as an empty list.
+        # Templates often render a missing value as an empty list, so that gets the default too.
         if given is None or given.is_empty:
-            given = None if setting.default is None else Given((setting.default,), "default", setting.key)
-        if given is None:
-            if not self.partial:
-                line = f"{setting.key} = {show_toml(setting, (setting.example,))}"
-                flag = f", or pass {setting.flag} {setting.example}" if setting.flag else ""
-                self.problems.append(f"{setting.key} is missing; add {line} to {self.where}{flag}")
-            return unread
+            if setting.default is None:
+                self._report_missing(setting)
+                return no_value
+            given = Given((setting.default,), source="default", label=setting.key)
         if given.fault:
             self.problems.append(f"{given.label}: {given.fault}")
-            return unread
+            return no_value
+
         texts = tuple(text.strip() for text in given.texts)
         self.record(setting, texts, given.source)
         values: list[_Value] = []
@@ -205,7 +203,15 @@ class Reader:
                 values.append(parse(text))
             except ValueError as error:
                 self.problems.append(f"{given.label}: {shown(text)}: {hint_for_value(text) or error}")
-        return tuple(values) if len(values) == len(texts) else unread
+        are_all_valid = len(values) == len(texts)
+        return tuple(values) if are_all_valid else no_value
+
+    def _report_missing(self, setting: Setting) -> None:
+        if self.partial:
+            return
+        line = f"{setting.key} = {show_toml(setting, (setting.example,))}"
+        flag_advice = f", or pass {setting.flag} {setting.example}" if setting.flag else ""
+        self.problems.append(f"{setting.key} is missing; add {line} to {self.where}{flag_advice}")
 
     def record(self, setting: Setting, texts: tuple[str, ...], source: str) -> None:
         """Add a setting to the effective values, with any secrets redacted."""
@@ -225,8 +231,8 @@ class Reader:
         names = [*allowed]
         for key in self.table:
             if key not in {*names, *ignored}:
-                near = difflib.get_close_matches(key.lower().replace("-", "_"), names, 1)
-                hint = f"did you mean {near[0]}?" if near else f"valid keys are {', '.join(names)}"
+                similar = difflib.get_close_matches(key.lower().replace("-", "_"), names, n=1)
+                hint = f"did you mean {similar[0]}?" if similar else f"valid keys are {', '.join(names)}"
                 self.refuse_key(key, misplaced.get(key, f"unknown key; {hint}"))
 
     def refuse_key(self, key: str, reason: str) -> None:
@@ -244,19 +250,20 @@ def _from_flags(setting: Setting, flags: Flags | RelayFlags) -> Given | None:
             return None
         case bool() as switch:
             flag = setting.flag if switch else setting.flag.replace("--", "--no-", 1)
-            return Given((str(switch).lower(),), flag, flag)
+            return Given((str(switch).lower(),), source=flag, label=flag)
         case str() as text:
-            return Given((text,), setting.flag, setting.flag)
+            return Given((text,), source=setting.flag, label=setting.flag)
         case texts:
-            return Given(split_list(texts), setting.flag, setting.flag)
+            return Given(split_list(texts), source=setting.flag, label=setting.flag)
 
 
 def _from_environ(setting: Setting, environ: Mapping[str, str]) -> Given | None:
     for variable in setting.variables:
         # Compose files and systemd units use an empty variable to mean "unset".
         if text := _unquoted(environ.get(variable, "")):
-            source = _ADOPTED.get(variable, variable)
-            return Given(split_list([text]) if setting.kind is Kind.LIST else (text,), source, source)
+            source = _ADOPTED.get(variable, variable)  # The variable may have been copied from the running replica.
+            texts = split_list([text]) if setting.kind is Kind.LIST else (text,)
+            return Given(texts, source=source, label=source)
     return None
 
 
@@ -307,12 +314,18 @@ def split_list(texts: Iterable[str]) -> tuple[str, ...]:
     items: list[str] = []
     for text in texts:
         is_single_socket = text.startswith("unix:") and "://" not in text.removeprefix("unix://")
-        parts = [text.strip().removesuffix(",")] if is_single_socket else _SEPARATOR.split(text.strip().strip("[]"))
+        if is_single_socket:
+            parts = [text.strip().removesuffix(",")]
+        else:
+            without_brackets = text.strip().strip("[]")
+            parts = _SEPARATOR.split(without_brackets)
+        # Strip each item's YAML dash, and any quotes around it.
         items += [part.strip().removeprefix("- ").strip(_PADDING) for part in parts]
     return tuple(item for item in items if item)
 
 
 def _from_table(setting: Setting, table: Mapping[str, object], where: str, source: str) -> Given | None:
+    """Return a setting's value from a table of the file, under its current or its former name."""
     key = next((key for key in (setting.key, setting.formerly) if key in table), None)
     if key is None:
         return None
@@ -327,7 +340,7 @@ def _from_table(setting: Setting, table: Mapping[str, object], where: str, sourc
         case Kind.SWITCH, bool() as switch:
             return Given((str(switch).lower(),), source, label)
         case _:
-            return Given((), source, label, f"expected {setting.kind.value}")
+            return Given((), source, label, fault=f"expected {setting.kind.value}")
 
 
 def find_home(flags: Flags | RelayFlags, environ: Mapping[str, str], setting: Setting = HOME) -> tuple[Home, str]:
@@ -336,9 +349,10 @@ def find_home(flags: Flags | RelayFlags, environ: Mapping[str, str], setting: Se
     The default is the user's home if it exists, and otherwise the service's.
     """
     default = setting.default or ""
-    service = SERVICE_HOME if setting is HOME else setting.example
-    if not os.path.isdir(os.path.expanduser(default)) and os.path.isdir(service):  # noqa: PTH111, PTH112 - these never raise
-        default = service
+    service_home = SERVICE_HOME if setting is HOME else setting.example  # The relay's example is its service's home.
+    has_user_home = os.path.isdir(os.path.expanduser(default))  # noqa: PTH111, PTH112 - these never raise
+    if not has_user_home and os.path.isdir(service_home):  # noqa: PTH112 - this never raises
+        default = service_home
     given = _from_flags(setting, flags) or _from_environ(setting, environ)
     if given is None:
         given = Given((default,), source="default", label="home")
@@ -383,8 +397,10 @@ def check_variables(environ: Mapping[str, str], problems: list[str]) -> None:
         key = variable.removeprefix(prefix).lower()
         if key == NEVER_SIGNED:
             problems.append(f"{variable}: can only be set on the command line: --never-signed CHAIN")
-        elif key not in names and (near := difflib.get_close_matches(key, names, 1, _TYPO_SIMILARITY)):
-            problems.append(f"{variable}: unknown variable; did you mean {prefix}{near[0].upper()}?")
+        elif key not in names:
+            similar = difflib.get_close_matches(key, names, n=1, cutoff=_TYPO_SIMILARITY)
+            if similar:
+                problems.append(f"{variable}: unknown variable; did you mean {prefix}{similar[0].upper()}?")
 
 
 # --------------------------------------------------------------------------------------------------------------- output

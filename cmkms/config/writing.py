@@ -81,7 +81,7 @@ def render_sample(given: Flags, chains: Sequence[ChainTable] = ()) -> str:
 
     If `chains` is not empty, `given` must not name a chain. The caller validates the values with `check_flags`.
     """
-    reader = Reader(Path(), {}, replace(given, id=given.id or DEFAULT_ID))
+    reader = Reader(Path(), {}, replace(given, id=given.id or DEFAULT_ID))  # There is no file yet, only the flags.
     top_level = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
     proposed: dict[Setting, Given] = {}
     if CELESTIA.fullmatch(given.chain_id or ""):
@@ -180,8 +180,9 @@ def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str |
 
 def _table_index(table: Mapping[str, Any], chain_id: str) -> int | None:
     """Return the index of a chain's table, or None if it has none."""
-    tables = enumerate(table.get(CHAIN_TABLE, []))
-    return next((index for index, chain in tables if chain.get(CHAIN_TABLE_SETTINGS[0].key) == chain_id), None)
+    id_key = CHAIN_TABLE_SETTINGS[0].key
+    chains = table.get(CHAIN_TABLE, [])
+    return next((index for index, chain in enumerate(chains) if chain.get(id_key) == chain_id), None)
 
 
 class _Span(NamedTuple):
@@ -197,16 +198,18 @@ def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> _S
 
     If `index` is None, the chain is configured at the top level.
     """
-    headers = [*_TABLE_HEADER.finditer(content)]
-    ends = [*(header.start() for header in headers), len(content)]
+    headers = list(_TABLE_HEADER.finditer(content))
+    # Each section ends where the next header starts. The first section is the top level, which has no header.
+    top_level_end, *table_ends = [*(header.start() for header in headers), len(content)]
     if index is None:
-        return _Span(header=0, body=0, end=ends[0])
+        return _Span(header=0, body=0, end=top_level_end)
     chain_spans = [
         _Span(header=header.start(), body=min(header.end() + 1, len(content)), end=end)
-        for header, end in zip(headers, ends[1:], strict=True)
+        for header, end in zip(headers, table_ends, strict=True)
         if _is_chain_header(header.group())
     ]
-    return chain_spans[index] if len(chain_spans) == len(table[CHAIN_TABLE]) else None
+    has_found_every_table = len(chain_spans) == len(table[CHAIN_TABLE])
+    return chain_spans[index] if has_found_every_table else None
 
 
 def _is_chain_header(line: str) -> bool:
@@ -237,16 +240,22 @@ def _chain_table(values: Mapping[str, str | Sequence[str]]) -> str:
 
 def _with_tables_only(content: str) -> str:
     """Move a top-level chain into a table, because older releases cannot read a file that uses both forms."""
+    # Work out what the edited file must parse to: the top-level settings become the first table.
     expected = parse_toml(content)
-    top = {setting.key: expected.pop(setting.key) for setting in settings.CHAIN_SETTINGS if setting.key in expected}
-    if settings.CHAIN_ID.key not in top:
+    chain_keys = [setting.key for setting in settings.CHAIN_SETTINGS]
+    top_level_chain = {key: expected.pop(key) for key in chain_keys if key in expected}
+    if settings.CHAIN_ID.key not in top_level_chain:
         return content
-    table = {CHAIN_TABLE_SETTINGS[0].key: top.pop(settings.CHAIN_ID.key), **top}
-    expected[CHAIN_TABLE] = [table, *expected.get(CHAIN_TABLE, [])]
-    first = _TABLE_HEADER.search(content)
-    end = first.start() if first else len(content)
-    above = _commented_out(content[:end], [setting.key for setting in settings.CHAIN_SETTINGS])
-    return _if_parses_to(f"{above.rstrip()}\n\n{_chain_table(table)}\n{content[end:]}", expected) or content
+    chain_id = top_level_chain.pop(settings.CHAIN_ID.key)
+    new_table = {CHAIN_TABLE_SETTINGS[0].key: chain_id, **top_level_chain}  # A table has its own name for the ID.
+    expected[CHAIN_TABLE] = [new_table, *expected.get(CHAIN_TABLE, [])]
+
+    # Make the same edit in the text. If the result does not parse as expected, leave the file as it is.
+    first_header = _TABLE_HEADER.search(content)
+    top_level_end = first_header.start() if first_header else len(content)
+    top_level = _commented_out(content[:top_level_end], chain_keys)
+    edited = f"{top_level.rstrip()}\n\n{_chain_table(new_table)}\n{content[top_level_end:]}"
+    return _if_parses_to(edited, expected) or content
 
 
 def without_chain(content: str, chain_id: str) -> str | None:
@@ -259,7 +268,7 @@ def without_chain(content: str, chain_id: str) -> str | None:
     span = _chain_span(content, expected, index)
     if span is None:
         return None
-    if index is None:
+    if index is None:  # The chain has no table, so it can only be at the top level.
         if expected.get(settings.CHAIN_ID.key) != chain_id:
             return None
         keys = [setting.key for setting in settings.CHAIN_SETTINGS]
@@ -293,10 +302,13 @@ def with_table_value(content: str, table: str, key: str, value: str) -> str | No
     expected = parse_toml(content)
     expected.setdefault(table, {})[key] = value
     line = f"{key} = {toml_string(value)}"
-    if header := re.search(rf"(?m)^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n?", content):
-        following = _TABLE_HEADER.search(content, header.end())
-        end = following.start() if following else len(content)
-        edited = content[: header.end()] + _with_line(content[header.end() : end], key, line) + content[end:]
+    header = re.search(rf"(?m)^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n?", content)
+    if header:
+        body_start = header.end()
+        next_header = _TABLE_HEADER.search(content, body_start)
+        body_end = next_header.start() if next_header else len(content)
+        new_body = _with_line(content[body_start:body_end], key, line)
+        edited = content[:body_start] + new_body + content[body_end:]
     else:
         edited = f"{content.rstrip()}\n\n[{table}]\n{line}\n"
     return _if_parses_to(edited, expected)
@@ -310,7 +322,10 @@ def write_config(file: Path, content: str) -> None:
 
 
 def write_setting(file: Path, edited: str, before: str, then: str = "") -> None:
-    """Write the edited file, or raise an OperatorError that shows the new lines followed by `then`."""
+    """Write the edited text to `file`, unless nothing has changed.
+
+    If the write fails, raise an OperatorError that lists the lines to add by hand, followed by the text in `then`.
+    """
     if edited == before:
         return
     try:
@@ -326,7 +341,9 @@ def write_setting(file: Path, edited: str, before: str, then: str = "") -> None:
 
 def _with_line(section: str, key: str, line: str) -> str:
     """Replace a key's line or its commented-out example, or else insert the line at the top of the section."""
-    for line_start in ("[ \\t]*", "#[ \\t]*"):
+    setting_prefix = r"[ \t]*"
+    comment_prefix = r"#[ \t]*"
+    for line_start in (setting_prefix, comment_prefix):
         # A function as the replacement keeps any backslashes in the line literal.
         edited, count = re.subn(rf"(?m)^{line_start}{key}[ \t]*=.*$", lambda _: line, section, count=1)
         if count:
