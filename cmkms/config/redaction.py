@@ -32,6 +32,7 @@ def is_key(text: str) -> bool:
 
 
 def redact(text: str) -> str:
+    """Replace everything in `text` that looks like a password, a URL's query, a mnemonic or a key."""
     if is_key(text):
         return REDACTED
     for pattern in (_PASSWORD, _QUERY, _MNEMONIC, _HEX):

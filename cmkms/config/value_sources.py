@@ -119,6 +119,7 @@ class EffectiveValue(Struct, frozen=True):
 
 
 def raise_problems(problems: list[str]) -> None:
+    """Raise a single `ConfigError` that lists the problems, unless there are none."""
     if len(problems) == 1:
         raise ConfigError(problems[0])
     if problems:

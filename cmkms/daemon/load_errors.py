@@ -51,6 +51,7 @@ class LoadErrors:
                 self._log_error(key_id, error, is_served=key_id in served)
 
     def _log_error(self, key_id: KeyId, error: CmkmsError, *, is_served: bool) -> None:
+        """Log why a key failed to load. `is_served` means that it is still being served with its former settings."""
         is_routine = isinstance(error, KeyNotGeneratedError | StillLoadingError)
         log = self._log.info if is_routine else self._log.error
         cause = error.__cause__ if isinstance(error, InternalError) else None

@@ -136,9 +136,8 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
             for key_id in lifecycle.lost_guards.keys() & served.keys():
                 _give_up_guard(served[key_id], lifecycle.lost_guards[key_id], log)
     except RefusedError:
-        time.sleep(
-            REFUSED_SECONDS
-        )  # We are restarted at once, and a key store may lock out a client that keeps trying.
+        # We are restarted at once, and a key store may lock out a client that keeps trying.
+        time.sleep(REFUSED_SECONDS)
         raise
     finally:
         lock.close()

@@ -71,6 +71,7 @@ class StatusReporter:
         return self._steady_periods.observe(self._snapshot())
 
     def _snapshot(self) -> NodeStatus:
+        """Build the status as if this replica were standalone, and then add the cluster's details if it has peers."""
         config = self._config.at_start
         replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)

@@ -34,6 +34,7 @@ def get_key_history(context: Context, request: GetKeyHistory) -> KeyHistory:
 
 
 def activate(context: Context, request: Activate) -> KeyHistory:
+    """Check the starting point that the operator chose for a key, and begin to activate the key from there."""
     replica = context.replica
     key = context.key(request)
     initial = request.initial
@@ -44,10 +45,9 @@ def activate(context: Context, request: Activate) -> KeyHistory:
     if defect := watermark_defect(initial, key.key_id):
         raise OperatorError(f"invalid sign state for chain {key.key_id}: {defect}")
     for member, guard in key.guards.all.items():
-        if guard.claim.beyond.hrs > initial.hrs:
-            raise OperatorError(
-                f"{member} has a record of {guard.claim.beyond.hrs.words}; the key cannot be activated below that"
-            )
+        recorded = guard.claim.beyond.hrs
+        if recorded > initial.hrs:
+            raise OperatorError(f"{member} has a record of {recorded.words}; the key cannot be activated below that")
     founders = tuple(member for member in replica.others.members if member in request.members)
     replica.begin_activation(key.key_id, initial, founders)
     return _key_history(context, key)

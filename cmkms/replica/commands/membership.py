@@ -32,10 +32,11 @@ from cmkms.replica.replica import Replica
 
 
 def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
+    """Report the members of each key, the configured peers, and any problems with the guards, links and keys."""
     replica = context.replica
     config = context.process.config
     network = context.process.network
-    reports = (claim for other in replica.others for claim in other.guards.values())
+    peer_guards = (guard for other in replica.others for guard in other.guards.values())
     return MachinesReply(
         me=config.id,
         members={
@@ -49,7 +50,7 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
         outdated=network.older_releases,
         is_catching_up=replica.others.cut_off or bool(replica.key_rotation.ineligible_chains),
         is_cut_off=replica.others.cut_off,
-        others_sign=any(claim.phase is GuardPhase.ARMED for claim in reports),
+        others_sign=any(guard.phase is GuardPhase.ARMED for guard in peer_guards),
         unreachable={link.id: link.detail for link in network.statuses() if link.detail},
         load_errors={key_id: str(error) for key_id, error in context.process.load_errors().items()},
     )
@@ -111,14 +112,18 @@ def change(context: Context, request: ApproveChange) -> Progress:
 
 
 def _progress(key: OpenKey) -> Progress:
+    """Describe a key's current membership, and how far any change to it has come."""
     roster = key.roster
     roster_change = key.roster_change
     guards = key.guards.all
+
+    # A replica lags if it is a member that is not yet active under this roster, or a nonmember that still has a share.
     members = [] if roster is None else [member.id for member in roster.members]
     up_to_date = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}
     lagging_members = [member for member in members if member not in up_to_date]
     sharing = key.sharing
     former_holders = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
+
     approval = roster_change.approvals.most_supported_approval
     lowers_to = None if approval is None else approval.lowers_to
     return Progress(

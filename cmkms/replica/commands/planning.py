@@ -63,7 +63,7 @@ def plan_change(replica: Replica, key: OpenKey, request: PlanChange) -> PlannedC
     if not majority(len(machines)) <= quorum_size <= len(machines):
         raise OperatorError(f"the quorum size must be between {majority(len(machines))} and {len(machines)}")
 
-        # Work out what would change.
+    # Work out what would change.
     roles = _roles(replica, key, roster, machines)
     new = [member for member, role in roles.items() if role is _Role.NEW]
     unavailable = [member for member, role in roles.items() if role is _Role.UNAVAILABLE]
@@ -130,6 +130,7 @@ def _current_roster(key: OpenKey) -> Roster:
 
 
 def _lowers_to(request: PlanChange) -> HRS | None:
+    """Return the position to which the request resets the watermark, or None if it is not a reset."""
     if request.lower_to is None:
         return None
     if request.members is not None or not 0 <= request.lower_to <= MAX_HEIGHT:

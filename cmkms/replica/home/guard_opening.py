@@ -293,6 +293,7 @@ def _why_lost(files: GuardFiles, marker: ExpectedGuard | None) -> Problem | None
 def _creation_objection(
     files: GuardFiles, marker: ExpectedGuard | None, proofs: tuple[MembershipProof, ...], index: GuardIndex
 ) -> Problem | None:
+    """Return the reason, if any, why a new guard must not be created for this key."""
     if objection := _peer_list_objection(files, proofs):
         return objection
     if objection := _why_lost(files, marker):
@@ -412,6 +413,7 @@ def others_that_sign(files: GuardFiles) -> tuple[str, ...]:
 
 
 def _others_that_sign(files: GuardFiles, proofs: tuple[MembershipProof, ...]) -> tuple[str, ...]:
+    """Return the peers whose guards may be signing, or `UNNAMED` if there may be some that this home cannot name."""
     marker = readable_expected_guard(files.marker_file)
     record = readable_record(files.path)
     if marker is None and record is not None:

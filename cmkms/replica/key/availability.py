@@ -103,6 +103,7 @@ class Availability:
         return self._for_display(self._participants(unresponsive={}))
 
     def _participants(self, unresponsive: Mapping[str, str]) -> tuple[Participant, ...]:
+        """Describe each member's guard and key. `unresponsive` has the reason for each guard that is not responding."""
         roster = self._guards.roster
         ids = self._others.members if roster is None else [member.id for member in roster.members]
         return tuple(

@@ -351,9 +351,8 @@ class Approvals:
         watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
         issued = self._signatures.last
         highest_signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
-        starting_watermark(
-            len(roster.members), roster.min_quorum, watermarks, highest_signed
-        )  # Called only for its error.
+        # The result is not needed. We call this only for the error that it may raise.
+        starting_watermark(len(roster.members), roster.min_quorum, watermarks, highest_signed)
 
     def can_start(self, approved: ApprovedPlan, roster: Roster) -> bool:
         return self.is_recent(approved, roster) and not self._member_shortage(roster, approved.plan)

@@ -144,6 +144,7 @@ class NodeAffinity:
         return intermediaries
 
     def _objection_to(self, member: str, standings: Standings) -> Reason | None:
+        """Return the reason, if any, why `member` should not take over from this replica as the leader."""
         peer = self._others.get(member)
         rank = standings.peers.get(member)
         if peer is None or rank is None:

@@ -62,6 +62,7 @@ class NoiseKeyExchange:
             self._send(other.member, NoiseKey(keys.chain, is_request=True))
 
     def received(self, keys: ValidatorKeys, other: OtherReplica, message: NoiseKey) -> None:
+        """Handle a member's request for our Noise seed, or its response to our own request."""
         if other not in keys.member_peers:
             return
         if message.is_request:

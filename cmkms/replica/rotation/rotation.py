@@ -310,10 +310,12 @@ class KeyRotation:
         return _is_unknown_to_chain(new) and not self.exchange.missing_keys(keys)
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
+        """Return the reason, if any, why the chain's next key must not be created yet."""
         if outdated_members := [other.member for other in keys.member_peers if not exchanges_keys(other)]:
             return Obstacle(MembersOutdated(tuple(outdated_members)))
         if obstacle := self._absence_obstacle(keys) or _why_degraded(keys.in_use):
             return obstacle
+        # A member may already have a pending key that is newer than any of ours.
         for member, report in self.exchange.reports(keys):
             if report.state is KeyState.PENDING and number_of(report.key_id) > number_of(keys.newest):
                 return self._reported_obstacle(keys) or Obstacle(OtherPendingKey(member))

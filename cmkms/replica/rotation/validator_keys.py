@@ -98,9 +98,8 @@ class ValidatorKeys:
         original_members = self.entry(key_id).made_for
         if self.in_use.roster is None:
             return False
-        if (
-            not original_members
-        ):  # Earlier releases did not record the members, so take them from the key's first roster.
+        if not original_members:
+            # Earlier releases did not record the members, so take them from the key's first roster.
             if key is None:
                 return False
             proofs = key.roster_change.proofs
