@@ -37,7 +37,10 @@ def serves_unknown_nodes(peer: PeerReports) -> bool:
 
 
 def has_reported(peer: PeerReports) -> bool:
-    """Return True once a peer has sent its first reports. Any release with proof reports also sends `NodeInfo`."""
+    """Return True once a peer has sent its first reports.
+
+    A release that sends a proof report also sends `NodeInfo`, so such a peer has not finished until that has arrived.
+    """
     return peer.status is not None and (peer.node_info is not None or peer.proof_report is None)
 
 
@@ -61,13 +64,17 @@ class UncountedCustody:
     """
 
     def __init__(self) -> None:
-        self._unaware: set[str] = set()
+        self._unaware_of_reclaim: set[str] = set()
         """The members that have not been seen to follow the last reclaim."""
-        self._followed: dict[str, Custody] = {}
+        self._followed_export: dict[str, Custody] = {}
         """The last export or takeover that each member was seen to follow."""
 
     def interpret(self, own: Custody, claims: Mapping[str, GuardStatus]) -> list[Custody]:
-        """Return the custodies that the members report, placing those without a counter relative to `own`."""
+        """Return the custodies that the members report.
+
+        A member whose release has no counter reports only whether it is signing. Its custody, if any, is inferred from
+        that and from `own`, the local guard's custody.
+        """
         is_reclaim_announced = any(claim.announces_reclaim for claim in claims.values())
         reported = []
         for member, claim in claims.items():
@@ -83,28 +90,32 @@ class UncountedCustody:
 
     def _infer_reclaim(self, own: Custody, member: str, claim: GuardStatus) -> Custody | None:
         """Return the reclaim that a signing member announces, or None if there is none or it could predate `own`."""
-        has_followed_us = self._followed.get(member) == own
+        has_followed_us = self._followed_export.get(member) == own
         if claim.announces_reclaim and has_followed_us:
             return Custody(own.counter + 1)
         return None
 
     def _infer_export(self, own: Custody, member: str, *, is_reclaim_announced: bool) -> Custody | None:
         """Return the export that a stopped member implies, or None if it has merely yet to follow a reclaim."""
-        has_missed_our_reclaim = own.is_ours and member in self._unaware
+        has_missed_our_reclaim = own.is_ours and member in self._unaware_of_reclaim
         if has_missed_our_reclaim or is_reclaim_announced:
             return None
         return Custody(own.counter, Holder.EXPORTED)
 
     def reclaimed(self, members: Iterable[str]) -> None:
         """Record that the local guard has resumed signing, which `members` may not know yet."""
-        self._unaware = set(members)
+        self._unaware_of_reclaim = set(members)
 
     def update(self, own: Custody, claims: Mapping[str, GuardStatus]) -> bool:
         """Note the members that have followed `own`, and return True if a reclaim must be announced to the rest."""
-        self._unaware -= {member for member, claim in claims.items() if claim.is_ours or claim.custody is not None}
+        # A member that is signing again, or that reports a counter, no longer needs to be told of the reclaim.
+        informed = {member for member, claim in claims.items() if claim.is_ours or claim.custody is not None}
+        self._unaware_of_reclaim -= informed
         if not own.is_ours:
+            # A member that never resumed after the last reclaim is still stopped for an earlier export, not for this
+            # one.
             stopped = {member for member, claim in claims.items() if not claim.is_ours}
-            self._followed |= dict.fromkeys(stopped - self._unaware, own)
+            self._followed_export |= dict.fromkeys(stopped - self._unaware_of_reclaim, own)
             return False
         is_superseded = any(not custody.is_ours and custody > own for custody in self.interpret(own, claims))
-        return not is_superseded and not self._unaware.isdisjoint(claims)
+        return not is_superseded and not self._unaware_of_reclaim.isdisjoint(claims)

@@ -101,7 +101,7 @@ class Leadership:
         self._clock = clock
         self._timer = timer
         self._send = send
-        self._changed = changed
+        self._on_change = changed
         self.view: Final = view
         self.has_resigned = False
         """Whether this replica is stopping, and so accepts no transfer."""
@@ -109,20 +109,22 @@ class Leadership:
         """A peer to hand over to. This replica still accepts a transfer, because the leader may know better."""
         self.was_transferred = False
         """Whether this replica's latest campaign was at the former leader's request."""
-        self._unsent: set[KeyId] = set()
+        self._unsent_entries: set[KeyId] = set()
         """The entries of the view that have not been sent to the leader yet."""
         self._next_broadcast_at = clock()
-        self._raft = Raft(me, members, clock, terms, view, self._apply, self._send_message, self._leadership_changed)
+        self._raft = Raft(
+            me, members, clock, terms, view, self._apply_delta, self._send_message, self._leadership_changed
+        )
         restarted = self._raft.term > 0
         self.election: Final = Election(me, members, timing, random.random, clock(), restarted=restarted)
-        self._wakes_at = 0.0
-        self._on_request = on_request
+        self._campaign_timer_at = 0.0
+        self._on_transfer_request = on_request
         """Called on the leader when an operator asks for another member to lead."""
-        self._calls: deque[Callable[[], None]] = deque()
-        self._running = False
-        self._new_terms = Allowance(burst=32, per_second=4)
+        self._queued_calls: deque[Callable[[], None]] = deque()
+        self._is_running_calls = False
+        self._new_term_allowance = Allowance(burst=32, per_second=4)
         """Limits how often each member starts a term here, because every term and vote costs a synced write."""
-        self._reported = self._current_state()
+        self._reported_state = self._current_state()
 
     # ------------------------------------------------------------------------------------------------------------ state
 
@@ -152,64 +154,67 @@ class Leadership:
 
         The lease itself may lapse and recover between two calls.
         """
-        return self._reported.lease_term if self._reported.leader == self._me else None
+        return self._reported_state.lease_term if self._reported_state.leader == self._me else None
 
     # ----------------------------------------------------------------------------------------------------------- events
 
     def set_voters(self, members: frozenset[str]) -> None:
         """Replace the set of voters. A replica that is not a voter neither leads nor campaigns."""
         if members != self.members:
-            self._run(lambda: self._change_voters(members))
+            self._run_serialized(lambda: self._change_voters(members))
 
     def peer_up(self, member: str) -> None:
         """Handle a new peer connection, and send the view to that peer."""
-        self._run(lambda: self._link_up(member))
+        self._run_serialized(lambda: self._link_up(member))
 
     def peer_down(self, member: str, *, goodbye: bool = False) -> None:
         """Handle a peer's disconnection. `goodbye` is True if it is shutting down gracefully."""
-        self._run(lambda: self._link_down(member, goodbye=goodbye))
+        self._run_serialized(lambda: self._link_down(member, goodbye=goodbye))
 
     def peer_refused(self, member: str) -> None:
         """Record that a peer's port is closed."""
-        self._run(lambda: self._port_closed(member))
+        self._run_serialized(lambda: self._port_closed(member))
 
-    def received(self, member: str, data: bytes) -> None:
+    def received(self, sender: str, data: bytes) -> None:
         """Handle a message from a peer. Raises `PeerError` if it is invalid."""
         message = decode(data)
         if isinstance(message, ShareView):
             self.replicate(View.decode(message.view))
             return
-        if member not in self.members:
+        if sender not in self.members:
             return  # replicas can briefly disagree about who is a voter
-        self._check(member, message)
+        self._check_plausible(sender, message)
         term_before = self.term
         now = self._clock()
-        if not self._new_terms.permits(member, now):
+        if not self._new_term_allowance.permits(sender, now):
             return  # Raft tolerates lost messages
-        self._run(lambda: self._handle(member, message))
+        self._run_serialized(lambda: self._handle(sender, message))
+        # Only a message that has started a new term draws on the sender's allowance.
         if self.term != term_before:
-            self._new_terms.take(member, now)
+            self._new_term_allowance.take(sender, now)
 
     def tick(self) -> None:
         """Process timeouts. Call this every `Timing.tick` seconds; any exception terminates the process."""
-        self._run(self._tick)
+        self._run_serialized(self._tick)
 
     def replicate(self, updates: View) -> None:
         """Merge new signatures into the view and replicate them."""
-        self._run(lambda: self._merge(updates))
+        self._run_serialized(lambda: self._merge(updates))
 
     def broadcast_signatures(self, key_ids: Iterable[KeyId]) -> None:
         """Send the last signatures of these keys to all peers immediately, ahead of any later message."""
-        if signed := self.view.states.keys() & key_ids:
-            message = ShareView(self.view.encode(signed))
-            for member in sorted(self._connected):
-                self._send_message(member, message)
+        signed_keys = self.view.states.keys() & key_ids
+        if not signed_keys:
+            return
+        message = ShareView(self.view.encode(signed_keys))
+        for member in sorted(self._connected):
+            self._send_message(member, message)
 
     def hand_over(self, to: str | None) -> bool:
         """Transfer leadership to a follower, which ends the lease at once. Return True if the request was sent."""
-        if to is None or to not in self.election.linked or to not in self.election.followers:
+        if to is None or to not in self.election.connected_voters or to not in self.election.followers:
             return False
-        self._run(lambda: self._transfer(to))
+        self._run_serialized(lambda: self._transfer(to))
         return True
 
     def request_leadership(self, leader: str) -> bool:
@@ -217,43 +222,49 @@ class Leadership:
 
         A leader that runs an earlier release ignores the request.
         """
-        return leader in self.election.linked and self._send_message(leader, TimeoutNow(self.term))
+        return leader in self.election.connected_voters and self._send_message(leader, TimeoutNow(self.term))
 
     # ---------------------------------------------------------------------------------------------------- serialization
 
-    def _run(self, call: Callable[[], None]) -> None:
+    def _run_serialized(self, call: Callable[[], None]) -> None:
         """Run a call now or queue it behind the call in progress, because pysyncobj is not re-entrant."""
-        if len(self._calls) >= _MAX_CALLS:
+        if len(self._queued_calls) >= _MAX_CALLS:
             raise BrokenInvariantError("re-entrant call queue overflowed")
-        self._calls.append(call)
-        if self._running:
+        self._queued_calls.append(call)
+        if self._is_running_calls:
             return
-        self._running = True
+        self._is_running_calls = True
         try:
-            while self._calls:
-                self._calls.popleft()()
+            while self._queued_calls:
+                next_call = self._queued_calls.popleft()
+                next_call()
         finally:
-            self._running = False
+            self._is_running_calls = False
         self._report_changes()
 
     def _report_changes(self) -> None:
+        """Notify the owner if the term or the leader has changed, and record in the view if this replica now leads."""
         state = self._current_state()
-        if state == self._reported:
+        if state == self._reported_state:
             return
-        led = self.led_term
-        self._reported = state
+        previously_led_term = self.led_term
+        self._reported_state = state
         if state.leader == self._me:
             self._merge(View(lease=LeaseTaken(state.lease_term, self._me)))
-        self._changed(led)
+        self._on_change(previously_led_term)
 
     def _current_state(self) -> _Reported:
         lease = self.lease
-        return _Reported(self.term, "", 0) if lease is None else _Reported(self.term, lease.leader, lease.term)
+        if lease is None:
+            return _Reported(self.term, leader="", lease_term=0)
+        return _Reported(self.term, lease.leader, lease.term)
 
     # ------------------------------------------------------------------------------------------- connections and timers
 
     def _change_voters(self, members: frozenset[str]) -> None:
+        """Apply a new set of voters to Raft and to the election. A leader that is no longer among them steps down."""
         now = self._clock()
+        # Raft and the election always count this member, even if it has been removed and no longer campaigns.
         voters_and_self = members | {self._me}
         added = members - self.members
         if self._raft.leads and self._me not in members:
@@ -285,63 +296,72 @@ class Leadership:
     def _port_closed(self, member: str) -> None:
         if member not in self.members:
             return
-        self.election.refuse(member, self._clock())
+        self.election.port_closed(member, self._clock())
         self._campaign_when_due()
 
     def _tick(self) -> None:
         if self._raft.leads:
-            self._check_lease()
-        self._replicate()
+            self._step_down_if_needed()
+        self._replicate_unsent()
         self._raft.tick()
         self._campaign_when_due()
 
-    def _check_lease(self) -> None:
-        """Step down if this replica should not be the leader or cannot keep its lease."""
+    def _step_down_if_needed(self) -> None:
+        """Give up leadership if a successor has been chosen, or if a majority has stopped acknowledging this leader."""
         now = self._clock()
         if self.successor is not None:
-            # If it is not following us, the others must have elected a leader that we have not heard from yet.
+            # The handover fails if the successor does not follow us. In that case, the others must have elected a
+            # leader that we have not heard from yet.
             if not self.hand_over(self.successor):
                 self._raft.step_down(self.term + 1)
         elif self.election.has_lost_majority(now):
             self._raft.step_down(self.term + 1)
-            self.election.handed_over("", now)  # There is no successor, but pause campaigning as after a transfer.
+            # Nobody takes over, but refrain from campaigning for a while, as after a transfer.
+            self.election.handed_over(successor="", now=now)
 
     def _campaign_when_due(self) -> None:
         """Request pre-votes if a campaign is due, or set a timer if it will be due before the next tick."""
         if self.stands_aside or self._raft.leads or self._me not in self.members:
             return
         now = self._clock()
-        due_at = self.election.due_at
+        due_at = self.election.campaign_due_at
         if due_at > now:
-            is_due_before_tick = due_at < now + self.election.timing.tick
-            has_timer = now < self._wakes_at <= due_at
-            if is_due_before_tick and not has_timer:
-                self._wakes_at = due_at
-                self._timer(due_at - now, lambda: self._run(self._campaign_when_due))
+            self._set_campaign_timer(due_at, now)
             return
         term = self.term + 1
         self.was_transferred = False
-        if self.election.ask(term, now):
+        is_majority_alone = self.election.start_pre_vote(term, now)
+        if is_majority_alone:
             self._raft.campaign()
             return
-        request = RequestPreVote(term, self._raft.end, self.election.gone)
-        for member in self.election.linked:
+        request = RequestPreVote(term, self._raft.log_end, self.election.gone)
+        for member in self.election.connected_voters:
             self._send_message(member, request)
+
+    def _set_campaign_timer(self, due_at: float, now: float) -> None:
+        """Set a timer for a campaign that is due before the next tick, unless a pending timer will fire by then."""
+        is_due_before_tick = due_at < now + self.election.timing.tick
+        has_timer = now < self._campaign_timer_at <= due_at
+        if is_due_before_tick and not has_timer:
+            self._campaign_timer_at = due_at
+            self._timer(due_at - now, lambda: self._run_serialized(self._campaign_when_due))
 
     # --------------------------------------------------------------------------------------------------------- messages
 
-    def _check(self, member: str, message: TermMessage) -> None:
+    def _check_plausible(self, member: str, message: TermMessage) -> None:
         """Raise `PeerError` for a well-formed message that a correct replica would never send."""
         if isinstance(message, InstallView):
             View.decode(message.view)  # This only validates it.
-            if message.first_index > _ENTRIES_A_SECOND * self._wall():
+            highest_plausible_index = _ENTRIES_A_SECOND * self._wall()
+            if message.first_index > highest_plausible_index:
                 raise PeerError(f"{member}: reports an impossibly long log of {message.first_index} entries")
         if isinstance(message, AppendEntries) and not self._raft.has_room_for(message):
             raise PeerError(f"{member}: is filling the log with entries that it never commits")
         newest_term = message.term
         if isinstance(message, AnswerPreVote):
             newest_term = max(newest_term, message.own_term)
-        if newest_term > max(self.term + _MAX_TERMS_AHEAD, _TERMS_A_SECOND * self._wall()):
+        highest_plausible_term = max(self.term + _MAX_TERMS_AHEAD, _TERMS_A_SECOND * self._wall())
+        if newest_term > highest_plausible_term:
             raise PeerError(f"{member}: sent term {newest_term}, but the latest known term is {self.term}")
 
     def _send_message(self, member: str, message: Message) -> bool:
@@ -365,6 +385,7 @@ class Leadership:
             case AnswerPreVote():
                 self._handle_pre_vote_answer(member, message)
             case NewerTerm(term=term):
+                # A follower has ignored this leader's heartbeat, because it knows a newer term.
                 if self._raft.leads and term > self.term:
                     self._raft.step_down(term)
                     self.election.deposed(self._clock())
@@ -374,16 +395,18 @@ class Leadership:
             self._send_message(leader, NewerTerm(self.term))
             return
         self._raft.follow(leader, message)
-        if self.election.leader_heartbeat(leader, message.term, self._clock()):
+        is_new_leader_or_term = self.election.leader_heartbeat(leader, message.term, self._clock())
+        if is_new_leader_or_term:
             self._rebroadcast_view()
 
     def _handle_vote_request(self, candidate: str, request: RequestVote) -> None:
+        """Consider a vote request, unless a leader may still hold a lease and has not handed over to the candidate."""
         now = self._clock()
         # A transfer is valid only for the next term; a late one is treated as an ordinary candidacy.
         is_transfer = request.transfer and request.term == self.term + 1
         if self.election.defends_lease(now):
             return
-        if not is_transfer and self.election.hears_leader(now, candidate):
+        if not is_transfer and self.election.may_have_leader(now, candidate):
             return
         if self._raft.vote(candidate, request):
             self.election.voted(now)
@@ -391,8 +414,9 @@ class Leadership:
             self.election.leader_resigned()
 
     def _handle_leadership_transfer(self, sender: str, request: TimeoutNow) -> None:
-        if self.leads:  # Sent to the leader, this message is a request to hand over (see `request_leadership`).
-            self._on_request(sender)
+        """Handle `TimeoutNow`, which tells a follower to take over, or asks the leader to hand over to the sender."""
+        if self.leads:
+            self._on_transfer_request(sender)
             return
         is_from_current_leader = self._raft.leader == sender and request.term == self.term
         if self.has_resigned or not is_from_current_leader:
@@ -402,19 +426,20 @@ class Leadership:
         self._raft.campaign(transfer=True)
 
     def _handle_pre_vote_request(self, candidate: str, request: RequestPreVote) -> None:
-        granted = self.election.grants(candidate, request.refused, self._clock()) and request.term > self.term
+        granted = self.election.decide_pre_vote(candidate, request.refused, self._clock()) and request.term > self.term
         self._send_message(candidate, AnswerPreVote(request.term, granted, self.term))
 
     def _handle_pre_vote_answer(self, member: str, answer: AnswerPreVote) -> None:
+        """Count a granted pre-vote and start the election on a majority, or adopt the responder's newer term."""
         now = self._clock()
-        if self._raft.leads or self.election.hears_leader(now):
+        if self._raft.leads or self.election.may_have_leader(now):
             return
         if answer.own_term > self.term:
             self._raft.step_down(answer.own_term)
             return
         if not answer.granted or answer.term != self.term + 1:
             return
-        has_majority = self.election.granted(member, answer.term, now)
+        has_majority = self.election.count_pre_vote(member, answer.term, now)
         if has_majority:
             self._raft.campaign()
 
@@ -430,6 +455,7 @@ class Leadership:
             self.election.lost(now)
 
     def _transfer(self, successor: str) -> None:
+        """Tell a follower to take over, and step down. The view goes first, so that it knows the latest signatures."""
         if self._raft.leads:
             self._send_view(successor)
             self._send_message(successor, TimeoutNow(self.term))
@@ -443,30 +469,35 @@ class Leadership:
             self._send_message(member, ShareView(self.view.encode()))
 
     def _merge(self, updates: View) -> None:
-        self._unsent |= self.view.merge(updates)
+        self._unsent_entries |= self.view.merge(updates)
 
-    def _apply(self, delta: bytes) -> None:
+    def _apply_delta(self, delta: bytes) -> None:
         """Merge a committed delta, skipping it if another release wrote it in an unknown format."""
         with suppress(PeerError):
             self.view.merge(delta)
 
     def _rebroadcast_view(self) -> None:
         """Resend the full view on the next tick, because the previous leader may have lost updates."""
-        self._unsent = self.view.names
+        self._unsent_entries = self.view.names
         self._next_broadcast_at = self._clock()
 
-    def _replicate(self) -> None:
+    def _replicate_unsent(self) -> None:
         """Append pending changes to the log or send them to the leader. If neither is possible, keep them queued."""
         now = self._clock()
-        if not self._unsent or now < self._next_broadcast_at:
+        if not self._unsent_entries or now < self._next_broadcast_at:
             return
         if self._raft.leads and self._raft.has_room:
-            for delta in self.view.deltas(self._unsent):
+            for delta in self.view.deltas(self._unsent_entries):
                 self._raft.propose(delta)
         else:
-            leader = self._raft.leader
-            updates = ShareView(self.view.encode(self._unsent))
-            if leader not in self.election.linked or not self._send_message(leader, updates):
+            was_sent = self._send_unsent_to_leader()
+            if not was_sent:
                 return
-        self._unsent = set()
+        self._unsent_entries = set()
         self._next_broadcast_at = now + _REPLICATE_SECONDS
+
+    def _send_unsent_to_leader(self) -> bool:
+        """Send the view's unsent entries to the leader. Return False if it is not a connected peer or sending fails."""
+        leader = self._raft.leader
+        updates = ShareView(self.view.encode(self._unsent_entries))
+        return leader in self.election.connected_voters and self._send_message(leader, updates)

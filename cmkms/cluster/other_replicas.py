@@ -25,7 +25,7 @@ from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.route_types import LocalLeader, NoLeader, Route, ViaPeer
 from cmkms.signing.shares.messages import LatestReports
 
-_COUNTED: Final = {GuardPhase.BOUND, GuardPhase.ARMED}
+_COUNTED_PHASES: Final = {GuardPhase.BOUND, GuardPhase.ARMED}
 """The phases in which a guard counts toward an activation or a membership change."""
 
 SILENT_SECONDS: Final = 0.5
@@ -81,10 +81,10 @@ class OtherReplica(Struct):
         for node in node_info.nodes:
             nodes[chain_of_node(node)].append(node)
         self.nodes = {chain_id: tuple(seen) for chain_id, seen in nodes.items()}
-        served = (chain_id for chain_id, seen in nodes.items() if any(node.state == "served" for node in seen))
-        before = self.served
-        self.served = frozenset(served)
-        return before ^ self.served
+        served_chains = (chain_id for chain_id, seen in nodes.items() if any(node.state == "served" for node in seen))
+        previously_served = self.served
+        self.served = frozenset(served_chains)
+        return previously_served.symmetric_difference(self.served)
 
 
 class RelayedPeer(NamedTuple):
@@ -108,7 +108,7 @@ class OtherReplicas(Struct):
     status_changes: int = 0
     """How many times a peer has reported a status that differs from its previous one."""
     _connected: dict[str, OtherReplica] = field(default_factory=dict)
-    _seen: set[str] = field(default_factory=set)
+    _ever_connected: set[str] = field(default_factory=set)
     """Every peer that has connected at least once."""
     _reported: dict[str, RelayedPeer] = field(default_factory=dict)
 
@@ -128,13 +128,20 @@ class OtherReplicas(Struct):
         return not self.identities or other.identity in self.identities.get(other.member, ())
 
     def up(self, member: str, identity: bytes, hello: Hello) -> OtherReplica:
+        """Register a peer that has just connected, with what its hello reports."""
         guards = {claim.chain_id: claim for claim in hello.guards}
         listed = {line.id: line.identity for line in hello.members}
         other = OtherReplica(
-            member, identity, hello.release, self.clock(), guards, ttl=hello.ttl_ms / 1000, listed=listed
+            member,
+            identity,
+            release=hello.release,
+            heard=self.clock(),
+            guards=guards,
+            ttl=hello.ttl_ms / 1000,
+            listed=listed,
         )
         self._connected[member] = other
-        self._seen.add(member)
+        self._ever_connected.add(member)
         return other
 
     def down(self, member: str) -> None:
@@ -149,16 +156,19 @@ class OtherReplicas(Struct):
     @property
     def hears(self) -> dict[str, frozenset[str]]:
         """For each replica, the peers that it reports having a session with."""
-        reported = (other for _, other in self._reported.values())
-        by_report = {
-            other.member: frozenset(other.status.hears) for other in (*reported, *self) if other.status is not None
-        }
-        return by_report | {self.me: frozenset(self.names)}
+        relayed_peers = [relayed.peer for relayed in self._reported.values()]
+        connected_peers = list(self)
+        sessions_by_replica = {}
+        for other in relayed_peers + connected_peers:  # A peer's own status overrides a relayed one.
+            if other.status is not None:
+                sessions_by_replica[other.member] = frozenset(other.status.hears)
+        sessions_by_replica[self.me] = frozenset(self.names)
+        return sessions_by_replica
 
     def absent(self) -> dict[str, str]:
         """Return the members that are not connected, each with a reason."""
         missing = [member for member in self.members if member != self.me and member not in self._connected]
-        return {member: "no longer connected" if member in self._seen else "never seen" for member in missing}
+        return {member: "no longer connected" if member in self._ever_connected else "never seen" for member in missing}
 
     def is_silent(self, other: OtherReplica) -> bool:
         """Return True if a connected peer has sent nothing for longer than a lease."""
@@ -180,17 +190,22 @@ class OtherReplicas(Struct):
         A slow peer counts only if there is no majority without it. The last resort is a peer that has not been measured
         yet or has fallen silent, because nothing shows that it is near.
         """
-        needed = len(self.leadership.members) // 2  # This replica completes the majority.
+        peers_needed = len(self.leadership.members) // 2  # This replica completes the majority.
         voters = self.voters
-        if needed == 0 or len(voters) < needed:
+        if peers_needed == 0 or len(voters) < peers_needed:
             return 0.0
         now = self.clock()
-        ranked = []
+        reliable: list[float] = []
+        last_resort: list[float] = []
         for other in voters:
             seconds = round_trips.get(other.member, 0.0)
-            is_last_resort = not seconds or now - other.heard > SILENT_SECONDS
-            ranked.append((is_last_resort, seconds))
-        return max(seconds for _, seconds in sorted(ranked)[:needed])
+            is_unmeasured = not seconds
+            if is_unmeasured or now - other.heard > SILENT_SECONDS:
+                last_resort.append(seconds)
+            else:
+                reliable.append(seconds)
+        best_first = sorted(reliable) + sorted(last_resort)
+        return max(best_first[:peers_needed])
 
     @property
     def cut_off(self) -> bool:
@@ -207,25 +222,26 @@ class OtherReplicas(Struct):
             claim = other.guards.get(key_id)
             if claim is None:
                 continue
-            is_rolled_back = claim.phase in _COUNTED and not self.trusts(other.member, key_id, claim.file_id)
+            is_rolled_back = claim.phase in _COUNTED_PHASES and not self.trusts(other.member, key_id, claim.file_id)
             if not is_rolled_back:
                 guards[other.member] = ObservedGuard(other.member, other.identity, claim)
         return guards
 
     def statuses_to_relay(self) -> Iterator[tuple[str, RelayedStatus]]:
         """Yield `(receiver, status)` pairs that tell each peer about the replicas that it has no session with."""
-        for receiver, status in self._recently_heard():
+        for receiver, receiver_status in self._responsive_members():
             for other in self:
-                if other.member == receiver or other.member in status.hears:
+                if other.member == receiver or other.member in receiver_status.hears:
                     continue
                 if other.status and other.node_info:
-                    reported = replace(other.status, guards=tuple(other.guards.values()))
-                    yield receiver, RelayedStatus(other.member, other.release, reported, other.node_info)
+                    # `other.guards` also includes the watermark updates that have arrived since its last status.
+                    full_status = replace(other.status, guards=tuple(other.guards.values()))
+                    yield receiver, RelayedStatus(other.member, other.release, full_status, other.node_info)
 
     def report(self, by: str, reported: RelayedStatus) -> None:
         """Store a status that was relayed by the replica `by`."""
-        third_parties = {*self.members, *self.leadership.members} - {self.me, by}
-        if reported.member not in third_parties:
+        known_third_parties = {*self.members, *self.leadership.members} - {self.me, by}
+        if reported.member not in known_third_parties:
             return
         peer = OtherReplica(
             reported.member,
@@ -251,8 +267,8 @@ class OtherReplicas(Struct):
             return {}
         relayed = [self.reported(member) for member in self._reported]
         peers = list(self) + [entry.peer for entry in relayed if entry is not None]
-        reported = {other.member: other.nodes.get(chain_id, ()) for other in peers if other.node_info is not None}
-        return {self.me: own, **reported}
+        nodes_by_peer = {other.member: other.nodes.get(chain_id, ()) for other in peers if other.node_info is not None}
+        return {self.me: own, **nodes_by_peer}
 
     def serving(self, chain_id: ChainId) -> list[str]:
         """Return the connected members that appear to be serving a node on this chain."""
@@ -281,7 +297,7 @@ class OtherReplicas(Struct):
             return LocalLeader()
         lease = self.leadership.lease
         if lease is not None and lease.leader in self._connected:
-            return ViaPeer(lease.leader, lease.leader, lease.term)
+            return _direct_route(lease.leader, lease.term)
         reported = self._reported_route()
         if reported is not None:
             return reported
@@ -291,7 +307,7 @@ class OtherReplicas(Struct):
 
     def detour(self, route: ViaPeer) -> ViaPeer | None:
         """Return a route to the same leader through a peer that has a session with it, if there is one."""
-        for member, status in self._recently_heard():
+        for member, status in self._responsive_members():
             if member != route.leader and route.leader in status.hears:
                 return ViaPeer(member, route.leader, route.term)
         return None
@@ -307,25 +323,31 @@ class OtherReplicas(Struct):
                 return "", 0
 
     def _reported_route(self) -> ViaPeer | None:
-        """Return a route, either direct or through a peer, to the leader that the peers report."""
+        """Return a route to the leader of the newest term that a peer reports, or None if none is reachable."""
         newest: ViaPeer | None = None
-        for member, status in self._recently_heard():
+        for member, status in self._responsive_members():
             leader = status.leader
-            if leader in {"", self.me}:
+            names_another_replica = leader not in {"", self.me}  # It is empty if the peer knows of no leader.
+            if not names_another_replica:
                 continue
             if newest is not None and status.term <= newest.term:
                 continue
             if leader in self._connected:
-                newest = ViaPeer(leader, leader, status.term)
-            elif leader in status.hears:
+                newest = _direct_route(leader, status.term)
+            elif leader in status.hears:  # This peer has a session with the leader, so it can forward our requests.
                 newest = ViaPeer(member, leader, status.term)
         return newest
 
-    def _recently_heard(self) -> Iterator[tuple[str, Status]]:
+    def _responsive_members(self) -> Iterator[tuple[str, Status]]:
         """Yield the status of each member that was heard from recently, sorted by ID."""
         for member, other in sorted(self._connected.items()):
             if other.status is not None and not self.is_silent(other) and self.is_member(other):
                 yield member, other.status
+
+
+def _direct_route(leader: str, term: int) -> ViaPeer:
+    """Return the route whose first hop is the leader itself."""
+    return ViaPeer(leader, leader, term)
 
 
 def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, ...]:

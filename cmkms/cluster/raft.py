@@ -63,10 +63,10 @@ class _Member(Node):
 class _Transport(Transport):
     def __init__(self, send: Callable[[Node, dict[str, Any]], bool]) -> None:
         super().__init__(None, None, ())
-        self._send = send
+        self._send_for_library = send
 
     def send(self, node: Node, message: dict[str, Any]) -> bool:
-        return self._send(node, message)
+        return self._send_for_library(node, message)
 
 
 class Raft(SyncObj):
@@ -91,18 +91,20 @@ class Raft(SyncObj):
         self._terms = terms
         self._view = view
         self._apply = apply
-        self._send_out = send
+        self._send_message = send
         self._on_leadership = on_leadership
         self._members: dict[str, Node] = {member: _Member(member) for member in members}
         self._me = self._members[me]
-        self._acknowledging: AppendEntries | None = None
-        self._transfer = False
+        self._message_to_acknowledge: AppendEntries | None = None
+        self._is_transfer_campaign = False
         self._counted_voters: set[str] = set()
         others = [node for node in self._members.values() if node is not self._me]
-        super().__init__(self._me, others, conf=_settings(self._changed), transport=_Transport(self._send))
-        self._SyncObj__serializer = self
-        self._stored = terms.load()
-        self._SyncObj__setCurrentTerm(self._stored.term, self._stored.voted_for)
+        super().__init__(
+            self._me, others, conf=_settings(self._on_state_changed), transport=_Transport(self._send_for_library)
+        )
+        self._SyncObj__serializer = self  # pysyncobj then gets its snapshots from `getTransmissionData` below.
+        self._stored_term_vote = terms.load()
+        self._SyncObj__setCurrentTerm(self._stored_term_vote.term, self._stored_term_vote.voted_for)
 
     @property
     def term(self) -> int:
@@ -121,7 +123,7 @@ class Raft(SyncObj):
         return None if node is None else node.id
 
     @property
-    def end(self) -> LogEnd:
+    def log_end(self) -> LogEnd:
         """The last entry in the log."""
         _, index, term = self._log[-1]
         return LogEnd(term, index)
@@ -133,8 +135,9 @@ class Raft(SyncObj):
 
     def has_room_for(self, message: AppendEntries) -> bool:
         """Return True if the log has room for these entries. A correct leader never exceeds the limit."""
-        kept = min(message.previous_index, self.end.index) - self._first_index
-        return kept + len(message.entries) < _MAX_FOLLOWED
+        # The new entries replace any that follow `previous_index`, so those do not count.
+        kept_entries = min(message.previous_index, self.log_end.index) - self._first_index
+        return kept_entries + len(message.entries) < _MAX_FOLLOWED
 
     def tick(self) -> None:
         """Run the periodic work: heartbeats, commits and log compaction."""
@@ -151,24 +154,25 @@ class Raft(SyncObj):
         """Replace the set of voters, which includes this member. New voters start out disconnected."""
         for member in members:
             self._members.setdefault(member, _Member(member))
-        others = {node for member, node in self._members.items() if member in members and node is not self._me}
-        for node in others - self._SyncObj__otherNodes:
-            self._SyncObj__raftNextIndex[node] = self.end.index + 1
+        other_voters = {node for member, node in self._members.items() if member in members and node is not self._me}
+        # Give each new voter the initial replication state that a leader keeps for a follower.
+        for node in other_voters - self._SyncObj__otherNodes:
+            self._SyncObj__raftNextIndex[node] = self.log_end.index + 1
             self._SyncObj__raftMatchIndex[node] = 0
             self._SyncObj__lastResponseTime[node] = 0.0
-        self._SyncObj__connectedNodes &= others
-        self._SyncObj__otherNodes = others
+        self._SyncObj__connectedNodes &= other_voters
+        self._SyncObj__otherNodes = other_voters
 
     def propose(self, delta: bytes) -> None:
         """Append a change to the leader's log. It is sent with the next heartbeat."""
-        self._log.add(REGULAR + delta, self.end.index + 1, self.term)
+        self._log.add(REGULAR + delta, self.log_end.index + 1, self.term)
 
     # -------------------------------------------------------------------------------------------------------- elections
 
     def campaign(self, *, transfer: bool = False) -> None:
         """Become a candidate for the next term. Set `transfer` if the leader asked for this."""
         self._counted_voters.clear()
-        self._transfer = transfer
+        self._is_transfer_campaign = transfer
         self._SyncObj__raftElectionDeadline = 0.0  # An expired deadline makes the tick start an election.
         self.tick()
 
@@ -178,15 +182,16 @@ class Raft(SyncObj):
         Standard Raft rejects a candidate with a shorter log. Our log is not the source of truth, so we treat every log
         as up to date.
         """
-        last = {"last_log_index": self.end.index, "last_log_term": self.end.term}
-        self._feed(candidate, {"type": "request_vote", "term": request.term, **last})
+        # Claim that the candidate's log ends where ours does, so that pysyncobj's comparison always passes.
+        own_log_end = {"last_log_index": self.log_end.index, "last_log_term": self.log_end.term}
+        self._deliver(candidate, {"type": "request_vote", "term": request.term, **own_log_end})
         return self._term_vote == TermVote(request.term, candidate)
 
     def count_vote(self, member: str, vote: GrantVote) -> None:
         """Count a vote for the current term, at most once per member (audit finding S12)."""
         if vote.term == self.term and member not in self._counted_voters:
             self._counted_voters.add(member)
-            self._feed(member, {"type": "response_vote", "term": vote.term})
+            self._deliver(member, {"type": "response_vote", "term": vote.term})
 
     def step_down(self, term: int) -> None:
         """Become a follower in a newer term, without having voted in it."""
@@ -202,17 +207,17 @@ class Raft(SyncObj):
         if isinstance(message, InstallView):
             message = self._install(message)
         elif self._is_plain_heartbeat(leader, message):
-            self._send_out(
-                leader, Acknowledge(message.term, message.sent, self.end.index + 1, reset=False, success=True)
+            self._send_message(
+                leader, Acknowledge(message.term, message.sent, self.log_end.index + 1, reset=False, success=True)
             )
             return
-        # pysyncobj truncates later entries even if they have been applied (audit finding S4), so rewind and apply their
-        # replacements. This is safe because merging is idempotent.
-        applied = max(message.previous_index, self._first_index)
-        self._SyncObj__raftLastApplied = min(self.raftLastApplied, applied)
-        numbered = enumerate(message.entries, message.previous_index + 1)
-        self._acknowledging = message
-        self._feed(
+        # pysyncobj drops all entries after `previous_index`, even if it has applied them (audit finding S4). Move its
+        # last applied index back, so that their replacements get applied. Applying a change twice is harmless.
+        last_kept_index = max(message.previous_index, self._first_index)
+        self._SyncObj__raftLastApplied = min(self.raftLastApplied, last_kept_index)
+        indexed_entries = enumerate(message.entries, message.previous_index + 1)
+        self._message_to_acknowledge = message
+        self._deliver(
             leader,
             {
                 "type": "append_entries",
@@ -220,7 +225,7 @@ class Raft(SyncObj):
                 "commit_index": message.commit_index,
                 "prevLogIdx": message.previous_index,
                 "prevLogTerm": message.previous_term,
-                "entries": [(entry.command, index, entry.term) for index, entry in numbered],
+                "entries": [(entry.command, index, entry.term) for index, entry in indexed_entries],
             },
         )
 
@@ -228,7 +233,7 @@ class Raft(SyncObj):
         """Return True for a heartbeat that changes nothing and only needs to be acknowledged."""
         return (
             not message.entries
-            and (message.previous_term, message.previous_index) == (self.end.term, self.end.index)
+            and (message.previous_term, message.previous_index) == (self.log_end.term, self.log_end.index)
             and (message.term, message.commit_index) == (self.term, self.raftCommitIndex)
             and self.leader == leader
         )
@@ -237,23 +242,31 @@ class Raft(SyncObj):
         """Handle an acknowledgment, ignoring any from another term (audit finding S11)."""
         if message.term != self.term or not self.leads:
             return
-        is_beyond_log = message.next_index > self.end.index + 1
-        if message.success and is_beyond_log:
+        acknowledges_unknown_entries = message.next_index > self.log_end.index + 1
+        if message.success and acknowledges_unknown_entries:
             return
-        # A follower whose log does not match, for example after a restart, is sent the full view.
+        # `reset` means that the follower's log does not match ours, as after a restart. Rewinding it to our first entry
+        # makes pysyncobj send it the full view.
         next_index = self._first_index if message.reset else message.next_index
-        answer = {"next_node_idx": next_index, "reset": message.reset, "success": message.success}
-        self._feed(member, {"type": "next_node_idx", **answer})
+        fields = {"next_node_idx": next_index, "reset": message.reset, "success": message.success}
+        self._deliver(member, {"type": "next_node_idx", **fields})
 
     def _install(self, message: InstallView) -> AppendEntries:
         """Merge a view snapshot and restart the log. Return the heartbeat that continues from it."""
         self._view.merge(message.view)
-        index = message.first_index + 1
+        second_index = message.first_index + 1
         self._log.clear()
-        self._log.add(message.first.command, index - 1, message.first.term)
-        self._log.add(message.second.command, index, message.second.term)
-        self._SyncObj__raftLastApplied = index
-        return AppendEntries(message.term, message.sent, message.commit_index, index, message.second.term, ())
+        self._log.add(message.first.command, message.first_index, message.first.term)
+        self._log.add(message.second.command, second_index, message.second.term)
+        self._SyncObj__raftLastApplied = second_index
+        return AppendEntries(
+            message.term,
+            message.sent,
+            message.commit_index,
+            previous_index=second_index,
+            previous_term=message.second.term,
+            entries=(),
+        )
 
     # -------------------------------------------------------------------------------------------------------- pysyncobj
 
@@ -271,42 +284,46 @@ class Raft(SyncObj):
 
     def _store_vote(self) -> None:
         """Persist the term and vote if they changed. This must happen before anything is sent."""
-        if self._term_vote != self._stored:
-            self._stored = self._term_vote
-            self._terms.store(self._stored)
+        if self._term_vote != self._stored_term_vote:
+            self._stored_term_vote = self._term_vote
+            self._terms.store(self._stored_term_vote)
 
-    def _feed(self, member: str, message: dict[str, Any]) -> None:
+    def _deliver(self, member: str, message: dict[str, Any]) -> None:
         self._SyncObj__onMessageReceived(self._members[member], message)
         self._store_vote()
 
-    def _send(self, node: Node, message: dict[str, Any]) -> bool:
+    def _send_for_library(self, node: Node, message: dict[str, Any]) -> bool:
         """Send a message on behalf of pysyncobj. Only the messages defined in `codec.py` can be encoded."""
         self._store_vote()
-        return self._send_out(node.id, self._translate(message))
+        return self._send_message(node.id, self._translate(message))
 
     def _translate(self, message: dict[str, Any]) -> Message:
+        """Convert a message that pysyncobj wants to send into its equivalent in `codec.py`."""
         match message:
             case {"type": "append_entries", "term": term, "serialized": (view, _, _)}:
+                # This is a snapshot. pysyncobj's log entries are tuples of (command, index, term).
                 first, second = (LogEntry(entry_term, command) for command, _, entry_term in self._log[:2])
                 return InstallView(term, self._clock(), message["commit_index"], self._first_index, first, second, view)
-            case {"type": "append_entries", "term": term, "prevLogIdx": int(previous), "entries": entries}:
-                # The remaining entries follow later, because the follower acknowledges only what it received.
+            case {"type": "append_entries", "term": term, "prevLogIdx": int(previous_index), "entries": entries}:
+                # Entries beyond the limit are sent later, because the follower acknowledges only those it received.
                 included = tuple(LogEntry(entry_term, command) for command, _, entry_term in entries[:MAX_ENTRIES])
-                commit = message["commit_index"]
+                commit_index = message["commit_index"]
                 previous_term = message["prevLogTerm"]
-                return AppendEntries(term, self._clock(), commit, previous, previous_term, included)
+                return AppendEntries(term, self._clock(), commit_index, previous_index, previous_term, included)
             case {"type": "next_node_idx", "next_node_idx": index, "reset": reset, "success": success}:
-                if self._acknowledging is None:
+                if self._message_to_acknowledge is None:
                     raise BrokenInvariantError("pysyncobj acknowledged a message that was never sent")
-                return Acknowledge(self._acknowledging.term, self._acknowledging.sent, index, reset, success)
+                return Acknowledge(
+                    self._message_to_acknowledge.term, self._message_to_acknowledge.sent, index, reset, success
+                )
             case {"type": "request_vote", "term": term}:
-                return RequestVote(term, self.end, self._transfer)
+                return RequestVote(term, self.log_end, self._is_transfer_campaign)
             case {"type": "response_vote", "term": term}:
                 return GrantVote(term)
             case _:
                 raise BrokenInvariantError(f"pysyncobj tried to send {message.get('type')}, which cannot be encoded")
 
-    def _changed(self, before: int, after: int) -> None:
+    def _on_state_changed(self, before: int, after: int) -> None:
         if _RAFT_STATE.LEADER in {before, after}:
             self._on_leadership(after == _RAFT_STATE.LEADER)
 
@@ -325,7 +342,9 @@ class Raft(SyncObj):
 
         Merging is idempotent, so the current view can stand in for any earlier state.
         """
-        return self._view.encode(), True, True
+        is_first_chunk = True
+        is_last_chunk = True
+        return self._view.encode(), is_first_chunk, is_last_chunk
 
     def cancelTransmisstion(self, id: Node) -> None:  # noqa: N802, A002
         """Do nothing. pysyncobj requires this method, but we never have a partial transmission."""

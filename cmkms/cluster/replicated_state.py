@@ -102,10 +102,10 @@ class View:
         return self.states.get(key_id)
 
     def encode(self, names: Iterable[KeyId] | None = None) -> bytes:
-        """Encode the given entries of the view, or all of them by default."""
-        entries = sorted(self.names if names is None else names)
-        leases = [self.lease] if self.lease is not None and LEASE in entries else []
-        chains = [_Issued(key_id, self.states[key_id]) for key_id in entries if key_id != LEASE]
+        """Encode the entries with these names, or all of them by default. A name is a key ID or `LEASE`."""
+        selected = sorted(self.names if names is None else names)
+        leases = [self.lease] if self.lease is not None and LEASE in selected else []
+        chains = [_Issued(key_id, self.states[key_id]) for key_id in selected if key_id != LEASE]
         return _VERSION + _CONTENT.write(_Content(chains, leases))
 
     def deltas(self, names: Iterable[KeyId]) -> list[bytes]:
@@ -119,7 +119,9 @@ class View:
         if len(data) > MAX_VIEW_BYTES or data[:1] != _VERSION:
             raise PeerProtocolError(f"invalid view: {len(data)} bytes, version {data[:1].hex() or 'none'}")
         content = _CONTENT.unpack(data, "a view", len(_VERSION))
-        return View({chain.chain_id: chain.state for chain in content.chains}, max(content.leases, default=None))
+        last_issued = {chain.chain_id: chain.state for chain in content.chains}
+        latest_lease = max(content.leases, default=None)  # Older releases also send previous leases.
+        return View(last_issued, latest_lease)
 
 
 class LocalView(View):
@@ -139,7 +141,11 @@ class LocalView(View):
     def merge(self, updates: View | bytes) -> set[KeyId]:
         """Merge another view and return the names of the changed entries. Raises `PeerError` for invalid bytes."""
         other = updates if isinstance(updates, View) else View.decode(updates)
-        advanced = [key_id for key_id, state in sorted(other.states.items()) if self._store_if_newer(key_id, state)]
+        advanced = []
+        for key_id, state in sorted(other.states.items()):
+            was_stored = self._store_if_newer(key_id, state)
+            if was_stored:
+                advanced.append(key_id)
         changed = set(advanced)
         has_newer_lease = other.lease is not None and (self.lease is None or other.lease > self.lease)
         if has_newer_lease:
@@ -150,6 +156,7 @@ class LocalView(View):
         return changed
 
     def _store_if_newer(self, key_id: KeyId, state: SignState) -> bool:
+        """Store a key's last signature if it is newer than ours and passes verification. Return True if so."""
         current = self.states.get(key_id)
         if not _is_newer(state, current):
             return False
@@ -167,6 +174,6 @@ def _is_newer(state: SignState, current: SignState | None) -> bool:
 def _order(state: SignState) -> tuple[tuple[int, HRS], bytes, bytes]:
     """Return the sort key for a key's states.
 
-    Ties can break either way, as guards accept one vote per roster and HRS.
+    The bytes only break ties. Which state wins does not matter, since guards accept one vote per roster and HRS.
     """
     return state.order, state.sign_bytes or b"", state.signature or b""

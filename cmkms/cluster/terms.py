@@ -20,6 +20,7 @@ from cmkms.core.files import read_bounded, write_durably
 _HEAD: Final = b"CMKMSTRM\0\1"
 """The file's magic number and format version."""
 _MAX_FILE_BYTES: Final = 300
+_CHECKSUM_BYTES: Final = 4
 
 
 class TermVote(Struct, frozen=True):
@@ -79,8 +80,8 @@ def _encode(vote: TermVote) -> bytes:
 
 def _decode(data: bytes) -> TermVote:
     """Decode the output of `_encode`. Raises `PeerProtocolError` if the data is invalid."""
-    body = data[:-4]
-    checksum = data[-4:]
+    body = data[:-_CHECKSUM_BYTES]
+    checksum = data[-_CHECKSUM_BYTES:]
     if not body.startswith(_HEAD) or checksum != U32.write(zlib.crc32(body)):
         raise PeerProtocolError("the file is corrupt")
     vote = _TERM_VOTE.unpack(body, "term and vote", len(_HEAD))

@@ -59,10 +59,12 @@ class Timing(Struct, frozen=True):
     def of(cls, ttl: float, round_trip: float = 0.0, write: float = 0.0, limit: float = inf) -> Timing:
         """Return the timings for a minimum lease, a round-trip time to a majority, and the duration of a disk write.
 
-        `limit` is the leader's `stretch`. A follower that waited longer than that would only delay a failover.
+        The lease is stretched beyond `ttl` if the network or the disk is slow. A follower passes the lease that its
+        leader needs as `limit`, because waiting any longer than that would only delay a failover.
         """
-        needed = max(_ROUND_TRIPS * round_trip, _WRITES * write)
-        stretch = min(needed, _ROUND_TRIPS * MAX_ROUND_TRIP_SECONDS)
+        needed_for_delays = max(_ROUND_TRIPS * round_trip, _WRITES * write)
+        longest_stretch = _ROUND_TRIPS * MAX_ROUND_TRIP_SECONDS
+        stretch = min(needed_for_delays, longest_stretch)
         lease = max(ttl, min(stretch, limit))
         return cls(
             lease=lease,

@@ -36,7 +36,8 @@ class Allowance:
     def take(self, requester: Hashable, now: float) -> bool:
         """Spend one of the requester's tokens, or return False if it has none."""
         is_permitted = self.permits(requester, now)
-        # Record the time of a refusal too, or an empty bucket would not refill after the clock has stepped back.
+        # Update the bucket's time even on a refusal. If the clock has stepped back, that time is in the future, and an
+        # empty bucket would not start to refill until then.
         self.spend(requester, now, tokens=1 if is_permitted else 0)
         return is_permitted
 
@@ -48,6 +49,7 @@ class Allowance:
         self._forget_refilled(now)
 
     def _forget_refilled(self, now: float) -> None:
+        """Drop the buckets that are full again, starting with the least recently used, up to the first that is not."""
         while self._buckets:
             oldest = next(iter(self._buckets))
             if self.spent(oldest, now) > 0:

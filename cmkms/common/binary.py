@@ -64,7 +64,7 @@ class Fixed(Form[T]):
     ) -> None:
         self.to_wire = to_wire
         self.from_wire = from_wire
-        is_raw_bytes = code.endswith("s") and to_wire is None
+        is_raw_bytes = code.endswith("s") and to_wire is None  # For example, "32s" stands for 32 bytes.
         self._required_length = int(code[:-1]) if is_raw_bytes else 0
         """The required length of a bytes value, which `struct` would silently truncate or pad, or 0 for other types."""
         self._struct = struct.Struct(">" + code)
@@ -189,20 +189,26 @@ _WORD_OR_QUOTED: Final = re.compile(r'[\w:/.@%+#\[\]-]*|"[^"]*"')
 
 
 def quoted(text: str) -> str:
-    """Make text `inert` and put it in quotes that it cannot escape. A single word, such as an address, needs none."""
+    """Make untrusted text `inert`, and put it in quotes so that it cannot pass for part of our own message.
+
+    A single word, such as an address, needs no quotes, and neither does text that already has them.
+    """
     line = " ".join(inert(text).split())
-    is_safe = "`" not in text and _WORD_OR_QUOTED.fullmatch(line)
-    return line if is_safe else '"' + line.replace('"', "'") + '"'
+    needs_no_quotes = "`" not in text and _WORD_OR_QUOTED.fullmatch(line)
+    if needs_no_quotes:
+        return line
+    escaped = line.replace('"', "'")
+    return f'"{escaped}"'
 
 
 def sentence(limit: int) -> Sized[str]:
     """Return a form for human-readable text, which is truncated when encoded and quoted when decoded."""
 
-    def cut(text: str) -> bytes:
+    def truncate(text: str) -> bytes:
         # Decoding again drops a character that the limit has split.
         return text.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
 
-    return Sized("H", limit, cut, lambda data: quoted(data.decode()))
+    return Sized("H", limit, truncate, lambda data: quoted(data.decode()))
 
 
 def of_length(*lengths: int, as_hex: bool = False) -> Sized[Any]:
@@ -230,7 +236,7 @@ class Rest(Form[bytes]):
 
     def read(self, data: bytes, at: int) -> tuple[bytes, int]:
         _check_limit(len(data) - at, self._limit)
-        return data[at:], max(at, len(data))
+        return data[at:], max(at, len(data))  # An offset past the end is kept, so that `unpack` sees the truncation.
 
 
 # ----------------------------------------------------------------------------------------------------- composite values
@@ -287,12 +293,13 @@ class Record(Form[T]):
 
     def __init__(self, struct_type: type[T], check: Callable[[T], None] | None = None, **fields: Form[Any]) -> None:
         self.type = struct_type
-        order: tuple[str, ...] = struct_type.__match_args__  # type: ignore[attr-defined]  # every Struct defines this
+        field_names: tuple[str, ...] = struct_type.__match_args__  # type: ignore[attr-defined]  # Structs define it
         if not fields:
+            # Each field is declared as `Annotated[type, form]`.
             hints = get_type_hints(struct_type, include_extras=True)
-            fields = {field: hints[field].__metadata__[0] for field in order}
-        if {*order} != {*fields}:
-            raise TypeError(f"{struct_type.__name__} has the fields {', '.join(order)}")
+            fields = {field: hints[field].__metadata__[0] for field in field_names}
+        if set(field_names) != set(fields):
+            raise TypeError(f"{struct_type.__name__} has the fields {', '.join(field_names)}")
         self._check = check
         self._writers = [(attrgetter(field), form.write) for field, form in fields.items()]
         self._readers = [(field, form.read) for field, form in fields.items()]
@@ -326,6 +333,7 @@ class Remembered(Form[T]):
         return self._write(value)
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
+        """Return the cached value if the input continues with its encoding, and otherwise decode and cache it."""
         prefix = data[at : at + self._PREFIX_BYTES]
         cached = self._decoded.get(prefix)
         if cached is not None:
@@ -358,7 +366,7 @@ class OneOf(Form[T]):
 
     def write(self, value: T) -> bytes:
         writer = self._writers.get(type(value))
-        if writer is None:
+        if writer is None:  # The value is a constant.
             return self._constant_tags[value]
         tag, write = writer
         return tag + write(value)
@@ -372,7 +380,7 @@ class OneOf(Form[T]):
             return self._constants[tag], at + 1
         if tag < self._optional_from:
             raise ValueError(f"unknown kind {tag}")
-        return cast("T", None), len(data)
+        return cast("T", None), len(data)  # An unknown optional variant is skipped, with the rest of the data.
 
 
 def _check_limit(number: int, limit: int) -> None:

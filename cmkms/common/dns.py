@@ -71,7 +71,7 @@ class DnsHost:
         self.known: tuple[str, ...] = (name,) if self.is_numeric else ()
         self.is_gone = False
         self._answered_at = -inf
-        self._used_at = -inf
+        self._marked_in_use_at = -inf
         self._failure_reason = ""
         """Why the last lookup failed, or empty if it did not."""
         self._lookup: _Lookup | None = None
@@ -79,7 +79,7 @@ class DnsHost:
 
     @property
     def delay(self) -> DnsSlow | None:
-        """The problem that connections are waiting for a slow first lookup, if they are."""
+        """A problem to report if connections are waiting for a slow first lookup, or else None."""
         if not self._awaits_first_result or self._lookup is None:
             return None
         is_slow = time.monotonic() >= self._lookup.began + SLOW_SECONDS
@@ -87,7 +87,10 @@ class DnsHost:
 
     @property
     def problem(self) -> Problem | None:
-        """The problem that a name has stopped resolving. If it never did, its users report a `ResolveError`."""
+        """A problem to report if the name used to resolve but no longer does, or else None.
+
+        A name that has never resolved is reported by its users instead, who get a `ResolveError`.
+        """
         if not self.known:
             return None
         failure = self._failure_reason  # Read this once, because the lookup thread may clear it.
@@ -97,14 +100,17 @@ class DnsHost:
 
     @property
     def is_in_use(self) -> bool:
-        return time.monotonic() < self._used_at + IN_USE_SECONDS
+        return time.monotonic() < self._marked_in_use_at + IN_USE_SECONDS
 
     def mark_in_use(self) -> None:
         """Have `FailedLookups` include this name for a while, even if the settings do not list it."""
-        self._used_at = time.monotonic()
+        self._marked_in_use_at = time.monotonic()
 
     def refresh(self, max_age: float = 0.0) -> Future[None]:
-        """Return the latest lookup, first starting another if that one has ended and began over `max_age` s ago."""
+        """Start a lookup and return its future, or return the last one's if that is running or is recent.
+
+        A finished lookup counts as recent if it began less than `max_age` seconds ago.
+        """
         with self._lock:
             now = time.monotonic()
             last = self._lookup
@@ -133,7 +139,7 @@ class DnsHost:
             finally:
                 lookup.cancel()  # The lookup itself continues, and may outlive this event loop.
         elif not self.is_numeric:
-            self.refresh(LOOK_UP_SECONDS)
+            self.refresh(LOOK_UP_SECONDS)  # This updates the addresses in the background, for the next call.
         return self._require_addresses(even_if_gone=even_if_gone)
 
     def usable(self, *, even_if_gone: bool = False) -> tuple[str, ...]:
@@ -141,10 +147,14 @@ class DnsHost:
         return () if self.is_gone and not even_if_gone else self.known
 
     async def confirm(self, address: str) -> ResolveError | None:
-        """Wait for a new response, however long DNS is down, and return an error unless it includes `address`."""
+        """Check that the name still resolves to `address`. Return None if it does, or else an error.
+
+        Only a lookup that starts after this call can confirm the address, so this waits for as long as DNS is down. Any
+        lookup can show that the address is gone.
+        """
         asked_at = time.monotonic()
         max_age = 0.0
-        while address in self.usable():  # Any lookup can refute the address, but only a later one can confirm it.
+        while address in self.usable():
             if self._answered_at >= asked_at:
                 return None
             await asyncio.wrap_future(self.refresh(max_age))
@@ -164,9 +174,12 @@ class DnsHost:
         return max(0.0, self._lookup.began + PROMPT_SECONDS - time.monotonic())
 
     def _require_addresses(self, *, even_if_gone: bool) -> tuple[str, ...]:
-        failure = self._failure_reason  # Read this first, because a lookup that succeeds clears it last.
-        if not (addresses := self.usable(even_if_gone=even_if_gone)):
-            raise ResolveError(self.name, failure or self._failure_reason)
+        """Return the usable addresses, or raise `ResolveError` with the reason for the last failure."""
+        # The lookup thread may succeed, and clear the reason, just after we have found no addresses. So read it first.
+        earlier_failure = self._failure_reason
+        addresses = self.usable(even_if_gone=even_if_gone)
+        if not addresses:
+            raise ResolveError(self.name, earlier_failure or self._failure_reason)
         return addresses
 
     def _look_up(self) -> None:
@@ -183,24 +196,29 @@ class DnsHost:
         except UnicodeError:
             self._failure_reason = "one of its labels is empty or longer than 63 characters"
         except OSError as error:
-            was_failing = bool(self._failure_reason)
-            self._failure_reason = error.strerror or type(error).__name__
-            if self.known and is_missing(self.name, error):
-                if not self.is_gone:
-                    _LOG.warning("%s no longer exists in DNS", self.name)
-                self.is_gone = True
-                self._answered_at = began
-            elif self.known and not was_failing:
-                _LOG.warning(
-                    "using the last known address of %s, because DNS failed: %s", self.name, self._failure_reason
-                )
+            self._record_failure(error, began)
         else:
-            self.known = tuple(dict.fromkeys(str(sockaddr[0]) for *_, sockaddr in entries))
+            addresses = [str(sockaddr[0]) for *_, sockaddr in entries]
+            self.known = tuple(dict.fromkeys(addresses))  # This drops duplicates but keeps the order.
             self.is_gone = False
             self._answered_at = began
             self._failure_reason = ""
         finally:
             slow_warning.cancel()
+
+    def _record_failure(self, error: OSError, began: float) -> None:
+        """Record a failed lookup. If the name used to resolve, also note whether it is gone or DNS is merely down."""
+        was_failing = bool(self._failure_reason)
+        self._failure_reason = error.strerror or type(error).__name__
+        if not self.known:
+            return
+        if is_missing(self.name, error):
+            if not self.is_gone:
+                _LOG.warning("%s no longer exists in DNS", self.name)
+            self.is_gone = True
+            self._answered_at = began
+        elif not was_failing:
+            _LOG.warning("using the last known address of %s, because DNS failed: %s", self.name, self._failure_reason)
 
 
 def host_named(name: str) -> DnsHost:
@@ -222,14 +240,19 @@ class FailedLookups:
         return [problem for host in self._failing_hosts() if (problem := host.problem)]
 
     async def keep_retrying(self) -> None:
-        """Repeat the lookups. An open connection needs none, so a report would otherwise outlast its cause."""
+        """Keep looking up the names that have failed, so that their problems clear once DNS recovers.
+
+        Nothing else would look them up while the connections to them stay open.
+        """
         while True:
             await asyncio.sleep(LOOK_UP_SECONDS)
             for host in self._failing_hosts():
                 host.refresh(LOOK_UP_SECONDS)
 
     def _failing_hosts(self) -> list[DnsHost]:
-        if not (failing := [host for host in _HOSTS.copy().values() if host.problem]):
+        all_hosts = _HOSTS.copy().values()  # Another thread may add to the original.
+        failing = [host for host in all_hosts if host.problem]
+        if not failing:
             return []
         names = self._configured_names()
         return [host for host in failing if host.name in names or host.is_in_use]

@@ -24,7 +24,11 @@ class Durations(deque[float]):
 
     @property
     def low(self) -> float:
-        """The time that it has been taking, which no single outlier raises, or 0 if that is unknown."""
+        """A low estimate of the current duration, which a single slow operation cannot raise. It is 0 if unknown.
+
+        It is the fastest of the last `_EVIDENCE_COUNT` operations, or of fewer if those took `_EVIDENCE_SECONDS`
+        together. If delays come and go, their mean counts instead where that is higher.
+        """
         for count, total in enumerate(accumulate(self), 1):
             has_taken_long = count > 1 and total >= _EVIDENCE_SECONDS
             if count == _EVIDENCE_COUNT or has_taken_long:
@@ -34,11 +38,11 @@ class Durations(deque[float]):
 
     @property
     def high(self) -> float:
-        """At least the longest of the last three, or infinity if there has been none."""
+        """A high estimate of the current duration: at least the longest of the last three, or infinity if unknown."""
         return max(*islice(self, 3), self._mean_if_erratic) if self else inf
 
     @property
     def _mean_if_erratic(self) -> float:
-        """The mean without the longest, if delays that come and go add up to enough evidence, and otherwise 0."""
+        """The mean duration with the longest counted as 0, or 0 if the rest add up to less than `_EVIDENCE_SECONDS`."""
         total = sum(self) - max(self)
         return total / len(self) if total >= _EVIDENCE_SECONDS else 0.0

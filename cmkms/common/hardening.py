@@ -19,7 +19,7 @@ def harden_process() -> None:
     os.umask(_PRIVATE_UMASK)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if 0 <= soft < _MAX_OPEN_FILES:  # -1 means unlimited
+    if 0 <= soft < _MAX_OPEN_FILES:  # A negative limit means unlimited.
         raised = _MAX_OPEN_FILES if hard < 0 else min(hard, _MAX_OPEN_FILES)
         resource.setrlimit(resource.RLIMIT_NOFILE, (raised, hard))
     ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)

@@ -37,10 +37,10 @@ class LimitError(UnavailableError):
 
 @contextmanager
 def connecting(connection: HTTPConnection) -> Iterator[None]:
-    """Raise a socket error as `NewConnectionError`, as urllib3's own connections do.
+    """Convert a socket error during a connect into `NewConnectionError`, as urllib3's own connections do.
 
-    A pool connects while it sends a request, and ignores a reset at that stage because a response may have preceded it.
-    It would then try to read that response without a socket.
+    A pool opens its connection as part of sending a request, and ignores a plain reset at that stage, because the
+    server may have responded early. It would then try to read a response from a connection that has no socket.
     """
     try:
         yield
@@ -60,7 +60,7 @@ class Connection(HTTPConnection):
 
     @property
     def is_connected(self) -> bool:
-        """Whether the connection may be reused. It may have been opened just before DNS said that the name is gone."""
+        """Whether the connection may be reused: it is open, and its host name still has a usable address."""
         return super().is_connected and bool(self._target.usable(even_if_gone=self._authenticates))
 
     def connect(self) -> None:
@@ -115,9 +115,9 @@ def gunzip(chunks: Iterable[bytes]) -> Iterator[bytes]:
     inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)  # Adding 16 selects the gzip format.
     try:
         for chunk in chunks:
-            rest = chunk
-            while piece := inflater.decompress(rest, _CHUNK_BYTES):
-                rest = inflater.unconsumed_tail
+            compressed = chunk
+            while piece := inflater.decompress(compressed, _CHUNK_BYTES):
+                compressed = inflater.unconsumed_tail
                 yield piece
             if inflater.unused_data:
                 raise ValueError("data follows the compressed body")
@@ -137,12 +137,12 @@ def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:
 
 def cause_of(error: Exception) -> Exception:
     """Return the socket, TLS or protocol error that urllib3 wrapped, or `error` itself if there is none."""
-    for link in causes(error):
-        if isinstance(link, ResolveError):
-            return link
+    for chained_error in causes(error):
+        if isinstance(chained_error, ResolveError):
+            return chained_error
         # urllib3 resolves the names of proxies and of AWS's credential services itself.
-        if isinstance(link, NameResolutionError) and isinstance(link.__cause__, OSError):
-            return ResolveError(link.conn.host, describe(link.__cause__))
+        if isinstance(chained_error, NameResolutionError) and isinstance(chained_error.__cause__, OSError):
+            return ResolveError(chained_error.conn.host, describe(chained_error.__cause__))
     for cause in (error.__cause__, *error.args):
         if isinstance(cause, OSError | BadStatusLine):
             return cause
@@ -150,9 +150,10 @@ def cause_of(error: Exception) -> Exception:
 
 
 def suggest_https(url: str, failure: Exception | int) -> str:
-    """Return a message suffix if an error or status is how a TLS server reacts to plain HTTP, or an empty string.
+    """Return a hint to use HTTPS if an `http://` URL failed as it would at a TLS server, or else an empty string.
 
-    Such a server closes the connection, sends a TLS alert or, like nginx and Go, responds with status 400.
+    Such a server closes the connection, sends a TLS alert or, like nginx and Go, responds with status 400. `failure` is
+    an exception or an HTTP status.
     """
     is_typical = isinstance(failure, ConnectionResetError | BadStatusLine) or failure == HTTPStatus.BAD_REQUEST
     return ". If the server uses TLS, start the URL with https://" if is_typical and url.startswith("http:") else ""

@@ -67,11 +67,13 @@ class NameFollower:
 
 
 def _should_move(bound: HostPort, addresses: tuple[str, ...]) -> bool:
+    """Return True if a listener on `bound` should move, now that its name resolves to `addresses`."""
     if bound.host in addresses:
-        # A name can keep its old address for a while, beside the new one.
+        # DNS may list the old address beside a new one for a while. Move once no interface here has the old one.
         return not is_local(bound.host)
     # While DNS or the network is down, a host may resolve its own name to loopback, where nobody could reach it.
-    return bound.is_loopback or not HostPort(addresses[0], bound.port).is_loopback
+    would_become_unreachable = not bound.is_loopback and HostPort(addresses[0], bound.port).is_loopback
+    return not would_become_unreachable
 
 
 def _address_of(sock: socket.socket) -> HostPort:

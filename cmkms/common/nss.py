@@ -26,16 +26,19 @@ def is_missing(name: str, error: OSError) -> bool:
     if error.errno not in {socket.EAI_NONAME, socket.EAI_NODATA}:
         return False
     try:
-        return not _SOURCE_AFTER_DNS.search(_CONFIG.read_bytes()) or _is_missing_from_dns(name)
+        # If another source follows DNS, the error is that source's, and may hide a DNS outage.
+        may_hide_outage = _SOURCE_AFTER_DNS.search(_CONFIG.read_bytes()) is not None
+        return not may_hide_outage or _is_missing_from_dns(name)
     except (OSError, AttributeError):
         return True  # Without that file or glibc, no other source can have replaced the error.
 
 
 def _is_missing_from_dns(name: str) -> bool:
+    """Query DNS directly through glibc's `res_search`, and return True if it responds that the name has no address."""
     library = ctypes.CDLL("libresolv.so.2")
     search = getattr(library, "res_search", None) or library["__res_search"]  # its name before glibc 2.34
-    h_errno = library["__h_errno_location"]
-    h_errno.restype = ctypes.POINTER(ctypes.c_int)
+    h_errno_location = library["__h_errno_location"]
+    h_errno_location.restype = ctypes.POINTER(ctypes.c_int)
     response = ctypes.create_string_buffer(_RESPONSE_BYTES)
     length: int = search(name.encode("idna"), _CLASS_IN, _TYPE_A, response, len(response))
-    return length < 0 and h_errno().contents.value in _NEGATIVE
+    return length < 0 and h_errno_location().contents.value in _NEGATIVE

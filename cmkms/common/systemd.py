@@ -28,7 +28,10 @@ _LINE_START: Final = re.compile(r"^(?=.)", re.MULTILINE)
 
 
 def is_journal(fd: int) -> bool:
-    """Return True if `fd` leads to the journal. A process with redirected output inherits the variable too."""
+    """Return True if `fd` leads to the journal.
+
+    `JOURNAL_STREAM` is still set in a process whose output was redirected, so its value must match the descriptor.
+    """
     with contextlib.suppress(OSError):
         stream = os.fstat(fd)
         return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"
@@ -68,7 +71,8 @@ def extend_startup() -> None:
 
 def start_watchdog(call_later: Callable[[float, Callable[[], None]], object]) -> None:
     """Ping systemd's watchdog, if it is enabled, for as long as the event loop behind `call_later` runs."""
-    if not (microseconds := _watchdog_microseconds()):
+    microseconds = _watchdog_microseconds()
+    if not microseconds:
         return
 
     def ping() -> None:

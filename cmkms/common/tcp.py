@@ -64,18 +64,21 @@ async def dial(
         addresses = await host.get(even_if_gone=authenticates)
         if turn is not None:
             addresses = _rotated(addresses, turn)
-        cancel_scope = asyncio.timeout(None)  # This has no deadline until the watcher expires it to abort the dial.
+        # If the addresses change, the watcher aborts the attempt by making this timeout expire, and we start over.
+        cancel_scope = asyncio.timeout(None)
         try:
             async with cancel_scope:
                 watcher = asyncio.create_task(
                     _watch_for_new_addresses(host, addresses, cancel_scope, even_if_gone=authenticates)
                 )
                 try:
-                    return await (connect(addresses[0]) if len(addresses) == 1 else _dial_first(addresses, connect))
+                    if len(addresses) == 1:
+                        return await connect(addresses[0])
+                    return await _dial_first(addresses, connect)
                 finally:
                     watcher.cancel()
         except TimeoutError:
-            if not cancel_scope.expired():
+            if not cancel_scope.expired():  # The connection attempt itself has timed out.
                 raise
 
 
@@ -88,7 +91,7 @@ def dial_blocking(
         sock = socket.create_connection((host.name, port), seconds)
     else:
         dialing = dial(host, partial(connect, port=port, seconds=seconds), turn, authenticates=authenticates)
-        # This thread may already be running an event loop.
+        # `asyncio.run` would fail if this thread is already running an event loop, so use another.
         sock = in_background("dial", partial(asyncio.run, dialing)).result()
         sock.settimeout(seconds)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -96,7 +99,10 @@ def dial_blocking(
 
 
 def _rotated(hosts: tuple[str, ...], turn: int) -> tuple[str, ...]:
-    """Rotate the addresses of each family, whatever order DNS gave them. The preferred family stays first."""
+    """Sort the addresses of each family, and rotate them by `turn` places. The preferred family stays first.
+
+    Sorting makes successive turns reach every address, even if DNS keeps changing their order.
+    """
     by_family: dict[bool, list[str]] = {}
     for host in hosts:
         is_ipv6 = ":" in host
@@ -114,7 +120,8 @@ async def _watch_for_new_addresses(
 ) -> None:
     """Abort the dial as soon as the name resolves to different addresses, or these may no longer be used."""
     while set(addresses) == set(host.usable(even_if_gone=even_if_gone)):
-        if (lookup := host.refresh(LOOK_UP_SECONDS)).done():
+        lookup = host.refresh(LOOK_UP_SECONDS)
+        if lookup.done():  # It is too soon for another lookup.
             await asyncio.sleep(HEAD_START_SECONDS)
         else:
             await asyncio.wrap_future(lookup)
@@ -122,7 +129,11 @@ async def _watch_for_new_addresses(
 
 
 async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
-    """Connect to the first address that accepts, retrying any that refused while another has yet to respond."""
+    """Try the addresses in order, each with a head start over the next, and return the first connection.
+
+    While some address has yet to respond, those that refused are tried again. If all fail, this raises the first error
+    other than a refusal, or else `ConnectionRefusedError`.
+    """
     failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing is listening there")
     untried = [*hosts]
     refused = list[str]()
@@ -132,9 +143,9 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
             if untried:
                 host = untried.pop(0)
                 attempts[asyncio.ensure_future(connect(host))] = host
-            pause = HEAD_START_SECONDS if untried or refused else None
-            done, _ = await asyncio.wait(attempts, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
-            if not done and not untried:
+            timeout = HEAD_START_SECONDS if untried or refused else None
+            done, _ = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            if not done and not untried:  # Only silent addresses are left, so retry those that refused.
                 untried = refused
                 refused = []
             for attempt in done:
@@ -144,7 +155,7 @@ async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable
                     refused.append(attempts.pop(attempt))
                 except OSError as error:
                     del attempts[attempt]
-                    if isinstance(failure, ConnectionRefusedError):  # Report the first error other than a refusal.
+                    if isinstance(failure, ConnectionRefusedError):
                         failure = error
                 else:
                     del attempts[attempt]
@@ -164,23 +175,24 @@ def _close_unused(attempt: asyncio.Future[_Connection]) -> None:
 
 async def connect(host: str, port: int, seconds: float | None = None) -> socket.socket:
     """Connect to an IP address. Raises `OSError`, or specifically `TimeoutError` after `seconds` without a response."""
-    # The protocol is explicit for the same reason as in `_listen`.
+    # Name the protocol explicitly, because asyncio disables Nagle's algorithm only if it is IPPROTO_TCP.
     sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, _NON_BLOCKING, socket.IPPROTO_TCP)
     try:
-        code = sock.connect_ex((host, port))
-        # A closed local port refuses immediately, so checking now saves a timer and an event loop iteration.
-        if code == errno.EINPROGRESS:
-            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-            if not code:
+        error_code = sock.connect_ex((host, port))
+        if error_code == errno.EINPROGRESS:
+            # A closed local port has refused by now, so checking at once saves a timer and an event loop iteration.
+            error_code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if not error_code:
                 await _wait_until_writable(sock, seconds)
-                code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        # If the kernel picks the destination port as the source port, the socket connects to itself.
-        if not code and sock.getsockname() == sock.getpeername():
-            code = errno.ECONNREFUSED
+                error_code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        # If nothing listens on a local port, the kernel may pick it as the source port and connect the socket to
+        # itself.
+        if not error_code and sock.getsockname() == sock.getpeername():
+            error_code = errno.ECONNREFUSED
     except BaseException:
         sock.close()
         raise
-    return _require_connected(sock, code)
+    return _require_connected(sock, error_code)
 
 
 async def connect_unix(path: str) -> socket.socket:
@@ -233,7 +245,7 @@ async def listen(address: HostPort) -> socket.socket:
         if address.host in {"", "::"}:
             return _listen_everywhere(address)
         addresses = await host_named(address.host).get(even_if_gone=True)
-        ip = next(filter(is_local, addresses), addresses[0])
+        ip = next((ip for ip in addresses if is_local(ip)), addresses[0])  # Prefer an address that this host has.
         return _listen(socket.AF_INET6 if ":" in ip else socket.AF_INET, (ip, address.port))
     except ResolveError as error:
         reason = f"the name does not resolve in DNS ({error.reason})" + _advise_all_interfaces(address)
@@ -245,7 +257,7 @@ async def listen(address: HostPort) -> socket.socket:
 
 
 def is_local(ip: str) -> bool:
-    """Return False if no interface on this host has this IP address."""
+    """Return False if no interface on this host has this IP address, which shows in a failure to bind to it."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET) as probe:
             probe.bind((ip, 0))
@@ -274,11 +286,13 @@ def _advise_all_interfaces(address: HostPort) -> str:
 
 
 def _listen_everywhere(address: HostPort) -> socket.socket:
+    """Listen on all interfaces for both IPv6 and IPv4, or for IPv4 alone if the host has no IPv6."""
     try:
         return _listen(socket.AF_INET6, ("::", address.port), dual_stack=True)
     except OSError as error:
-        # The kernel may not support IPv6, or the host may have no IPv6 address.
-        if address.host or error.errno not in {errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL}:
+        lacks_ipv6 = error.errno in {errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL}
+        requires_ipv6 = bool(address.host)  # The address is `[::]:PORT` rather than `:PORT`.
+        if requires_ipv6 or not lacks_ipv6:
             raise
         return _listen(socket.AF_INET, ("0.0.0.0", address.port))  # noqa: S104 - requested with `:PORT`
 
@@ -310,10 +324,14 @@ def _tcp_info(transport: asyncio.BaseTransport | None) -> tuple[int, ...]:
 
 def kernel_silence(transport: asyncio.BaseTransport | None) -> float:
     """Return the seconds since the other host's last acknowledgment, or 0 for a Unix socket or a closed one."""
-    return _tcp_info(transport)[0] / 1e3
+    silence_millis, _, _ = _tcp_info(transport)
+    return silence_millis / 1e3
 
 
 def kernel_round_trip(transport: asyncio.BaseTransport | None) -> float:
-    """Return the kernel's estimate in seconds, or 0 for a Unix socket or a closed one."""
+    """Return the round-trip time that the kernel has measured, in seconds, or 0 for a Unix socket or a closed one."""
     _, smoothed_micros, min_micros = _tcp_info(transport)
-    return float(max(min(min_micros, smoothed_micros) / 1e6, smoothed_micros / 1e6 - _DELAYED_ACK_SECONDS))
+    # The smoothed estimate includes delayed acknowledgments. Subtract those, but stay above the minimum measured.
+    lower_bound = min(min_micros, smoothed_micros) / 1e6
+    without_delayed_acks = smoothed_micros / 1e6 - _DELAYED_ACK_SECONDS
+    return float(max(lower_bound, without_delayed_acks))

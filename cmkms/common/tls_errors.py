@@ -32,7 +32,8 @@ def causes(error: BaseException | None) -> Iterator[BaseException]:
 def explain_tls(error: Exception, to_trust: str, to_identify: str = "use an endpoint that does not") -> Problem | None:
     """Return the cause and fix for a known TLS error, however a library has wrapped it, or None for any other error.
 
-    `to_trust` says how this client can trust a certificate authority, and `to_identify` how it presents a certificate.
+    The fix depends on the client, so the caller words two of them: `to_trust` tells the operator how to trust a
+    certificate authority, and `to_identify` what to do if the server requires a client certificate.
     """
     cause = next((cause for cause in causes(error) if isinstance(cause, ssl.SSLError)), None)
     if isinstance(cause, ssl.SSLCertVerificationError):

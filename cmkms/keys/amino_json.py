@@ -55,7 +55,7 @@ def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, o
     if not text.lstrip().startswith("{"):
         raise SecretFileError(f"{path} is {_describe_bare(content)}, expected {expected}")
     try:
-        document: object = read_json(text, object_pairs_hook=_without_repetition)
+        document: object = read_json(text, object_pairs_hook=_reject_duplicate_fields)
     except _RepeatedFieldError:
         raise SecretFileError(f"{path} has a duplicate field, expected {expected}") from None
     except ValueError:
@@ -71,7 +71,7 @@ class _RepeatedFieldError(Exception):
     """A JSON object has a duplicate field."""
 
 
-def _without_repetition(pairs: list[tuple[str, object]]) -> dict[str, object]:
+def _reject_duplicate_fields(pairs: list[tuple[str, object]]) -> dict[str, object]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
         raise _RepeatedFieldError
@@ -113,10 +113,10 @@ def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
     """
     match entry:
         case {"type": str(type_name), "value": str(encoded)} | {"@type": str(type_name), "value": str(encoded)}:
-            pass
+            pass  # The pattern has bound `type_name` and `encoded`.
         case _:
-            form = f'{{"type": "{next(iter(forms))}", "value": "<base64>"}}'
-            raise SecretFileError(f"{path}: {field} is missing or is not {form}")
+            expected_form = f'{{"type": "{next(iter(forms))}", "value": "<base64>"}}'
+            raise SecretFileError(f"{path}: {field} is missing or is not {expected_form}")
     if type_name not in forms:
         expected = " or ".join(forms)
         raise SecretFileError(f"{path}: {field}.type is {_describe_type(type_name)}, expected {expected}")
@@ -134,6 +134,7 @@ def _load_value(value: bytes, read: Callable[[bytes], T], name: str, path: Path)
 
 
 def _describe_type(type_name: str) -> str:
+    """Describe an unexpected key type for an error, quoting it only if it cannot be a misplaced private key."""
     shown = f"'{type_name}'" if _TYPE_NAME.fullmatch(type_name) else "not a key type"
     normalized = type_name.lower().replace("ml_dsa_65", "mldsa65")
     if any(other in normalized for other in _OTHER_KEY_TYPES):

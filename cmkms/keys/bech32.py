@@ -11,22 +11,28 @@ _CHECKSUM_CHARS: Final = 6
 
 def bech32(prefix: str, data: bytes) -> str:
     """Encode `data` with a lowercase prefix. The data's bit length must be a multiple of five, as in an address."""
-    number = int.from_bytes(data, "big")
-    values = [number >> shift & 31 for shift in range(len(data) * 8 - 5, -1, -5)]
+    groups = _five_bit_groups(int.from_bytes(data, "big"), bits=len(data) * 8)
+    # The checksum also covers the prefix: the high bits of each character, a zero, and then the low bits of each.
     expanded_prefix = [ord(char) >> 5 for char in prefix] + [0] + [ord(char) & 31 for char in prefix]
     padding = [0] * _CHECKSUM_CHARS
-    remainder = _polymod(expanded_prefix + values + padding) ^ 1
-    checksum = [(remainder >> (5 * index)) & 31 for index in reversed(range(_CHECKSUM_CHARS))]
-    return f"{prefix}1{''.join(_CHARS[value] for value in values + checksum)}"
+    checksum = _polymod(expanded_prefix + groups + padding) ^ 1
+    groups += _five_bit_groups(checksum, bits=5 * _CHECKSUM_CHARS)
+    return f"{prefix}1{''.join(_CHARS[group] for group in groups)}"
+
+
+def _five_bit_groups(number: int, bits: int) -> list[int]:
+    """Split a number of this many bits into groups of five, most significant first."""
+    return [(number >> shift) & 31 for shift in range(bits - 5, -1, -5)]
 
 
 def _polymod(values: list[int]) -> int:
     """Return the BCH checksum of 5-bit values, as defined in BIP 173."""
     remainder = 1
     for value in values:
-        top = remainder >> 25
-        remainder = (remainder & 0x1FFFFFF) << 5 ^ value
+        # Shift the value into the 30-bit remainder. Each of the five bits that overflow selects a generator constant.
+        overflow = remainder >> 25
+        remainder = ((remainder & 0x1FFFFFF) << 5) ^ value
         for bit, generator in enumerate(_GENERATOR):
-            if (top >> bit) & 1:
+            if (overflow >> bit) & 1:
                 remainder ^= generator
     return remainder

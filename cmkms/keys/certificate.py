@@ -54,7 +54,8 @@ def certify(public_key: bytes, authority: Identity) -> bytes:
     """Return the authority's PEM certificate for an identity's public key. It is sent along with every leaf."""
     issuer = Ed25519PrivateKey.from_private_bytes(authority.seed)
     key = Ed25519PublicKey.from_public_bytes(public_key)
-    certificate = _certificate(authority.public_key.hex(), public_key.hex(), key, _LEAVES_ONLY).sign(issuer, None)
+    unsigned = _certificate(authority.public_key.hex(), public_key.hex(), key, path_length=_LEAVES_ONLY)
+    certificate = unsigned.sign(issuer, algorithm=None)
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
@@ -66,7 +67,8 @@ def anchor_for(public_key: bytes, *, authority: bool = False) -> bytes:
     name = public_key.hex()
     path_length = _IDENTITIES_AND_LEAVES if authority else _LEAVES_ONLY
     builder = _certificate(name, name, Ed25519PublicKey.from_public_bytes(public_key), path_length)
-    return builder.sign(Ed25519PrivateKey.generate(), None).public_bytes(serialization.Encoding.DER)
+    certificate = builder.sign(Ed25519PrivateKey.generate(), algorithm=None)
+    return certificate.public_bytes(serialization.Encoding.DER)
 
 
 def issuer_of(certificate: bytes) -> bytes:

@@ -64,11 +64,11 @@ class Ed25519Key(Unpicklable):
 
         A key that was reconstructed from shares has the same scalar but no seed.
         """
-        # Clamp the first half of the seed's hash: clear the lowest three bits and the highest bit, and set the second
-        # highest (RFC 8032, section 5.1.5).
-        digest = int.from_bytes(hashlib.sha512(self._secret[:SEED_BYTES]).digest()[:SEED_BYTES], "little")
-        secret = digest & (2**254 - 8) | 2**254
-        return crypto_core_ed25519_scalar_reduce(secret.to_bytes(2 * SEED_BYTES, "little"))
+        seed_hash = hashlib.sha512(self._secret[:SEED_BYTES]).digest()
+        first_half = int.from_bytes(seed_hash[:SEED_BYTES], "little")
+        # Clamp it: keep only bits 3 to 253, and set bit 254 (RFC 8032, section 5.1.5).
+        clamped = (first_half & (2**254 - 8)) | 2**254
+        return crypto_core_ed25519_scalar_reduce(clamped.to_bytes(2 * SEED_BYTES, "little"))
 
     def __repr__(self) -> str:
         return f"Ed25519Key(address={self.address})"

@@ -92,15 +92,12 @@ class Sealer(Unpicklable):
     def open(self, content: bytes, path: Path, bound_to: Mapping[str, str]) -> bytes:
         """Decrypt a file's contents, or raise a `SecretFileError` that mentions `path`."""
         header, derivation, owner, sealed = _parse(content, path)
-        for name in sorted(bound_to.keys() | owner.keys()):
-            if owner.get(name) != bound_to.get(name):
-                reason = f"it was encrypted for {name} {owner.get(name)!r}, not {bound_to.get(name)!r}"
-                raise SecretFileError(f"{path}: {reason}; an encrypted file works only where it was created")
+        _check_owner(owner, bound_to, path)
         for passphrase in (self._passphrase, *_legacy_forms(self._passphrase)):
             with suppress(InvalidTag, ValueError):
                 key = self._derive_key(derivation, passphrase)
                 secret = AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], header)
-                # Reuse this derivation for later files to save time.
+                # Seal later files with the same salt, so that they need no further key derivation.
                 self._derivation = derivation
                 return secret
         message = f"cannot decrypt {path}: the passphrase is wrong or the file is corrupt"
@@ -115,6 +112,14 @@ class Sealer(Unpicklable):
                     _KEY_BYTES, passphrase, derivation.salt, derivation.passes, derivation.memory
                 )
         return self._keys[derivation, passphrase]
+
+
+def _check_owner(owner: Mapping[str, str], expected: Mapping[str, str], path: Path) -> None:
+    """Raise `SecretFileError` if a file was encrypted for another replica, chain, cluster or purpose."""
+    for name in sorted(expected.keys() | owner.keys()):
+        if owner.get(name) != expected.get(name):
+            reason = f"it was encrypted for {name} {owner.get(name)!r}, not {expected.get(name)!r}"
+            raise SecretFileError(f"{path}: {reason}; an encrypted file works only where it was created")
 
 
 def _legacy_forms(passphrase: bytes) -> Iterator[bytes]:
@@ -144,16 +149,19 @@ class OwnSealer:
     def seal(self, secret: bytes, pub_key: bytes) -> bytes:
         """Return the contents of a file that encrypts `secret`. The validator's `pub_key` identifies the cluster."""
         if self._sealer is None:
-            self._sealer = Sealer(self._passphrase(again=True))
+            self._sealer = Sealer(self._passphrase(again=True))  # A prompt asks twice, to catch a typo.
         return self._sealer.seal(secret, self._bound_to | {"cluster": pub_key.hex()})
 
     def open(self, content: bytes, path: Path) -> bytes:
         """Decrypt a file, or raise `OperatorError`. The caller must check that it holds the expected key."""
         owner = sealed_for(content, path)
+        # Accept whichever validator the file names, since the caller checks the key itself.
         bound_to = self._bound_to | {"cluster": owner.get("cluster", "")}
-        if chain_named(owner.get("chain", "")) == chain_named(bound_to["chain"]):
-            # A new host may have encrypted its key before it learned the key ID. The guard checks which key it is.
-            bound_to["chain"] = owner.get("chain", "")
+        # Also accept another key ID of the same chain, because a new host may have encrypted its key before it learned
+        # which of the chain's keys that is.
+        stored_key_id = owner.get("chain", "")
+        if chain_named(stored_key_id) == chain_named(bound_to["chain"]):
+            bound_to["chain"] = stored_key_id
         if self._sealer is None:
             self._sealer = Sealer(self._passphrase(again=False))
         return self._sealer.open(content, path, bound_to)
@@ -199,6 +207,7 @@ def sealed_for(content: bytes, path: Path) -> dict[str, str]:
 
 
 def _parse(content: bytes, path: Path) -> _ParsedFile:
+    """Split a sealed file into its parts. Raises `SecretFileError` if it is malformed or too costly to decrypt."""
     header, _, rest = content.partition(b"\n")
     with suppress(ValueError):
         sealed = b64decode(rest.strip(), validate=True)

@@ -56,7 +56,8 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
     bytes (as in cosmos/kms) to be Ed25519. Raises `SecretFileError` if the contents are invalid.
     """
     loaders = {SECRET_BYTES: bare.make, GO_PRIVATE_BYTES: ED25519.load}
-    if (bare_key := decode_bare_key(content, loaders, path)) is not None:
+    bare_key = decode_bare_key(content, loaders, path)
+    if bare_key is not None:
         return bare_key
     document = parse_key_document(content, path, _EXPECTED)
     key = decode_entry(document.get("priv_key"), "priv_key", _PRIVATE_KEY_LOADERS, path)
@@ -66,9 +67,9 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
             "validator's key is in priv_validator_key.json"
         )
     if "pub_key" in document:
-        stated = decode_entry(document["pub_key"], "pub_key", _PUBLIC_KEY_CHECKS, path)
-        if stated != key.pub_key:
-            raise SecretFileError(_describe_mismatch(path, "pub_key", stated.hex(), key.pub_key.hex()))
+        stated_pub_key = decode_entry(document["pub_key"], "pub_key", _PUBLIC_KEY_CHECKS, path)
+        if stated_pub_key != key.pub_key:
+            raise SecretFileError(_describe_mismatch(path, "pub_key", stated_pub_key.hex(), key.pub_key.hex()))
     if "address" in document:
         _check_address(document["address"], key, path)
     return key

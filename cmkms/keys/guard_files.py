@@ -146,9 +146,10 @@ def store_last_issued(files: GuardFiles, disk: Disk, state: SignState) -> None:
 
 
 def is_forgotten(issued: SignState, roster_number: int) -> bool:
-    """Return True if the signature predates roster `roster_number` and therefore does not constrain its guards.
+    """Return True if the signature was issued under an earlier roster, and so does not constrain this one's guards.
 
-    The later roster starts above the signature, unless its operators reset the watermark.
+    A new roster starts above every earlier signature anyway, unless its operators have deliberately reset the
+    watermark. A signature whose roster is unknown (0) always counts.
     """
     return 0 < issued.roster_number < roster_number
 
@@ -180,7 +181,11 @@ class UnknownSignature(Enum):
 
 
 def knows_more(state: SignState, record: GuardRecord) -> Defect | None:
-    """Return how a state file may hold a signature that is unknown to the guard, or None if it cannot."""
+    """Return how a state file's signature differs from what the guard knows, or None if the guard covers it.
+
+    It may be above the guard's watermark, or at the same HRS with other sign-bytes. A guard that is blocked at that HRS
+    signs nothing there, so it covers any signature.
+    """
     if state.hrs > record.hrs:
         return Defect(UnknownSignature.ABOVE, (record.hrs,))
     is_blocked = record.sign_bytes is None
@@ -224,19 +229,19 @@ def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> 
     state = home_state(files)
     if state is None or knows_more(state, record):
         return None
-    aside = files.state_file.with_name(f"{files.state_file.name}.imported-at-{record.hrs.height}")
+    new_path = files.state_file.with_name(f"{files.state_file.name}.imported-at-{record.hrs.height}")
     issued = load_last_issued(files)
     is_signed_at_watermark = state.signature is not None and state.hrs == record.hrs
-    is_latest = issued is None or issued.hrs < state.hrs
+    is_newer_than_last_issued = issued is None or issued.hrs < state.hrs
     try:
-        if is_signed_at_watermark and is_latest:
+        if is_signed_at_watermark and is_newer_than_last_issued:
             # Keep the signature so that we can answer a node's repeated request.
             store_last_issued(files, disk, replace(state, roster_number=record.roster_id.number))
         if home_state(files) != state:
-            return None  # the file was replaced in the meantime and must be read again
-        disk.rename(files.state_file, aside)
+            return None  # The file has been replaced in the meantime, and must be read again.
+        disk.rename(files.state_file, new_path)
     except DiskError as error:
-        # This happens on a read-only mount, for example. The guard has the state, so at worst a leftover file prevents
-        # a start.
-        return ImportedState(aside, error)
-    return ImportedState(aside)
+        # A read-only mount causes this, for example. The guard already covers the file, so leaving it in place is safe.
+        # At worst, it prevents a later start.
+        return ImportedState(new_path, error)
+    return ImportedState(new_path)

@@ -111,26 +111,29 @@ class KeyStores:
     def load_for_service(self, reference: KeyReference, owner: Owner, *, waits: bool) -> tuple[ConsensusKey, str]:
         """Read a key for a running replica, and return it with a notice, which is empty unless the fallback was used.
 
-        If the store is unreachable, the fallback copy is used if there is one. Otherwise, provided that the public key
-        is known, the replica runs without the key until the store recovers. So it does if the store has lost a key that
-        the replica read from there before. Unless `waits` is set, the store is tried only once, because the caller
-        retries. Raises `OperatorError` or `UnavailableError`.
+        If the store is unreachable, the fallback copy is used if there is one. Otherwise, if the public key is known,
+        the result is a key that keeps trying to load in the background. The same applies if the store has lost a key
+        that this replica has read before.
+
+        Unless `waits` is set, the store is tried only once, because the caller retries. Raises `OperatorError` or
+        `UnavailableError`.
         """
-        copy = self.fallback(reference, owner)
-        last_read = self._cached_reference(reference, owner)
-        best_reference = last_read or reference
-        existing_copy = copy if copy and not is_missing(Path(copy.name)) else None
-        timeout = _start_timeout(has_copy=existing_copy is not None, has_pub_key=bool(best_reference.pub_key))
+        fallback = self.fallback(reference, owner)
+        cached_reference = self._cached_reference(reference, owner)
+        best_reference = cached_reference or reference
+        existing_fallback = fallback if fallback and not is_missing(Path(fallback.name)) else None
+        timeout = _start_timeout(has_copy=existing_fallback is not None, has_pub_key=bool(best_reference.pub_key))
         try:
             key = self._retry_while_unavailable(reference, owner, timeout if waits else 0.0)
         except MissingKeyError:
-            if last_read is None:
+            if cached_reference is None:
                 raise
-            return self.defer(last_read, owner), ""
+            return self.defer(cached_reference, owner), ""
         except UnavailableError as error:
             # Do not fall back if the store denied access, because the key may have been revoked.
-            usable_copy = None if isinstance(error, RefusedError) else existing_copy
-            if usable_copy and (key_and_notice := self._load_fallback(reference, usable_copy, owner)):
+            usable_fallback = None if isinstance(error, RefusedError) else existing_fallback
+            key_and_notice = self._load_fallback(reference, usable_fallback, owner) if usable_fallback else None
+            if key_and_notice:
                 return key_and_notice
             if not best_reference.pub_key:
                 raise
@@ -139,8 +142,8 @@ class KeyStores:
             return self.defer(best_reference, owner), ""
         if reference.store != FILE:
             self._cache_pub_key(replace(reference, pub_key=key.pub_key.hex()), owner)
-        if copy is not None:
-            self._write_fallback(copy, owner, key)
+        if fallback is not None:
+            self._write_fallback(fallback, owner, key)
         return key, ""
 
     def _load_fallback(
@@ -164,7 +167,8 @@ class KeyStores:
     def _cached_reference(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
         """Return the reference with its public key if a running replica has read it before, otherwise None."""
         with suppress(ValueError):
-            cached = parse_key_reference(read_cache(self._public_keys_file).get(owner.key_id, ""), self._home)
+            cached_text = read_cache(self._public_keys_file).get(owner.key_id, "")
+            cached = parse_key_reference(cached_text, self._home)
             # The configured reference may omit the public key.
             if reference in (cached, replace(cached, pub_key="")):
                 return cached
@@ -184,7 +188,7 @@ class KeyStores:
 
     def _retry_while_unavailable(self, reference: KeyReference, owner: Owner, seconds: float) -> ConsensusKey:
         """Load a key as `load` does, retrying for up to `seconds` while its store is unreachable."""
-        until = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         while True:
             try:
                 return self.load(reference, owner)
@@ -192,15 +196,14 @@ class KeyStores:
                 raise
             except UnavailableError as error:
                 self._log.warning("the consensus key cannot be read yet", chain=owner.key_id, reason=str(error))
-                if isinstance(error, LockoutError) or time.monotonic() >= until:
+                if isinstance(error, LockoutError) or time.monotonic() >= deadline:
                     raise
                 time.sleep(_RETRY_SECONDS)
 
     def check(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
         """Load a key for `cmkms doctor`, also checking for faults that would surface only during a store outage."""
-        source = self._tables.get("encrypted-file", {}).get("passphrase", "")
-        store = source.partition(":")[0]
-        if self.fallback(reference, owner) and KEY_STORE_ALIASES.get(store, store) == reference.store:
+        source = self._default_passphrase_source
+        if self.fallback(reference, owner) and _store_named_in(source) == reference.store:
             reason = f"the fallback copy's passphrase is in {source}, so it is unavailable whenever the key is"
             raise ConfigError(f"[{reference.store}] fallback: {reason}; keep it somewhere else: {FORMS}")
         return self.load(reference, owner)
@@ -223,6 +226,7 @@ class KeyStores:
         path = Path(copy.name)
         try:
             if not is_missing(path):
+                # A sealed file's header names its validator's public key as the "cluster".
                 stored_pub_key = sealed_for(read_secret(path, MAX_SEALED_BYTES), path).get("cluster")
                 if stored_pub_key == key.pub_key.hex():
                     return
@@ -253,7 +257,10 @@ class KeyStores:
         return size_limit(self._table(reference.store))
 
     def create(self, reference: KeyReference, owner: Owner, key: WholeKey) -> None:
-        """Write and read back a key, unless a different key exists. Raises the same errors as `load`."""
+        """Write a key, and verify that the store then signs with it. Raises the same errors as `load`.
+
+        It also succeeds if the same key is already there, but never replaces a different one.
+        """
         write_error: AlreadyThereError | UnavailableError | None = None
         try:
             self._open(reference.store, owner).create(reference.name, key)
@@ -268,19 +275,23 @@ class KeyStores:
             )
 
     def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> bytes:
-        """Sign `PROBE` with the key at `reference`, allowing time for a write to reach all of the store's servers."""
-        until = time.monotonic()
+        """Sign `PROBE` with the key at `reference`, allowing time for a write to reach all of the store's servers.
+
+        `write_error` is set if our own write failed, in which case the key may still have been written by another
+        replica.
+        """
+        deadline = time.monotonic()
         if reference.path is None:  # A local file is readable at once.
-            until += _CONCURRENT_WRITE_SECONDS if write_error else _REPLICATION_SECONDS
+            deadline += _CONCURRENT_WRITE_SECONDS if write_error else _REPLICATION_SECONDS
         while True:
             try:
                 return self._read(reference, owner).sign(PROBE)
             except CredentialError:
                 raise
             except (OperatorError, UnavailableError) as error:
-                if write_error and isinstance(error, UnavailableError):
+                if write_error and isinstance(error, UnavailableError):  # The store is down, so waiting would not help.
                     raise
-                if time.monotonic() < until:
+                if time.monotonic() < deadline:
                     time.sleep(_RETRY_SECONDS)
                 elif write_error is None and isinstance(error, MissingKeyError):
                     raise UnavailableError(
@@ -288,7 +299,8 @@ class KeyStores:
                         "again in a minute"
                     ) from None
                 else:
-                    # Prefer the write error: whatever is stored there could be anything, so its error would not help.
+                    # If the write failed, something unreadable may already be stored there. The write's error explains
+                    # that better than the failure to read it as a key.
                     raise write_error or error from None
 
     def share_sealer(self, owner: Owner, sealed_by: str = "") -> OwnSealer | None:
@@ -296,7 +308,7 @@ class KeyStores:
 
         The passphrase comes from `sealed_by` and defaults to the passphrase for other encrypted files.
         """
-        source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
+        source = sealed_by or self._default_passphrase_source
         if not source:
             return None
         from cmkms.keys.encrypted_file import OwnSealer  # noqa: PLC0415 - imported only if used
@@ -304,10 +316,12 @@ class KeyStores:
         return OwnSealer("share", owner.replica, owner.key_id, partial(self._read_passphrase, source, owner))
 
     def retry_share_passphrase(self, owner: Owner, sealed_by: str) -> None:
-        """Read the shares' passphrase if its store has rejected the replica, so that a success ends the wait."""
-        source = sealed_by or self._tables.get("encrypted-file", {}).get("passphrase", "")
-        store = source.partition(":")[0]
-        rejections_file = Home(self._home).rejected_logins_file(KEY_STORE_ALIASES.get(store, store))
+        """Try to read the shares' passphrase again if its store has rejected the replica's credential.
+
+        A successful login deletes the record of that rejection, after which the replica resumes logging in itself.
+        """
+        source = sealed_by or self._default_passphrase_source
+        rejections_file = Home(self._home).rejected_logins_file(_store_named_in(source))
         if not is_missing(rejections_file):
             self._read_passphrase(source, owner, again=False)
 
@@ -321,6 +335,10 @@ class KeyStores:
         except AlreadyThereError:
             return False
         return True
+
+    @property
+    def _default_passphrase_source(self) -> str:
+        return self._tables.get("encrypted-file", {}).get("passphrase", "")
 
     def _read(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
         store = self._open(reference.store, owner)
@@ -399,6 +417,12 @@ def _start_timeout(*, has_copy: bool, has_pub_key: bool) -> float:
     if has_pub_key:
         return 0.0  # The replica can start now and read the key later.
     return _START_TIMEOUT_SECONDS
+
+
+def _store_named_in(source: str) -> str:
+    """Return the part of a passphrase source before the colon, with any alias of a key store resolved."""
+    prefix = source.partition(":")[0]
+    return KEY_STORE_ALIASES.get(prefix, prefix)
 
 
 class _PlainFile(TextStore):

@@ -83,7 +83,8 @@ def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
     """Return True if `signature` is a valid signature by this key that a node would accept."""
     r = int.from_bytes(signature[:_SCALAR_BYTES])
     s = int.from_bytes(signature[_SCALAR_BYTES:])
-    if len(signature) != 2 * _SCALAR_BYTES or s > _ORDER // 2:
+    is_high_s = s > _ORDER // 2
+    if len(signature) != 2 * _SCALAR_BYTES or is_high_s:
         return False
     try:
         _point(pub_key).verify(encode_dss_signature(r, s), sign_bytes, _VERIFY)

@@ -88,6 +88,7 @@ def parse_state(
         if hrs.height == 0:
             return SignState(NEVER, roster_number=roster_number)
         if _TMKMS_FIELD not in fields:
+            # Only a tmkms step is taken as exact. For any other signer, block the rest of the round.
             hrs = HRS(hrs.height, hrs.round, Step.PRECOMMIT)
         return SignState(hrs, roster_number=roster_number)
     if sign_bytes is None or signature is None:
@@ -108,14 +109,15 @@ def initial_watermark(state: SignState) -> InitialWatermark:
     Raises `RecordTooLargeError` if the sign-bytes do not fit in a guard.
     """
     if state.hrs == NEVER:
-        # This proves nothing: a node with a remote signer writes such a file, as does a replica that never led.
+        # A file at height 0 does not prove that the key has never signed. A node with a remote signer writes such a
+        # file, and so does a replica that never led.
         return UNKNOWN
     if state.sign_bytes is not None and len(state.sign_bytes) > MAX_SIGN_BYTES:
         size = len(state.sign_bytes)
         raise RecordTooLargeError(
             f"the sign-bytes are {size} bytes long, but a guard can store at most {MAX_SIGN_BYTES}"
         )
-    signed_at = max(state.timestamp_seconds or 0, 0)
+    signed_at = max(state.timestamp_seconds or 0, 0)  # An unknown time, or one before 1970, becomes 0.
     return InitialWatermark(WatermarkKind.STATE, state.hrs, state.sign_bytes, signed_at)
 
 
@@ -156,7 +158,8 @@ def _parse_fields(data: bytes, source: str) -> dict[str, Any]:
 def _parse_hrs(fields: dict[str, Any], source: str) -> HRS:
     height, round_, step = (_parse_number(fields[name], name, source) for name in ("height", "round", "step"))
     if _TMKMS_FIELD in fields and step <= _TMKMS_MAX_STEP:
-        # tmkms numbers the proposal, prevote and precommit steps from 0.
+        # tmkms numbers the proposal, prevote and precommit steps from 0, whereas we start at 1. Its earliest versions
+        # wrote higher numbers, which are all treated as a precommit.
         step = min(step + 1, Step.PRECOMMIT)
     try:
         return HRS(height, round_, Step(step))
@@ -174,6 +177,7 @@ def _parse_number(value: object, name: str, source: str) -> int:
 
 
 def _check_sign_bytes(sign_bytes: bytes, hrs: HRS, key_id: KeyId, source: str) -> None:
+    """Raise `StateFileError` unless the sign-bytes are a vote or proposal for this chain at the file's HRS."""
     try:
         parse_sign_bytes(sign_bytes)
         signed_chain, signed_hrs = chain_and_hrs_of(sign_bytes)

@@ -55,7 +55,8 @@ class Backends:
 
         Raises `RpcError`.
         """
-        # An error may come from a sentry that is down, so it resets an unfinished count. A retry would hide it.
+        # A failed request may have gone to a sentry that is down, so it must break the run of replies from our own
+        # node. Reset the count first, and restore it only on success. A retry would hide such a failure.
         own_replies_before = self._own_replies
         if not self.is_own_node:
             self._own_replies = 0
@@ -89,7 +90,7 @@ class Backends:
             for _ in range(SAMPLES):
                 remaining = deadline - time.monotonic()
                 if remaining <= self._latency or self._rpc.endpoint.throttled:
-                    return  # The reply would come too late, and waiting for it would only delay the caller.
+                    return  # A reply would probably miss the deadline, so asking would only delay the caller.
                 yield self.sample(remaining)
 
     @property

@@ -134,14 +134,14 @@ class NodeConnection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._session = _session(address, caller)
-        self._queue: deque[Request | RequestUndecodable] = deque()
+        self._queued_requests: deque[Request | RequestUndecodable] = deque()
         self._pending: object = None
         """The request that is awaiting a response, or None."""
         self._received_at = 0.0
         self._timing = RequestTiming(time.time() - time.monotonic())
         self._timer: asyncio.TimerHandle | None = None
         self._last_data_at = 0.0
-        self._problem: ConnectionProblem | None = None
+        self._close_reason: ConnectionProblem | None = None
         self.ended: asyncio.Future[ConnectionProblem] = self._loop.create_future()
         self.state = "waiting"
         self.since = Moment.now()
@@ -159,7 +159,8 @@ class NodeConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the handshake. The node responds once it accepts the connection from its backlog."""
         # uvloop's transports do not subclass `asyncio.Transport`.
-        self._transport = stream = cast("asyncio.Transport", transport)
+        stream = cast("asyncio.Transport", transport)
+        self._transport = stream
         if self.address.scheme != "unix":
             set_options(stream)
         self._start()
@@ -192,9 +193,9 @@ class NodeConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.ended.done():
-            self.ended.set_result(self._problem or self._explain_end(exc))
+            self.ended.set_result(self._close_reason or self._explain_end(exc))
         self._stop_timer()
-        self._queue.clear()
+        self._queued_requests.clear()
         if self._pending is not None:
             run_callback(self._caller.fatal, self._drop_pending)
 
@@ -211,11 +212,17 @@ class NodeConnection(asyncio.Protocol):
 
     @property
     def pulse(self) -> Pulse | None:
-        """The latest sign of life, or None while a relay awaits a response and therefore sends no pings."""
+        """How long the node has been silent, and since when it has been served.
+
+        It is None while a relay awaits our response, because the relay sends no pings then and its silence means
+        nothing.
+        """
         if self.relay and self._pending is not None:
             return None
         silence = self._loop.time() - self._last_data_at
-        if not self.relay:  # A hung relay's kernel still acknowledges keepalives.
+        # A node's TCP keepalive acknowledgments also count as a sign of life. A relay's do not, because the kernel
+        # sends them even if the relay has hung.
+        if not self.relay:
             silence = min(silence, kernel_silence(self._transport))
         is_served = self.state == "connected" and not self.complaint
         served_since = self.since.monotonic if is_served else None
@@ -257,12 +264,13 @@ class NodeConnection(asyncio.Protocol):
         self._send_message(message)
 
     def _handle_queued(self) -> None:
-        while self._queue and self._pending is None:
-            self._handle_request(self._queue.popleft())
+        while self._queued_requests and self._pending is None:
+            self._handle_request(self._queued_requests.popleft())
 
     # --------------------------------------------------------------------------------------------------------- requests
 
     def _handle_event(self, event: Event) -> None:
+        """Act on one event from the session. A request is handled now, or queued if another is still pending."""
         match event:
             case SendBytes(data=data):
                 self._write(data)
@@ -273,14 +281,15 @@ class NodeConnection(asyncio.Protocol):
                 rejection = RelayRejects(self._caller.relay_entry)
                 self._end(ConnectionProblem.of(ConnectionProblemKind.NOT_LISTED, rejection))
             case PingRequest(chain_state=state) if state and state != self._last_chain_state:
-                # Handle this immediately, because the pending vote may be waiting for it.
+                # A relay's ping carries a new chain state. Use it at once, because the pending vote may be waiting for
+                # it. Then handle the event again: its state is no longer new, so it counts as an ordinary ping.
                 self._last_chain_state = state
                 self._handle_chain_state(state)
-                self._handle_event(event)  # The state is no longer new, so this takes one of the cases below.
+                self._handle_event(event)
             case _ if self._pending is None:
                 self._handle_request(event)
-            case _ if len(self._queue) < MAX_QUEUED_EVENTS:
-                self._queue.append(event)
+            case _ if len(self._queued_requests) < MAX_QUEUED_EVENTS:
+                self._queued_requests.append(event)
             case _:
                 self._end(
                     ConnectionProblem(
@@ -290,17 +299,20 @@ class NodeConnection(asyncio.Protocol):
                 )
 
     def _handle_request(self, request: Request | RequestUndecodable) -> None:
-        if self._problem is not None:  # The connection is closing.
+        """Respond to a ping or an undecodable request, and pass any other request to the subclass."""
+        if self._close_reason is not None:  # The connection is closing.
             return
         self.requests += 1
-        if isinstance(request, PingRequest):  # Do this first, so that the observer of a new connection sees its relay.
+        # A relay identifies itself in its pings. Note that before reporting the connection, whose observer reads it.
+        if isinstance(request, PingRequest):
             self.relay = request.relay
             self.relay_quorum = request.quorum
         if self.state != "connected":
             self._set_connected()
         match request:
             case PingRequest(relay=relay):
-                if relay and self.requests == 1:
+                is_relay_greeting = bool(relay) and self.requests == 1
+                if is_relay_greeting:
                     self._timing.greeted(time.monotonic())
                 self._write(self._session.reply(encode_ping_response()))
             case RequestUndecodable(kind=kind, reason=reason):
@@ -358,10 +370,11 @@ class NodeConnection(asyncio.Protocol):
         self._caller.observer.connection(event)
 
     def _explain_end(self, error: Exception | None) -> ConnectionProblem:
+        """Explain why the node's side ended the connection."""
         identity = self._caller.noise
         ended_after_handshake = bool(self.remote_id) and not self.requests
         if self.address.scheme is Scheme.NOISE and identity is not None and ended_after_handshake:
-            # A node rejects an unknown signer only after the handshake.
+            # With Noise, a node completes the handshake even with a signer that it does not accept, and then hangs up.
             prefix = f"noise://{peer_id(identity.public_key)}@"
             hint = f"; check that the node's priv_validator_laddr starts with {prefix}"
             return ConnectionProblem(ConnectionProblemKind.WRONG_ID, "closed right after the handshake", hint)
@@ -374,9 +387,9 @@ class NodeConnection(asyncio.Protocol):
 
     def _end(self, problem: ConnectionProblem) -> None:
         """Close this connection. Only the first reason is kept."""
-        if self._problem is not None:
+        if self._close_reason is not None:
             return
-        self._problem = problem
+        self._close_reason = problem
         self._stop_timer()
         if self._transport is not None:
             self._transport.abort()

@@ -97,6 +97,7 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
 
 
 def _listener_kind(address: ValidatorAddress) -> str:
+    """Return what is probably listening at an address, as a key of `_WHAT_TO_CHECK`."""
     if address.scheme == "unix":
         return "unix"
     if address.scheme == "tcp" and address.node_id is not None:
@@ -105,6 +106,7 @@ def _listener_kind(address: ValidatorAddress) -> str:
 
 
 def _permission_denied(error: PermissionError, address: ValidatorAddress) -> ConnectionProblem:
+    """Explain a denied dial. The cause is either systemd's sandbox or, for a Unix socket, its file permissions."""
     sandbox_hint = hint_if_hidden(address.path) if is_service() else ""
     if sandbox_hint or address.scheme != "unix":
         return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}", sandbox_hint)
@@ -115,6 +117,7 @@ def _permission_denied(error: PermissionError, address: ValidatorAddress) -> Con
 
 
 def _refused(address: ValidatorAddress, advice: str) -> ConnectionProblem:
+    """Explain a refused dial. `advice` is the default remedy, which a stale socket or a container changes."""
     if address.scheme == "unix":
         if is_stale(address.path):
             advice = (
@@ -136,7 +139,7 @@ def _refused(address: ValidatorAddress, advice: str) -> ConnectionProblem:
 
 def from_lost_connection(error: Exception | None, *, has_sent: bool) -> ConnectionProblem:
     """Return the reason an established connection ended. `has_sent` is True if the node had sent anything."""
-    # If a peer closes without having read our first bytes, its kernel sends a reset.
+    # A node that closes without reading our greeting causes a reset, but that is an early close, not a lost link.
     is_early_close = not has_sent and isinstance(error, ConnectionError)
     if error is not None and not is_early_close:
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__

@@ -54,23 +54,30 @@ class KeyChoice:
 
     def choose(self, keys: Sequence[KeyStanding], validators: Collection[str] | None, progress: NodeProgress) -> None:
         """Set `address` to one of `keys`, which are sorted oldest first. `validators` is None if it is unknown."""
-        offered = [key for key in keys if not key.is_replaced] or keys
-        addresses = [key.address for key in offered]
+        candidates = [key for key in keys if not key.is_replaced] or keys
+        addresses = [key.address for key in candidates]
         current = self.address
-        if current not in addresses:
-            current = max(offered, key=lambda key: key.height).address
-        listed = _listed_address(offered, validators or ())
-        if listed == current:  # The node's votes show whether the RPC was right.
-            if not progress.skipped:
-                self._rpc_is_wrong = False
-            elif progress.skipped >= _UNUSED_HEIGHTS:
-                self._rpc_is_wrong = True
-        if listed and not self._rpc_is_wrong:
-            self.address = listed
+        if current not in addresses:  # The node has none of these keys yet, so start from the one that voted last.
+            current = max(candidates, key=lambda key: key.height).address
+
+        in_validator_set = _listed_address(candidates, validators or ())
+        if in_validator_set == current:
+            self._check_rpc_against_votes(progress)
+
+        if in_validator_set and not self._rpc_is_wrong:
+            self.address = in_validator_set
         elif progress.skipped:  # The node is not voting with its key, so try the next one.
-            self.address = addresses[(addresses.index(current) + 1) % len(addresses)]
+            next_index = (addresses.index(current) + 1) % len(addresses)
+            self.address = addresses[next_index]
         else:
             self.address = current
+
+    def _check_rpc_against_votes(self, progress: NodeProgress) -> None:
+        """Decide whether to trust the RPC, by whether the node votes with the key that the RPC lists."""
+        if not progress.skipped:
+            self._rpc_is_wrong = False
+        elif progress.skipped >= _UNUSED_HEIGHTS:
+            self._rpc_is_wrong = True
 
 
 def _listed_address(keys: Sequence[KeyStanding], validators: Collection[str]) -> str | None:

@@ -43,25 +43,33 @@ DIAL_SECONDS: Final = 3.0
 _REJECTED_SECONDS: Final = 2.0
 """A connection that ends this soon without a request was rejected. One in a node's backlog stays open."""
 
-_SEEN: Final[Mapping[str, NodeState]] = {"dialling": "away", "refused": "away", "connected": "served"}
+_REPORTED_STATES: Final[Mapping[str, NodeState]] = {"dialling": "away", "refused": "away", "connected": "served"}
 
 
 def redial_delay(now: float, fraction: float, bounds: tuple[float, float]) -> float:
-    """Return the delay until one of the ticks within `bounds`, selected by `fraction` in [0, 1)."""
+    """Return a delay within `bounds` that ends on a multiple of `REDIAL_TICK_SECONDS`.
+
+    `fraction`, in [0, 1), selects one of those multiples. Aligning the redials lets many links share one wake-up.
+    """
     shortest, longest = bounds
-    until_first_tick = shortest + -(now + shortest) % REDIAL_TICK_SECONDS
+    earliest = now + shortest
+    until_next_multiple = -earliest % REDIAL_TICK_SECONDS
+    until_first_tick = shortest + until_next_multiple
     extra_ticks = fraction * (longest - shortest) // REDIAL_TICK_SECONDS
     return min(until_first_tick + extra_ticks * REDIAL_TICK_SECONDS, longest)
 
 
 def _is_usable(connection: NodeConnection) -> bool:
-    """Return True if the connection has carried requests for our chain, or has settled in the node's backlog."""
+    """Return True if the connection has carried requests for our chain, or is a standby in the node's backlog.
+
+    A node that rejects a connection does so quickly, so one that stays open without a response is a standby.
+    """
     is_standby = connection.state == "waiting" and connection.since.age >= _REJECTED_SECONDS
     return not connection.complaint and (connection.requests > 0 or is_standby)
 
 
-def _hang_up_if_refuted(connection: NodeConnection, confirming: asyncio.Future[ResolveError | None]) -> None:
-    if not confirming.cancelled() and confirming.result() is not None:
+def _hang_up_if_dns_disagrees(connection: NodeConnection, dns_check: asyncio.Future[ResolveError | None]) -> None:
+    if not dns_check.cancelled() and dns_check.result() is not None:
         connection.hang_up()
 
 
@@ -72,7 +80,7 @@ class NodeLink:
         """Create the link. `down` holds the addresses that are down, and is shared by all links of a process."""
         self.address = address
         self._name = str(address)
-        self._down = down
+        self._down_addresses = down
         self.caller = caller
         self._host = host_named(address.host)
         self.connection: NodeConnection | None = None
@@ -80,7 +88,7 @@ class NodeLink:
         self._problem: ConnectionProblem | None = None
         self._dial_error: tuple[type[OSError], int | None] | None = None
         """The class and errno of the failed dial that `_problem` describes, if any."""
-        self._former: NodeConnection | None = None
+        self._previous_connection: NodeConnection | None = None
         """The last connection that carried requests, or that outlasted a complaint as a standby.
 
         A node that cannot get its key exits, and the resulting "nothing is listening" error would hide the cause.
@@ -88,12 +96,13 @@ class NodeLink:
         self._dialing_since = Moment.now()
         self._rejected_since: Moment | None = None
         """When the node began to reject or drop every connection, or None if the last one was usable."""
-        self._requests = 0
+        self._past_requests = 0
         self._last_remote_id = ""
         # Used only to add jitter to redials.
         self._random = random.Random()  # noqa: S311
 
     async def run(self) -> None:
+        """Connect, report why the dial or the connection ended, and redial after a short delay, until canceled."""
         loop = asyncio.get_running_loop()
         event: ConnectionEvent | None = None
         try:
@@ -106,19 +115,24 @@ class NodeLink:
                         self.caller.chain_id, self._name, "dialling", problem.kind.value, problem.detail
                     )
                 self.caller.observer.connection(event)
-                if self._dialing_since.age >= DOWN_SECONDS:
-                    self._down.add(self._name)
-                is_slow = len(self._down) > MANY_DOWN and self._name in self._down
-                bounds = SLOW_REDIAL_SECONDS if is_slow else REDIAL_SECONDS
-                await self._pause(redial_delay(loop.time(), self._random.random(), bounds))
+                bounds = self._update_redial_bounds()
+                await self._wait_before_redial(redial_delay(loop.time(), self._random.random(), bounds))
         finally:
-            self._down.discard(self._name)
+            self._down_addresses.discard(self._name)
             if self.connection is not None:
                 self.connection.hang_up()
 
-    async def _pause(self, seconds: float) -> None:
-        has_just_ended = self._dial_error is None
-        if self.address.scheme is Scheme.UNIX and has_just_ended:
+    def _update_redial_bounds(self) -> tuple[float, float]:
+        """Note whether this address counts as down, and return the range of the next redial delay."""
+        if self._dialing_since.age >= DOWN_SECONDS:
+            self._down_addresses.add(self._name)
+        is_one_of_many_down = len(self._down_addresses) > MANY_DOWN and self._name in self._down_addresses
+        return SLOW_REDIAL_SECONDS if is_one_of_many_down else REDIAL_SECONDS
+
+    async def _wait_before_redial(self, seconds: float) -> None:
+        had_connection = self._dial_error is None
+        if self.address.scheme is Scheme.UNIX and had_connection:
+            # The node may be exiting. Its socket file must be removed before it restarts, or it cannot listen.
             await watch_for_exit(self.address.path, seconds)
         else:
             await asyncio.sleep(seconds)
@@ -136,7 +150,7 @@ class NodeLink:
 
     @property
     def rejection(self) -> RelayRejects | None:
-        """The relay's reason for rejecting this replica, if any. It stands while the next attempt is under way."""
+        """The relay's rejection of this replica, if any. It remains until a later connection proves usable."""
         if self._problem is None or self._problem.kind is not ConnectionProblemKind.NOT_LISTED:
             return None
         return None if self._has_usable_connection else RelayRejects(self.caller.relay_entry)
@@ -162,37 +176,39 @@ class NodeLink:
         """The node's state, as reported to other replicas."""
         connection = self.connection
         since = self._dialing_since if connection is None else connection.since
-        state = _SEEN.get(self._state, "waits")
-        # Each attempt would otherwise restart the count, and look like a standby connection until it is rejected.
+        state = _REPORTED_STATES.get(self._state, "waits")
+        # A node that rejects every connection is reported as away since the first rejection. Otherwise, each new
+        # attempt would restart the age, and would look like a standby connection until it is rejected too.
         if self._rejected_since is not None and not self._has_usable_connection:
             state = "away"
             since = self._rejected_since
         return NodeSeen(chain_id, self._name, state, int(since.age))
 
     def listed(self, chain_id: ChainId) -> ListedNode:
-        """The node's address and lasting ID, as reported to other replicas."""
-        if self._last_used is None or self._last_used.node_id is None:
-            return ListedNode(chain_id, self._name, "")
-        # The latest handshake counts even if it was rejected, because the former ID is then no longer at this address.
-        return ListedNode(chain_id, self._name, self.remote_id, self._last_remote_id)
+        """The node's address, and its ID if that survives restarts, as reported to other replicas."""
+        if self._latest_with_requests is None or self._latest_with_requests.node_id is None:
+            return ListedNode(chain_id, self._name, node_id="")
+        # Report the ID from the latest handshake even if that connection was then rejected, because it still shows
+        # which node is at this address now.
+        return ListedNode(chain_id, self._name, node_id=self.remote_id, previous_id=self._last_remote_id)
 
     @property
-    def _last_used(self) -> NodeConnection | None:
-        return self.connection if self.connection and self.connection.requests else self._former
+    def _latest_with_requests(self) -> NodeConnection | None:
+        return self.connection if self.connection and self.connection.requests else self._previous_connection
 
     def measure(self, chain_id: ChainId) -> LinkReport | None:
         """Describe the latest connection that carried requests, if any has."""
-        used = self._last_used
-        if used is None:
+        connection = self._latest_with_requests
+        if connection is None:
             return None
-        return LinkReport(chain_id, self._name, used.round_trip, bool(used.relay), used.complaint)
+        return LinkReport(chain_id, self._name, connection.round_trip, bool(connection.relay), connection.complaint)
 
     def status(self) -> ConnectionStatus:
         connection = self.connection
         since = rfc3339((connection.since if connection else self._dialing_since).unix)
         if connection is None:
             return self._dialing_status(since)
-        requests = self._requests + connection.requests
+        requests = self._past_requests + connection.requests
         return ConnectionStatus(
             self._name,
             self._state,
@@ -205,14 +221,18 @@ class NodeLink:
         )
 
     def _dialing_status(self, since: str) -> ConnectionStatus:
+        """Return the status while there is no connection, with the most informative reason that is known."""
         reason = self._problem.kind.value if self._problem else ""
-        status = ConnectionStatus(self._name, "dialling", since, requests=self._requests, reason=reason)
-        if self._former and self._former.complaint:
-            return replace(status, detail=self._former.complaint, diagnosis=self._former.complaint)
+        status = ConnectionStatus(self._name, "dialling", since, requests=self._past_requests, reason=reason)
+        # A node that was refused its key exits, so that complaint is the cause of any dial error that follows it.
+        if self._previous_connection and self._previous_connection.complaint:
+            return replace(
+                status, detail=self._previous_connection.complaint, diagnosis=self._previous_connection.complaint
+            )
         if self._problem:
             return replace(status, detail=self._problem.detail, diagnosis=self._problem.diagnosis)
-        if delay := self._host.delay:
-            return replace(status, detail=str(delay), diagnosis=delay.diagnosis)
+        if slow_dns := self._host.delay:
+            return replace(status, detail=str(slow_dns), diagnosis=slow_dns.diagnosis)
         return status
 
     @property
@@ -226,10 +246,10 @@ class NodeLink:
         try:
             connection = self.connection or await self._dial()
         except OSError as error:
-            return self._explain(error)
+            return self._explain_dial_error(error)
         self.connection = connection
         self._dial_error = None
-        self._down.discard(self._name)
+        self._down_addresses.discard(self._name)
         # If this is canceled, `run` closes `self.connection`.
         problem = await connection.ended
         self._last_remote_id = self.remote_id
@@ -239,19 +259,20 @@ class NodeLink:
 
     def _record_ended(self, connection: NodeConnection) -> None:
         """Keep what the status needs to know about a connection that has just ended."""
-        self._requests += connection.requests
+        self._past_requests += connection.requests
         self._dialing_since = Moment.now()
         was_usable = _is_usable(connection)
         if was_usable:
             self._rejected_since = None
         elif self._rejected_since is None:
             self._rejected_since = self._dialing_since
-        had_complaint = self._former is not None and bool(self._former.complaint)
+        # A standby carries no requests, but it still replaces a connection whose complaint is now out of date.
+        had_complaint = self._previous_connection is not None and bool(self._previous_connection.complaint)
         clears_complaint = had_complaint and was_usable
         if connection.requests or clears_complaint:
-            self._former = connection
+            self._previous_connection = connection
 
-    def _explain(self, error: OSError) -> ConnectionProblem:
+    def _explain_dial_error(self, error: OSError) -> ConnectionProblem:
         """Explain a failed dial. This inspects the host, so the result is reused while the same error repeats."""
         previous_error = self._dial_error
         self._dial_error = (type(error), error.errno)
@@ -261,7 +282,10 @@ class NodeLink:
         return from_os_error(error, self.address)
 
     async def _dial(self) -> NodeConnection:
-        # Connect the socket first, so that a failed dial does not pay for a transport and a protocol.
+        """Connect to the node.
+
+        The socket is connected first, so that a failed dial creates no transport or protocol.
+        """
         loop = asyncio.get_running_loop()
         address = self.address
         if address.scheme is Scheme.UNIX:
@@ -269,33 +293,36 @@ class NodeLink:
             sock = await connect_unix(address.path)
             _, connection = await loop.create_unix_connection(partial(self.caller.connect, address), sock=sock)
             return connection
-        is_pinned = address.node_id is not None
+        is_pinned = address.node_id is not None  # The handshake then verifies that we reached the right node.
         sock = await dial(self._host, self._connect_tcp, authenticates=is_pinned)
         if is_pinned or self._host.is_numeric:
             return await self._open(sock)
-        return await self._open_unless_refuted(sock)
+        return await self._open_unless_dns_disagrees(sock)
 
     async def _open(self, sock: socket.socket) -> NodeConnection:
         create = partial(self.caller.connect, self.address)
         _, connection = await asyncio.get_running_loop().create_connection(create, sock=sock)
         return connection
 
-    async def _open_unless_refuted(self, sock: socket.socket) -> NodeConnection:
-        """Serve a node that only its name identifies, unless DNS says that the name has lost the address we dialed.
+    async def _open_unless_dns_disagrees(self, sock: socket.socket) -> NodeConnection:
+        """Open a connection to a node that is identified only by its DNS name, and check that name again.
 
-        An outage must not stop signing, so a slow lookup is not awaited. Its result can still end the connection.
+        We may have dialed a cached IP address that now belongs to another host. If a fresh lookup shows that promptly,
+        this raises. A DNS outage must not stop signing, so a slow lookup is not awaited, but it can still close the
+        connection later.
         """
         with ExitStack() as on_failure:
             on_failure.callback(sock.close)
-            confirming = asyncio.create_task(self._host.confirm(sock.getpeername()[0]))
-            on_failure.callback(confirming.cancel)
-            await asyncio.wait([confirming], timeout=PROMPT_SECONDS)
-            if confirming.done() and (error := confirming.result()):
+            dns_check = asyncio.create_task(self._host.confirm(sock.getpeername()[0]))
+            on_failure.callback(dns_check.cancel)
+            await asyncio.wait([dns_check], timeout=PROMPT_SECONDS)
+            error = dns_check.result() if dns_check.done() else None
+            if error:
                 raise error
             connection = await self._open(sock)
-            on_failure.pop_all()
-        confirming.add_done_callback(partial(_hang_up_if_refuted, connection))
-        connection.ended.add_done_callback(lambda _: confirming.cancel())
+            on_failure.pop_all()  # It succeeded, so keep the socket open and the lookup running.
+        dns_check.add_done_callback(partial(_hang_up_if_dns_disagrees, connection))
+        connection.ended.add_done_callback(lambda _: dns_check.cancel())
         return connection
 
     def _connect_tcp(self, host: str) -> Awaitable[socket.socket]:

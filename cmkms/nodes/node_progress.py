@@ -21,16 +21,20 @@ class NodeProgress:
     @property
     def skipped(self) -> int:
         """The number of consecutive heights at which the node received a key but did not vote with it."""
-        return max(0, self.unvoted - (1 if self.height else _ASKED_AT_STARTUP))
+        # One key request before each vote is normal, and a node that has just started makes several.
+        normal_requests = 1 if self.height else _ASKED_AT_STARTUP
+        return max(0, self.unvoted - normal_requests)
 
     def follow(self, request: Request) -> None:
+        """Update the progress from one of the node's requests."""
         match request:
             case PubKeyRequest(height=height, unvoted=unvoted, validator=validator) if unvoted or validator:
-                # It comes from a relay, which sees every request.
+                # Only a relay fills in these fields. It sees all of the node's requests, so adopt its counts.
                 self.height = height
                 self.unvoted = unvoted
             case PubKeyRequest():
-                if self.height > 0:  # An unknown height stays unknown.
+                # A node requests its key once per height. An unknown height stays unknown.
+                if self.height > 0:
                     self.height += 1
                 self.unvoted += 1
             case SignVoteRequest():

@@ -26,9 +26,13 @@ class NodeReplacement(Struct, frozen=True):
     def after_edit(
         self, before: _Addresses, after: _Addresses, is_listed: Callable[[ValidatorAddress], bool]
     ) -> NodeReplacement:
-        """Follow an edit of the list. An address that is removed while none is added has nothing to wait for."""
-        added = {*after} - {*before, *self.old}
-        # An address that was itself still waiting to take over is simply dropped.
+        """Return the pending replacement after `validator_addr` has changed from `before` to `after`.
+
+        A removed address is kept in `old` only if the same edit adds another, since there is otherwise no replacement
+        to wait for. `is_listed` tells whether an address is still configured, in which case it needs no keeping.
+        """
+        added = set(after) - set(before) - set(self.old)
+        # An address in `self.new` has yet to take over from its predecessor, so it is not worth keeping either.
         replaced = [address for address in before if address not in self.new] if added else []
         old = tuple(address for address in (*self.old, *replaced) if not is_listed(address))
         new = tuple(address for address in after if address in added or address in self.new)
@@ -36,13 +40,16 @@ class NodeReplacement(Struct, frozen=True):
 
 
 def can_replace(new: NodeLink, old: Sequence[NodeLink], chain_id: ChainId, recent: RecentRequests) -> bool:
-    """Return True if nothing is lost by leaving the `old` links for a `new` one that has reached its node."""
-    if str(new.address) in recent.voting_nodes(chain_id):
+    """Return True if the `old` links can be closed in favor of a `new` one that has reached its node."""
+    is_new_node_voting = str(new.address) in recent.voting_nodes(chain_id)
+    if is_new_node_voting:
         return True
-    requesting = {request.event.who for request in recent.of(chain_id)}
-    if requesting.isdisjoint(str(link.address) for link in old):
+    requesting_nodes = {request.event.who for request in recent.of(chain_id)}
+    are_old_nodes_idle = requesting_nodes.isdisjoint(str(link.address) for link in old)
+    if are_old_nodes_idle:
         return True
     if not new.is_served or not new.remote_id:
         return False
-    # A relay keeps one connection for each replica, so two addresses of the same relay displace each other.
+    # The new address may lead to the same relay as an old one. A relay keeps only one connection per replica, so the
+    # new link has then displaced the old one, and keeping both would make them displace each other in turn.
     return any(not link.is_served and link.remote_id == new.remote_id for link in old)

@@ -59,15 +59,17 @@ def sign_event(
     request: SignVoteRequest | SignProposalRequest, answer: Answer | None, chain_id: ChainId, who: str, seconds: float
 ) -> SignEvent:
     """Return the event for a finished request. `answer` is None if the node disconnected first."""
-    kind: SignKind = "proposal"
+    kind: SignKind
     message: Vote | Proposal
     if isinstance(request, SignVoteRequest):
         message = request.vote
         kind = "prevote" if request.vote.type is SignedMsgType.PREVOTE else "precommit"
     else:
         message = request.proposal
-    result: SignResult = "gone"
-    reason = detail = ""
+        kind = "proposal"
+    result: SignResult
+    reason = ""
+    detail = ""
     match answer:
         case Signed(replayed=replayed):
             result = "replayed" if replayed else "signed"
@@ -78,7 +80,7 @@ def sign_event(
             if answer.because is RejectedBecause.UNKNOWN_CHAIN:
                 detail = describe_wrong_chain(request.chain_id, chain_id)
         case None:
-            pass
+            result = "gone"
     return SignEvent(
         chain_id=chain_id,
         kind=kind,

@@ -165,32 +165,37 @@ class RpcObserver:
         self.backends: Final = Backends(node, self._addresses)
         self._dates = CommitDates(node)
         self._power: _Power | None = None
-        self._weighed_at: tuple[int, float | None] | None = None
+        self._power_read_at_block: tuple[int, float | None] | None = None
         """The height and time of the block at which `_power` was determined."""
         self._position: tuple[int, int] | None = None
         """The sentry's height and round, first seen at `_since`, or None if its votes do not count."""
         self._since = 0.0
-        self._timeouts = 0
+        self._consecutive_timeouts = 0
         """The number of consecutive queries for the votes that have timed out."""
         self._has_queried_sentry = False
         self.problem: Problem | None = None
         """Why the last `show` was incomplete, or None if it was complete."""
         self.unreadable: Problem | None = None
         """Set if the last votes that the endpoint sent had an unknown format. This is only for monitoring."""
-        self._author = f":{address[:_SHORT_ADDRESS]}(?:{address[_SHORT_ADDRESS:]})? ".encode()
+        self._author_pattern = f":{address[:_SHORT_ADDRESS]}(?:{address[_SHORT_ADDRESS:]})? ".encode()
         """The pattern for this key's address in the text of a vote."""
 
     @property
     def is_identifying(self) -> bool:
-        """Whether the endpoint responds, and has either shown only the validator's node or not finished a query.
+        """Whether the endpoint responds for our chain, but has not yet been fully queried as a sentry.
 
-        Identifying a node takes many requests, so a slow one can outlast the guard's patience.
+        Either only the validator's own node has replied so far, or the first query is still running. Telling the two
+        kinds of node apart takes many requests, so on a slow endpoint it can take longer than a guard normally waits.
         """
         chain_id = self.backends.chain_id
         return chain_id is not None and signs_for(self._key_id, chain_id) and not self._has_queried_sentry
 
     def show(self, height: int) -> Iterator[Observation]:
-        """Yield observations about a vote at `height`: the blocks, any corrections to them, and a sentry's votes."""
+        """Yield what the endpoint shows about a vote at `height`, in stages, as each request completes.
+
+        The blocks come first. They are yielded again if identifying the node or reading the voting power changes them.
+        A sentry's votes follow, and finally the blocks once more if their exact date differs from the estimate.
+        """
         blocks = signed_header = None
         try:
             observed, signed_header = self._observe_blocks(height)
@@ -210,20 +215,24 @@ class RpcObserver:
         else:
             self.problem = None
         self._has_queried_sentry = self.backends.has_sentry
-        # The exact date may take another request, which must not delay an objection.
-        if blocks is not None and (dated := self._with_exact_date(blocks, signed_header)) != blocks:
-            yield dated
+        # The exact date may take another request. It comes last, so that it cannot delay the news of a conflicting
+        # vote.
+        if blocks is not None:
+            dated = self._with_exact_date(blocks, signed_header)
+            if dated != blocks:
+                yield dated
 
     def _classify(self, observed: ChainObservation) -> ChainObservation:
         """Add whose node this is, and whether the chain needs the key. Raises `RpcError` if it is another chain."""
         if not signs_for(self._key_id, observed.chain_id):
             raise RpcError(Verbatim(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}"))
         self.backends.classify()
-        is_open = observed.newest < observed.height
-        weighed = self._with_power(observed) if is_open else observed
-        return replace(weighed, is_own=self.backends.is_own_node)
+        is_height_undecided = observed.newest < observed.height
+        with_power = self._with_power(observed) if is_height_undecided else observed
+        return replace(with_power, is_own=self.backends.is_own_node)
 
     def _show_sentry(self, blocks: ChainObservation) -> Iterator[VoteObservation]:
+        """Yield a sentry's votes, unless the height in question is already committed. Raises `RpcError`."""
         if blocks.is_lagging:
             raise RpcError(EndpointFails.of(self._node.name, "it is still catching up", "wait until it is in sync"))
         if blocks.newest < blocks.height:
@@ -235,7 +244,8 @@ class RpcObserver:
             if status.validator_address in self._addresses:
                 continue
             if signs_for(self._key_id, status.node_info.network) and not status.sync_info.catching_up:
-                return VoteObservation((status.sync_info.latest_block_height + 1, _NO_ROUND))
+                voting_height = status.sync_info.latest_block_height + 1
+                return VoteObservation((voting_height, _NO_ROUND))
         return VoteObservation()
 
     def show_tip(self) -> Iterator[ChainObservation]:
@@ -270,27 +280,28 @@ class RpcObserver:
         return self._describe_standstill(tip, dump, power, is_own=is_own)
 
     def _describe_standstill(self, tip: int, dump: ConsensusState, power: _Power, *, is_own: bool) -> Standstill:
+        """Interpret a node's consensus state: where its peers are, and whether the chain is waiting for our vote."""
         state = dump.round_state
-        heights = sorted(peer.peer_state.round_state.height for peer in dump.peers or ())
         # At an upgrade, a node stores the last block but stays at its height. Upgraded nodes wait at the next one.
         next_height = state.height + 1 if state.step == _COMMIT_STEP else state.height
-        undecided = max(tip + 1, next_height)
-        last_decided = max(undecided - 1, 1)
-        stopped_peers = sum(last_decided <= height <= undecided for height in heights)
-        # A single peer can claim any height, so it takes two to outweigh several others.
-        highest = heights[-2:] if stopped_peers > 1 else heights[-1:]
+        undecided_height = max(tip + 1, next_height)
+        last_decided_height = max(undecided_height - 1, 1)
+
+        peer_heights = sorted(peer.peer_state.round_state.height for peer in dump.peers or ())
+        stopped_peers = sum(last_decided_height <= height <= undecided_height for height in peer_heights)
+        # A single peer can claim any height. If several peers have stopped, believe only a height that two have
+        # reached.
+        highest = peer_heights[-2:] if stopped_peers > 1 else peer_heights[-1:]
         peers_height = min(highest, default=0)
+
         voted = max(self._own_votes(state), default=NEVER)
-        due = [hrs for hrs in _votes_matching(_ANY_VOTE, state) if hrs.round == state.round]
-        if power.is_needed and state.step == _PREVOTE_STEP:
-            due.append(HRS(state.height, max(state.round, 0), Step.PREVOTE))
         holds_up_peers = power.is_needed and peers_height > state.height
-        is_vote_overdue = state.height > tip and voted < max(due, default=NEVER)
+        is_vote_overdue = state.height > tip and voted < _latest_due_vote(state, power)
         return Standstill(
             tip,
             height=state.height,
             peers=stopped_peers,
-            peers_height=peers_height if peers_height > undecided else 0,
+            peers_height=peers_height if peers_height > undecided_height else 0,
             voted=voted,
             awaits_vote=holds_up_peers or is_vote_overdue,
             needs_key=power.is_needed,
@@ -328,14 +339,14 @@ class RpcObserver:
         observed = ChainObservation(
             status.node_info.network,
             height or sync.latest_block_height + 1,
-            sync.latest_block_height,
+            newest=sync.latest_block_height,
             is_own=self.backends.is_own_node,
             needs_key=self._needs_key,
             newest_at=newest_at,
             is_lagging=sync.catching_up,
-            is_provisional=(sync.latest_block_height, newest_at) != self._weighed_at,
+            is_provisional=(sync.latest_block_height, newest_at) != self._power_read_at_block,
         )
-        if not observed.dated:
+        if not observed.dated:  # `dated` is the latest block below the vote's height, or 0 if there is none.
             return observed, None
         try:
             signed_header = self._node.commit(observed.dated).signed_header
@@ -345,8 +356,8 @@ class RpcObserver:
             return observed, None  # The block may have been pruned, but the height is committed all the same.
         if signed_header.commit.height != observed.dated:
             return observed, None  # A proxy that drops the query string returns the latest commit instead.
-        dated = replace(observed, made=self._dates.estimate(signed_header), commit_round=signed_header.commit.round)
-        return dated, signed_header
+        with_date = replace(observed, made=self._dates.estimate(signed_header), commit_round=signed_header.commit.round)
+        return with_date, signed_header
 
     def _with_exact_date(self, observed: ChainObservation, signed_header: SignedHeader | None) -> ChainObservation:
         return observed if signed_header is None else replace(observed, made=self._dates.read(signed_header))
@@ -354,11 +365,11 @@ class RpcObserver:
     def _with_power(self, observed: ChainObservation) -> ChainObservation:
         """Add whether the validator has a third of the voting power or more, which any block can change."""
         block = (observed.newest, observed.newest_at)
-        if block != self._weighed_at:
-            self._power = self._weighed_at = None
+        if block != self._power_read_at_block:
+            self._power = self._power_read_at_block = None
             with suppress(RpcError):
                 self._power = self._read_power()
-                self._weighed_at = block
+                self._power_read_at_block = block
         return replace(observed, needs_key=self._needs_key, is_provisional=False)
 
     @property
@@ -381,27 +392,32 @@ class RpcObserver:
     def _show_votes(self, height: int) -> Iterator[VoteObservation]:
         """Request the votes once per backend, since each request may reach a different one. Raise if all fail."""
         self._check_versions(self.backends.versions)
-        backends = self.backends.ids[:SAMPLES]
+        backend_ids = self.backends.ids[:SAMPLES]
         # Keep only the problems, because an exception's traceback would keep the response alive.
         problems = list[Problem]()
-        for _ in backends:
+        for _ in backend_ids:
             try:
                 yield from self._read_votes(height)
             except RpcError as error:
                 problems.append(problem_of(error))
-                self._timeouts = self._timeouts + 1 if isinstance(error, RpcTimeoutError) else 0
+                self._consecutive_timeouts = self._consecutive_timeouts + 1 if isinstance(error, RpcTimeoutError) else 0
             else:
-                self._timeouts = 0
-        have_all_timed_out = self._timeouts >= len(backends)
-        # Of `SAMPLES` queries in a row, some must have reached the sentry, which then hangs too.
-        is_sentry_hung = self._timeouts >= SAMPLES
+                self._consecutive_timeouts = 0
+        have_all_timed_out = self._consecutive_timeouts >= len(backend_ids)
+        # Timeouts may only mean that a load balancer chose the validator's own node, which cannot respond while it
+        # waits for a signature. But of `SAMPLES` queries in a row, some must have reached the sentry.
+        is_sentry_hung = self._consecutive_timeouts >= SAMPLES
         if self.backends.has_own_node and have_all_timed_out and not is_sentry_hung:
             raise _MisroutedError(problems[0])
-        if len(problems) == len(backends):
+        if len(problems) == len(backend_ids):
             raise RpcError(problems[0])
 
     def _read_votes(self, height: int) -> Iterator[VoteObservation]:
-        """Yield this key's last vote up to `height`, and the position that the node shares with its peers."""
+        """Yield this key's last vote up to `height`, and the sentry's height and round if its view can be trusted.
+
+        The height is included only if the sentry is level with its peers, and the round only once it has been there
+        long enough to have received their votes.
+        """
         try:
             dump = self._read_sentry_state(height)
         except _UnknownFormatError as error:
@@ -411,11 +427,11 @@ class RpcObserver:
         voted = self._last_vote(state, height)
         position = state.height, max(state.round, 0)
         peer_heights = [peer.peer_state.round_state.height for peer in dump.peers or ()]
-        # A vote that the sentry lacks would come from a peer at its height. On a chain with no other validator, that
-        # peer is our own node, which announces no height until it has the signature that it is waiting for.
-        has_source = state.height in peer_heights or (self._power is not None and self._power.is_only_validator)
-        # If most peers are at a greater height, they will not send the old votes.
-        if not peer_heights or not has_source or median(peer_heights) > state.height:
+        # A sentry learns of votes from a peer at its own height. If ours is the only validator, that peer is our own
+        # node, which announces no height while it waits for a signature, so no such peer is required.
+        can_receive_votes = state.height in peer_heights or (self._power is not None and self._power.is_only_validator)
+        # If most peers are at a greater height, they no longer send the votes of this one.
+        if not peer_heights or not can_receive_votes or median(peer_heights) > state.height:
             self._position = None
             yield VoteObservation(voted=voted)
             return
@@ -435,8 +451,9 @@ class RpcObserver:
         # Just after a start, that node may be an undiscovered backend. Look for it only if the response is late, and
         # leave the query running meanwhile, because the sentry may merely be slow.
         query = in_background("rpc", lambda: self._read_state(height))
-        if wait([query], _BALANCED_SECONDS).not_done:
-            for _ in self.backends.search(_SEARCH_SECONDS):
+        is_late = bool(wait([query], _BALANCED_SECONDS).not_done)
+        if is_late:
+            for _ in self.backends.search(_SEARCH_SECONDS):  # Each sample may discover another backend.
                 if query.done():
                     break
                 if self.backends.has_own_node:
@@ -446,9 +463,10 @@ class RpcObserver:
         return query.result()
 
     def _read_state(self, height: int, idle_seconds: float = TIMEOUT_SECONDS) -> ConsensusState:
-        """Return a consensus state in which every author is known, or raise `RpcError`.
+        """Return the node's consensus state, provided that the author of every vote in it can be identified.
 
-        Any other response can still object to a vote at `height`, so `_UnknownFormatError` carries what it shows.
+        Raises `RpcError` otherwise. A response in an unknown format cannot prove that this key has not voted, but may
+        still show that it has. `_UnknownFormatError` therefore carries the last vote that was recognized in it.
         """
         try:
             dump = self._node.consensus_state(idle_seconds)
@@ -459,11 +477,12 @@ class RpcObserver:
                 self.unreadable = None
                 return dump
             voted = self._last_vote(dump.round_state, height)
-        self.unreadable = problem = EndpointFails.of(
+        problem = EndpointFails.of(
             self._node.name,
             "it reports votes in an unknown format, so it cannot be used as a sentry",
             "report the chain to the cmkms maintainers",
         )
+        self.unreadable = problem
         raise _UnknownFormatError(problem, voted)
 
     def _last_vote(self, state: RoundState, height: int) -> HRS | None:
@@ -471,17 +490,31 @@ class RpcObserver:
 
     def _last_vote_in_text(self, body: bytes | bytearray, height: int) -> HRS | None:
         """Find this key's last vote at `height` in a response of any structure. A vote's text states its own HRS."""
-        votes = re.finditer(rb"%b%d/(\d{1,9})/\w*+\((Prevote|Precommit)\)" % (self._author, height), body)
+        # A vote reads like `Vote{3:ABCDEF012345 100/02/SIGNED_MSG_TYPE_PREVOTE(Prevote) ...`, for height 100, round 2.
+        votes = re.finditer(rb"%b%d/(\d{1,9})/\w*+\((Prevote|Precommit)\)" % (self._author_pattern, height), body)
         return max((HRS(height, int(vote[1]), _VOTE_STEPS[bytes(vote[2])]) for vote in votes), default=None)
 
     def _own_votes(self, state: RoundState) -> Iterator[HRS]:
         """Yield the HRS of each vote or proposal by this key at the node's height."""
-        yield from _votes_matching(re.compile(self._author), state)
+        yield from _votes_matching(re.compile(self._author_pattern), state)
         if state.proposal is not None and _proposer(state) == self._address:
             yield HRS(state.height, max(state.proposal.round, 0), Step.PROPOSE)
 
 
+def _latest_due_vote(state: RoundState, power: _Power) -> HRS:
+    """Return the latest vote that this key should have cast in the current round, or `NEVER` if there is none.
+
+    A vote is due once any validator has cast it. If the chain needs this key, a prevote is due as soon as the node
+    reaches that step.
+    """
+    due = [hrs for hrs in _votes_matching(_ANY_VOTE, state) if hrs.round == state.round]
+    if power.is_needed and state.step == _PREVOTE_STEP:
+        due.append(HRS(state.height, max(state.round, 0), Step.PREVOTE))
+    return max(due, default=NEVER)
+
+
 def _votes_matching(pattern: re.Pattern[bytes], state: RoundState) -> Iterator[HRS]:
+    """Yield the HRS of each round and step at the node's height in which some vote's text matches `pattern`."""
     for votes in state.votes:
         for step, texts in ((Step.PREVOTE, votes.prevotes), (Step.PRECOMMIT, votes.precommits)):
             if pattern.search(memoryview(texts)):
@@ -516,7 +549,10 @@ def _is_understood(state: RoundState) -> bool:
 
 
 def pack(observed: ChainObservation) -> bytes:
-    """Encode an observation of a relay's node for the replicas. The time tells it from a repeat of the last one."""
+    """Encode an observation of a relay's node for the replicas.
+
+    The current time is included so that an unchanged observation still has new bytes, since replicas ignore a repeat.
+    """
     fields = {name: getattr(observed, name) for name in _RelayReport.__struct_fields__}
     return encode(
         fields

@@ -71,7 +71,7 @@ class ChainKeys:
 
     def __init__(self, log: Log, *keys: SigningContext) -> None:
         self._log = log
-        self._sent: dict[str, str] = {}
+        self._last_offered: dict[str, str] = {}
         """The key that each node was last given, remembered across reconnects."""
         self._rpcs: Sequence[str] = ()
         self.all = keys
@@ -87,11 +87,13 @@ class ChainKeys:
 
     def log_if_changed(self, chain_id: ChainId, node: str, address: str) -> None:
         """Log the key that a node is given, unless it is unchanged or the only one."""
-        before = self._sent.get(node, "")
-        self._sent[node] = address
-        is_only_key = not before and len(self.all) <= 1
-        if before != address and not is_only_key:
-            self._log.info("offering a key to the node", chain=chain_id, node=node, address=address, before=before)
+        previous_address = self._last_offered.get(node, "")
+        self._last_offered[node] = address
+        is_only_key = not previous_address and len(self.all) <= 1
+        if previous_address != address and not is_only_key:
+            self._log.info(
+                "offering a key to the node", chain=chain_id, node=node, address=address, before=previous_address
+            )
 
 
 class ConnectionContext(Connector, frozen=True):
@@ -124,24 +126,27 @@ class SignerEndpoint(NodeConnection):
         """The chain that the node is running, as far as its requests have shown."""
         self._context = context
         self._keys = context.served[context.chain_id]
-        self._choice = KeyChoice()
-        self._signing = self._keys.all[0]
+        self._key_choice = KeyChoice()
+        self._current_key = self._keys.all[0]
         """The key that signs the pending request."""
         self._progress = NodeProgress()
 
     def is_waiting_for(self, signer: Signer) -> bool:
-        return isinstance(self._pending, PendingRequest) and self._signing.signer is signer
+        return isinstance(self._pending, PendingRequest) and self._current_key.signer is signer
 
     def _serve(self, request: Request) -> None:
-        if not isinstance(request, PingRequest) and not self._select_chain(ChainId(request.chain_id)):
-            return
+        """Select the chain and the key for a node's request, and then answer it or pass it to that key's signer."""
+        if not isinstance(request, PingRequest):
+            is_connection_open = self._select_chain(ChainId(request.chain_id))
+            if not is_connection_open:
+                return
         self._progress.follow(request)
         if named_address := named_key(request):
-            self._choice.address = named_address.hex().upper()
-        self._signing = self._key_of(self._choice.address)
+            self._key_choice.address = named_address.hex().upper()
+        self._current_key = self._key_of(self._key_choice.address)
         match request:
             case PubKeyRequest(chain_id=chain_id, unvoted=0) if named_address:
-                # A relay needs the key that a vote names.
+                # A relay has seen this address in a vote and needs exactly that key, so there is nothing to choose.
                 self._send_pub_key(chain_id)
             case PubKeyRequest(chain_id=chain_id):
                 self._choose_key(request, lambda: self._send_pub_key(chain_id))
@@ -153,24 +158,29 @@ class SignerEndpoint(NodeConnection):
                 self._with_node_key(request, lambda: self._sign_raw_bytes(request))
 
     def _select_chain(self, chain_id: ChainId) -> bool:
-        """Follow the node to another of its chains. Return False if it has to use another replica for that."""
+        """Switch to the chain that a request names, if this replica serves it at the node's address.
+
+        If the chain is configured but not served at the moment, close the connection and return False. The node then
+        tries another replica, whereas it would treat a refusal as final.
+        """
         if chain_id == self.chain_id:
             return True
         if chain_id in self._context.served:
             self.chain_id = chain_id
             self._keys = self._context.served[chain_id]
-            self._choice = KeyChoice()
+            self._key_choice = KeyChoice()
             self._progress = NodeProgress()
-        elif chain_id in self._context.listed():  # The node would treat a refusal as final.
+        elif chain_id in self._context.listed():
             reason = f"the node is running chain {chain_id}, which this replica cannot serve at the moment"
             self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, reason))
             return False
         return True  # For an unknown chain, the request goes on to be refused.
 
     def _with_node_key(self, request: SignProposalRequest | SignRawBytesRequest, proceed: Callable[[], None]) -> None:
-        if self._choice.address:
+        """Call `proceed` once the node's key is known, for a request that does not name it."""
+        if self._key_choice.address:
             proceed()
-        else:  # the node got its key from another replica
+        else:  # The node got its key from another replica, or there is only one.
             self._choose_key(request, proceed)
 
     def _key_of(self, address: str) -> SigningContext:
@@ -189,35 +199,39 @@ class SignerEndpoint(NodeConnection):
             node_id=self.node_id,
         )
         self._pending = pending
-        self._signing.signer.submit(pending)
+        self._current_key.signer.submit(pending)
 
     def _choose_key(
         self, request: PubKeyRequest | SignProposalRequest | SignRawBytesRequest, proceed: Callable[[], None]
     ) -> None:
         """Select the node's key and then call `proceed`. With several keys, this first looks up the validator set."""
         if len(self._keys.all) == 1 or request.chain_id != self.chain_id:
-            self._choice.address = ""
+            self._key_choice.address = ""  # There is nothing to choose, and an empty address selects the first key.
             proceed()
             return
 
-        async def choose() -> None:
-            last_vote = max((signing.standing().height for signing in self._keys.all), default=0)
-            query = KeyQuery(self._signing.signer.chain_ids, self._progress.height, not_before=last_vote)
+        async def look_up_and_proceed() -> None:
+            last_vote_height = max((signing.standing().height for signing in self._keys.all), default=0)
+            query = KeyQuery(self._current_key.signer.chain_ids, self._progress.height, not_before=last_vote_height)
             validators = await self._keys.validators.find(query, self._caller.fatal)
             if self._pending is request:  # Otherwise, the node has disconnected.
-                self._choice.choose([signing.standing() for signing in self._keys.all], validators, self._progress)
-                self._signing = self._key_of(self._choice.address)
+                standings = [signing.standing() for signing in self._keys.all]
+                self._key_choice.choose(standings, validators, self._progress)
+                self._current_key = self._key_of(self._key_choice.address)
                 self._pending = None
                 proceed()
                 self._handle_queued()
 
         self._pending = request
-        self._key_lookup = begin_job(choose(), self._caller.fatal)
+        self._key_lookup = begin_job(look_up_and_proceed(), self._caller.fatal)
 
     def _handle_chain_state(self, packed: bytes) -> None:
-        if (reported := unpack(packed)) is None:
+        """Pass the chain state that a relay sent to every key of that chain."""
+        reported = unpack(packed)
+        if reported is None:
             return
-        if not self.requests:  # A relay greets us with its previous report, which may be many blocks old.
+        # A relay's first ping carries its last stored report, which may be many blocks old.
+        if not self.requests:
             reported = replace(reported, is_lagging=True)
         for keys in self._context.served.values():
             for signing in keys.all:
@@ -231,8 +245,8 @@ class SignerEndpoint(NodeConnection):
             reason = "not signed in time; with key shares, raw_bytes must be configured identically on every replica"
             self._report_raw_bytes(pending, "gone", reason)
         elif isinstance(pending, PendingRequest):
-            self._signing.signer.withdraw(pending)
-            self._signing.observer.signed(self._sign_event(pending, None))
+            self._current_key.signer.withdraw(pending)
+            self._current_key.observer.signed(self._sign_event(pending, None))
 
     def _close_because_cut_off(self) -> None:
         self._end(
@@ -245,7 +259,7 @@ class SignerEndpoint(NodeConnection):
 
     def _check_chain(self, chain_id: str) -> None:
         """Update `complaint`. Votes are checked too, because a node that already has the key may not request it."""
-        is_ours = chain_id in self._signing.signer.chain_ids
+        is_ours = chain_id in self._current_key.signer.chain_ids
         self.complaint = "" if is_ours else describe_wrong_chain(chain_id, self.chain_id)
 
     def _send_pub_key(self, chain_id: str) -> None:
@@ -256,8 +270,8 @@ class SignerEndpoint(NodeConnection):
                 RequestKind.PUB_KEY, ERROR_CODE, "this connection signs for a different chain"
             )
         else:
-            answer = encode_pub_key_response(self._signing.key.type_name, self._signing.key.pub_key)
-            self._keys.log_if_changed(self.chain_id, self._name, self._signing.key.address)
+            answer = encode_pub_key_response(self._current_key.key.type_name, self._current_key.key.pub_key)
+            self._keys.log_if_changed(self.chain_id, self._name, self._current_key.key.address)
         self._send_message(answer)
 
     def _send_answer(self, pending: PendingRequest, answer: Answer) -> None:
@@ -265,10 +279,12 @@ class SignerEndpoint(NodeConnection):
             raise BrokenInvariantError("received an answer to a request that is not pending")
         self._answer_pending(encode_answer(pending.request, pending.sign_bytes, answer))
         # The loop sends the response before it runs this callback, so the node never waits for logging.
-        self._loop.call_soon(self._signing.observer.signed, self._sign_event(pending, answer))
+        self._loop.call_soon(self._current_key.observer.signed, self._sign_event(pending, answer))
         self._handle_queued()
 
     def _sign_raw_bytes(self, request: SignRawBytesRequest) -> None:
+        """Sign raw bytes, and respond once the signature is ready. With key shares or a device, that happens later."""
+
         def refuse(reason: str) -> None:
             self._answer_pending(encode_error_response(RequestKind.SIGN_RAW_BYTES, ERROR_CODE, reason))
             self._report_raw_bytes(request, "refused", reason)
@@ -285,15 +301,16 @@ class SignerEndpoint(NodeConnection):
 
         self._pending = request
         try:
-            self._signing.raw_bytes.sign(request, send)
+            self._current_key.raw_bytes.sign(request, send)
         except RawBytesRefusedError as error:
             refuse(str(error))
 
     def _report_raw_bytes(self, request: SignRawBytesRequest, result: RawBytesResult, detail: str = "") -> None:
         seconds = time.perf_counter() - self._received_at
-        unique_id = request.unique_id if request.unique_id in self._signing.raw_bytes.ids else ""
+        # The node chooses this ID, so report it only if it is one of the configured ones.
+        unique_id = request.unique_id if request.unique_id in self._current_key.raw_bytes.ids else ""
         event = RawBytesEvent(self.chain_id, unique_id, len(request.raw_bytes), self._name, result, detail, seconds)
-        self._loop.call_soon(self._signing.observer.raw_bytes, event)
+        self._loop.call_soon(self._current_key.observer.raw_bytes, event)
 
     def _sign_event(self, pending: PendingRequest, answer: Answer | None) -> SignEvent:
         seconds = time.perf_counter() - self._received_at

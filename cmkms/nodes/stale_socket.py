@@ -35,12 +35,13 @@ def is_stale(path: str) -> bool:
 def remove_if_stale(path: str) -> None:
     """Remove a stale socket if that is permitted. Otherwise, the next dial reports it."""
     with suppress(OSError):
-        probed = os.open(path, os.O_PATH | os.O_NOFOLLOW)  # While it is open, no new file can get its inode number.
+        # Hold the file open during the check, so that a new socket at this path cannot get the same inode number.
+        descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW)
         try:
             if is_stale(path):
-                _unlink_if_same(Path(path), os.fstat(probed))
+                _unlink_if_same(Path(path), os.fstat(descriptor))
         finally:
-            os.close(probed)
+            os.close(descriptor)
 
 
 def _unlink_if_same(path: Path, probed: os.stat_result) -> None:

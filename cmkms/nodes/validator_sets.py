@@ -63,25 +63,31 @@ class ValidatorSets:
 
         If no endpoint reports that height in time, the most recent set is used. `fatal` receives unexpected errors.
         """
-        awaited: set[asyncio.Task[None]] = set()
+        # Query every endpoint, but wait only for those that have been responding promptly.
+        unfinished: set[asyncio.Task[None]] = set()
         for source in self._sources:
             lookup = source.start(query, fatal)
             if lookup is not None and source.is_reliable:
-                awaited.add(lookup)
+                unfinished.add(lookup)
         while True:
             results = [source.latest for source in self._sources if source.latest is not None]
             for result in results:
                 if result.height == query.height:
                     return result.addresses
-            if not awaited:
-                recent = [result for result in results if result.height >= query.not_before]
-                return max(recent, key=lambda result: result.height).addresses if recent else None
-            _, awaited = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
+            if not unfinished:
+                return _newest_addresses(results, query.not_before)
+            _, unfinished = await asyncio.wait(unfinished, return_when=asyncio.FIRST_COMPLETED)
 
     def close(self) -> None:
         """Stop probing."""
         for source in self._sources:
             source.close()
+
+
+def _newest_addresses(results: list[_ValidatorSet], not_before: int) -> Collection[str] | None:
+    """Return the addresses in the most recent set, or None if there is none from height `not_before` or later."""
+    recent = [result for result in results if result.height >= not_before]
+    return max(recent, key=lambda result: result.height).addresses if recent else None
 
 
 class _Source:
@@ -94,28 +100,29 @@ class _Source:
     def __init__(self, node: NodeRpc) -> None:
         self._node = node
         self.latest: _ValidatorSet | None = None
-        self._successes = 0
+        self._consecutive_successes = 0
         """The number of consecutive lookups that succeeded in time."""
-        self._probation = 0
+        self._successes_required = 0
         """The successes needed before a node waits for this endpoint. It doubles with each relapse."""
-        self._running: set[asyncio.Future[_ValidatorSet | None]] = set()
+        self._running_threads: set[asyncio.Future[_ValidatorSet | None]] = set()
         self._lookups: set[asyncio.Task[None]] = set()
         self._probing: asyncio.Task[None] | None = None
         self._is_closed = False
 
     @property
     def is_reliable(self) -> bool:
-        return self._successes >= self._probation
+        return self._consecutive_successes >= self._successes_required
 
     def start(self, query: KeyQuery, fatal: Callable[[BaseException], None]) -> asyncio.Task[None] | None:
         """Start a lookup and return a task that ends within `PATIENCE_SECONDS`, or None if the endpoint is busy."""
-        if len(self._running) >= _MAX_THREADS:
+        if len(self._running_threads) >= _MAX_THREADS:
             return None
-        # A node that keeps responding is still on the same chain.
-        running = run_detached(partial(_read_set, self._node, query, is_verified=self.latest is not None))
-        self._running.add(running)
-        running.add_done_callback(partial(self._store, fatal))
-        lookup = begin_job(self._track(running, query, fatal), fatal)
+        # If the last lookup succeeded, assume that the node is still on our chain, which saves a request.
+        is_verified = self.latest is not None
+        thread_result = run_detached(partial(_read_set, self._node, query, is_verified=is_verified))
+        self._running_threads.add(thread_result)
+        thread_result.add_done_callback(partial(self._store_result, fatal))
+        lookup = begin_job(self._score_lookup(thread_result, query, fatal), fatal)
         self._lookups.add(lookup)
         lookup.add_done_callback(self._lookups.discard)
         return lookup
@@ -123,34 +130,40 @@ class _Source:
     def close(self) -> None:
         self._is_closed = True
 
-    def _store(self, fatal: Callable[[BaseException], None], done: asyncio.Future[_ValidatorSet | None]) -> None:
-        self._running.discard(done)
+    def _store_result(self, fatal: Callable[[BaseException], None], done: asyncio.Future[_ValidatorSet | None]) -> None:
+        self._running_threads.discard(done)
         if (error := done.exception()) is None:
             self.latest = done.result()
         else:
             self.latest = None
             fatal(error)
 
-    async def _track(
-        self, running: asyncio.Future[_ValidatorSet | None], query: KeyQuery, fatal: Callable[[BaseException], None]
+    async def _score_lookup(
+        self,
+        thread_result: asyncio.Future[_ValidatorSet | None],
+        query: KeyQuery,
+        fatal: Callable[[BaseException], None],
     ) -> None:
-        """Wait for a lookup for as long as a node would, and record whether it succeeded."""
-        await asyncio.wait([running], timeout=PATIENCE_SECONDS)
-        if running.done() and self.latest is not None:
-            self._successes += 1
-            if self._successes >= 2 * _MAX_PROBATION:  # After this long, earlier relapses no longer count.
-                self._probation = 0
+        """Wait for a lookup for as long as a node would, and update the endpoint's record. A failure starts probing."""
+        await asyncio.wait([thread_result], timeout=PATIENCE_SECONDS)
+        if thread_result.done() and self.latest is not None:
+            self._consecutive_successes += 1
+            if self._consecutive_successes >= 2 * _MAX_PROBATION:  # After this long, earlier relapses no longer count.
+                self._successes_required = 0
             return
-        if self.is_reliable:
-            self._probation = min(max(1, 2 * self._probation), _MAX_PROBATION)
-        self._successes = 0
+        if self.is_reliable:  # Each relapse doubles the number of successes that it takes to be waited for again.
+            self._successes_required = min(max(1, 2 * self._successes_required), _MAX_PROBATION)
+        self._consecutive_successes = 0
         if self._probing is None or self._probing.done():
             self._probing = begin_job(self._probe(query._replace(height=0), fatal), fatal)
 
     async def _probe(self, query: KeyQuery, fatal: Callable[[BaseException], None]) -> None:
+        """Repeat a lookup in the background, one at a time, until the endpoint counts as reliable again."""
         while not (self.is_reliable or self._is_closed):
-            if not self._running and (lookup := self.start(query, fatal)) is not None:
-                await lookup
+            if not self._running_threads:
+                lookup = self.start(query, fatal)
+                if lookup is not None:
+                    await lookup
             await asyncio.sleep(_PROBE_SECONDS)
 
 
@@ -166,13 +179,13 @@ def _read_set(node: NodeRpc, query: KeyQuery, *, is_verified: bool) -> _Validato
             if height and is_verified:
                 with suppress(RpcError):
                     return _ValidatorSet(height, node.powers(_REQUEST_SECONDS, height))
-                time.sleep(_RETRY_SECONDS)
+                time.sleep(_RETRY_SECONDS)  # The node may be about to receive the block that it needs for that.
             status = node.status(_REQUEST_SECONDS)
             if status.node_info.network not in query.chain_ids:
                 return None
-            current = status.sync_info.latest_block_height + 1
+            node_height = status.sync_info.latest_block_height + 1
             is_verified = True
-            is_within_reach = 0 < height <= current + 1
+            is_within_reach = 0 < height <= node_height + 1  # The height is known, and at most one block ahead.
             if not is_within_reach or time.monotonic() >= deadline:
-                return _ValidatorSet(current, node.powers(_REQUEST_SECONDS))
+                return _ValidatorSet(node_height, node.powers(_REQUEST_SECONDS))
     return None

@@ -37,17 +37,23 @@ def _round_constants() -> tuple[int, ...]:
     register = 1
     for _ in range(24):
         constant = 0
-        for bit in range(7):
+        for index in range(7):
+            # Each round takes seven output bits of an LFSR, and puts them at bits 0, 1, 3, 7, 15, 31 and 63.
             if register & 1:
-                constant |= 1 << ((1 << bit) - 1)
+                constant |= 1 << (2**index - 1)
             # Step the LFSR, whose polynomial is x^8 + x^6 + x^5 + x^4 + 1.
-            register = register << 1 ^ (0x171 if register & 0x80 else 0)
+            feedback = 0x171 if register & 0x80 else 0
+            register = (register << 1) ^ feedback
         constants.append(constant)
     return tuple(constants)
 
 
-def _moves() -> tuple[tuple[int, int, int], ...]:
-    """Return the rho and pi steps as `(source lane, target lane, left rotation in bits)`."""
+def _rho_pi_moves() -> tuple[tuple[int, int, int], ...]:
+    """Return how the rho and pi steps move each lane, as `(source lane, target lane, left rotation in bits)`.
+
+    Lane (0, 0) stays in place. The other 24 form one cycle, which this follows from (1, 0) (FIPS 202, algorithms 2 and
+    3).
+    """
     moves = [(0, 0, 0)]
     x = 1
     y = 0
@@ -62,24 +68,26 @@ def _moves() -> tuple[tuple[int, int, int], ...]:
 
 
 _ROUND_CONSTANTS = _round_constants()
-_MOVES = _moves()
+_RHO_PI_MOVES = _rho_pi_moves()
 
 
 def _permute(state: bytearray) -> None:
     """Apply Keccak-f[1600] in place to a 200-byte state. Lane (x, y) is at index x + 5y."""
     lanes = list(_LITTLE_ENDIAN_LANES.unpack(state))
-    turned = [0] * 25
+    moved = [0] * 25
     for constant in _ROUND_CONSTANTS:
-        # Theta, which the next loop applies together with rho and pi.
+        # Theta: compute what to XOR into each column, from the parity of its two neighbors.
         parity = [lanes[x] ^ lanes[x + 5] ^ lanes[x + 10] ^ lanes[x + 15] ^ lanes[x + 20] for x in range(5)]
-        rotated = [(column << 1 & _MASK) | (column >> 63) for column in parity]
-        mixed = [parity[x - 1] ^ rotated[(x + 1) % 5] for x in range(5)]
-        for source, target, bits in _MOVES:
-            lane = lanes[source] ^ mixed[source % 5]
-            turned[target] = lane << bits & _MASK | lane >> (64 - bits)
-        for row in range(0, 25, 5):  # Chi.
-            a, b, c, d, e = turned[row : row + 5]
-            lanes[row : row + 5] = (a ^ ~b & c, b ^ ~c & d, c ^ ~d & e, d ^ ~e & a, e ^ ~a & b)
+        rotated_parity = [(column << 1 & _MASK) | (column >> 63) for column in parity]
+        column_mix = [parity[x - 1] ^ rotated_parity[(x + 1) % 5] for x in range(5)]
+        # Apply theta, and then rho and pi, which rotate each lane and move it to another position.
+        for source, target, bits in _RHO_PI_MOVES:
+            lane = lanes[source] ^ column_mix[source % 5]
+            moved[target] = (lane << bits & _MASK) | (lane >> (64 - bits))
+        # Chi: combine each lane with the next two in its row.
+        for row in range(0, 25, 5):
+            a, b, c, d, e = moved[row : row + 5]
+            lanes[row : row + 5] = (a ^ (~b & c), b ^ (~c & d), c ^ (~d & e), d ^ (~e & a), e ^ (~a & b))
         lanes[0] ^= constant  # Iota.
     _LITTLE_ENDIAN_LANES.pack_into(state, 0, *lanes)
 
@@ -87,14 +95,15 @@ def _permute(state: bytearray) -> None:
 class _Strobe128:
     """The three STROBE operations that Merlin uses."""
 
-    __slots__ = ("_begin", "_position", "_state")
+    __slots__ = ("_operation_start", "_position", "_state")
 
     def __init__(self, protocol: bytes) -> None:
         self._state = bytearray(_STATE_BYTES)
+        # The specification fixes this initial block, which is cSHAKE's encoding of the name and version.
         self._state[:18] = bytes([1, _RATE + 2, 1, 0, 1, 96]) + b"STROBEv1.0.2"
         _permute(self._state)
         self._position = 0
-        self._begin = 0
+        self._operation_start = 0
         self.meta_ad(protocol)
 
     def meta_ad(self, data: bytes) -> None:
@@ -119,12 +128,12 @@ class _Strobe128:
         return bytes(out)
 
     def _begin_operation(self, flags: _Flag) -> None:
-        """Absorb where the previous operation began, and this one's flags. A cipher operation starts a new block."""
-        before = self._begin
-        self._begin = self._position + 1
-        self._absorb(bytes([before, flags]))
-        if _Flag.C in flags and self._position:
-            self._run()
+        """Start an operation by absorbing the position where the previous one began, and this one's flags."""
+        previous_start = self._operation_start
+        self._operation_start = self._position + 1
+        self._absorb(bytes([previous_start, flags]))
+        if _Flag.C in flags and self._position != 0:  # An operation that produces output must start on a new block.
+            self._run_f()
 
     def _absorb(self, data: bytes) -> None:
         for byte in data:
@@ -134,16 +143,16 @@ class _Strobe128:
     def _advance(self) -> None:
         self._position += 1
         if self._position == _RATE:
-            self._run()
+            self._run_f()
 
-    def _run(self) -> None:
+    def _run_f(self) -> None:
         """Pad the current block and permute the state, which STROBE calls running F."""
-        self._state[self._position] ^= self._begin
+        self._state[self._position] ^= self._operation_start
         self._state[self._position + 1] ^= 0x04
         self._state[_RATE + 1] ^= 0x80
         _permute(self._state)
         self._position = 0
-        self._begin = 0
+        self._operation_start = 0
 
 
 class Transcript:

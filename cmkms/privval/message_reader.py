@@ -21,7 +21,7 @@ def read_fields(message: bytes) -> dict[int, int | bytes]:
     reader = WireReader(message)
     fields = dict[int, int | bytes]()
     while not reader.at_end:
-        tag = reader.uvarint()
+        tag = reader.uvarint()  # A tag is the field number, followed by three bits for the wire type.
         number = tag >> 3
         wire_type = tag & 7
         fields[number] = reader.value(wire_type)
@@ -69,6 +69,7 @@ class MessageReader:
         """Consume the uvarint at the start of the buffer, or return None if it is incomplete."""
         length = 0
         for position, byte in enumerate(self._buffer):
+            # Each byte adds seven bits, least significant first. Its top bit says whether another byte follows.
             length |= (byte & 0x7F) << (7 * position)
             has_more = byte & 0x80
             if length > UINT64_MASK or (has_more and position + 1 == MAX_UVARINT_BYTES):

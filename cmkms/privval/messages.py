@@ -209,31 +209,38 @@ def decode_request(message: bytes) -> Request:
 
 
 def _pub_key_request(wire: privval_pb2.PubKeyRequest, body: bytes) -> PubKeyRequest:
-    """Convert a request, including the fields that a relay adds unless they have the wrong types."""
-    relay_fields = read_fields(_chunks(body).get(_FROM_RELAY, b""))
-    match relay_fields.get(1, 0), relay_fields.get(2, 0), relay_fields.get(3, b""):
-        case int(height), int(unvoted), bytes(validator):
-            return PubKeyRequest(wire.chain_id, validator, height, unvoted)
+    """Convert a request, along with the extra fields that a relay adds. Those are ignored if malformed."""
+    relay_fields = read_fields(_bytes_fields(body).get(_FROM_RELAY, b""))
+    height = relay_fields.get(1, 0)
+    unvoted = relay_fields.get(2, 0)
+    validator = relay_fields.get(3, b"")
+    if isinstance(height, int) and isinstance(unvoted, int) and isinstance(validator, bytes):
+        return PubKeyRequest(wire.chain_id, validator, height, unvoted)
     return PubKeyRequest(wire.chain_id)
 
 
 def _ping_request(ping: bytes) -> PingRequest:
+    """Decode the fields that a relay adds to a ping. A node's own pings are empty."""
     try:
-        chunks = _chunks(ping)
+        fields = _bytes_fields(ping)
     except WireFormatError:
         # Nodes ignore the contents of a ping, so we can ignore errors in them.
         return PingRequest()
-    name = chunks.get(_RELAY, b"")
-    chain_state = chunks.get(_CHAIN_STATE, b"")
-    relay = name.decode() if _REPLICA_ID.fullmatch(name) else ""
-    quorum = int.from_bytes(chunks.get(_RELAY_QUORUM, b"")[:2])
+    replica_id = fields.get(_RELAY, b"")
+    chain_state = fields.get(_CHAIN_STATE, b"")
+    relay = replica_id.decode() if _REPLICA_ID.fullmatch(replica_id) else ""
+    quorum = int.from_bytes(fields.get(_RELAY_QUORUM, b"")[:2])
     return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], quorum)
 
 
 def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
-    """Extract the request manually, because protobuf would merge duplicates and hide an invalid request's kind."""
+    """Return the kind and the encoded body of the request in a `Message`. Raises `UndecodableRequestError`.
+
+    This walks the fields by hand. The protobuf library would merge duplicate requests, and would not reveal the kind of
+    an invalid one, which its error response needs.
+    """
     kind: RequestKind | None = None
-    unknown: int | None = None
+    unknown_kind: int | None = None
     body = b""
     reader = WireReader(message)
     try:
@@ -254,16 +261,16 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
                     None, "this is the node's P2P port; use the port from its priv_validator_laddr instead"
                 )
             if wire_type == WireType.CHUNK and number % 2 == 1:  # Requests have odd field numbers.
-                unknown = number
+                unknown_kind = number
     except WireFormatError as error:
-        # A ping response has no error field.
-        answerable = None if kind is RequestKind.PING else kind
-        raise UndecodableRequestError(answerable, f"the {_describe(kind)} is not valid protobuf: {error}") from error
+        # A ping response has no error field, so an invalid ping cannot be answered.
+        response_kind = None if kind is RequestKind.PING else kind
+        raise UndecodableRequestError(response_kind, f"the {_describe(kind)} is not valid protobuf: {error}") from error
     if kind is None:
         reason = "the message does not contain a privval request"
-        if unknown is not None:
-            reason = f"unknown request type {unknown}; this release signs only votes and proposals"
-        raise UndecodableRequestError(unknown, reason)
+        if unknown_kind is not None:
+            reason = f"unknown request type {unknown_kind}; this release signs only votes and proposals"
+        raise UndecodableRequestError(unknown_kind, reason)
     return kind, body
 
 
@@ -284,7 +291,7 @@ def _sign_vote_request(wire: privval_pb2.SignVoteRequest) -> SignVoteRequest:
 def _sign_proposal_request(wire: privval_pb2.SignProposalRequest, body: bytes) -> SignProposalRequest:
     if not wire.HasField("proposal"):
         raise UndecodableRequestError(RequestKind.SIGN_PROPOSAL, "the request contains no proposal")
-    return SignProposalRequest(wire.chain_id, _proposal(wire.proposal), _chunks(body).get(_VALIDATOR, b""))
+    return SignProposalRequest(wire.chain_id, _proposal(wire.proposal), _bytes_fields(body).get(_VALIDATOR, b""))
 
 
 def _vote(wire: types_pb2.Vote) -> Vote:
@@ -367,9 +374,10 @@ def encode_pub_key_response(key_type: str, pub_key: bytes) -> bytes:
 def encode_request(request: Request) -> bytes:
     """Encode a request as a node would, so that it can be forwarded. This is the inverse of `decode_request`."""
     match request:
-        case SignVoteRequest(chain_id=chain_id, vote=vote, skip_extension_signing=skips):
-            vote_field = message_field(1, _vote_bytes(vote, _voter_bytes(request) + chunk_field(9, vote.extension)))
-            return message_field(_SIGN_VOTE, vote_field + chunk_field(2, chain_id.encode()) + varint_field(3, skips))
+        case SignVoteRequest(chain_id=chain_id, vote=vote, skip_extension_signing=skips_extension):
+            later_fields = _voter_bytes(request) + chunk_field(9, vote.extension)
+            fields = message_field(1, _vote_bytes(vote, later_fields)) + chunk_field(2, chain_id.encode())
+            return message_field(_SIGN_VOTE, fields + varint_field(3, skips_extension))
         case SignProposalRequest(chain_id=chain_id, proposal=proposal, validator=validator):
             fields = message_field(1, _proposal_bytes(proposal)) + chunk_field(2, chain_id.encode())
             return message_field(_SIGN_PROPOSAL, fields + chunk_field(_VALIDATOR, validator))
@@ -392,8 +400,9 @@ def encode_signed_vote_response(
 
     `vote` is the requested vote, possibly with an earlier timestamp.
     """
-    signed = _vote_bytes(vote, _voter_bytes(request) + chunk_field(8, signature) + chunk_field(10, extension_signature))
-    return message_field(_SIGN_VOTE + 1, message_field(1, signed))
+    signatures = chunk_field(8, signature) + chunk_field(10, extension_signature)
+    signed = _vote_bytes(vote, _voter_bytes(request) + signatures)
+    return message_field(_SIGN_VOTE + 1, message_field(1, signed))  # A response's field follows its request's.
 
 
 def encode_signed_proposal_response(proposal: Proposal, signature: bytes) -> bytes:
@@ -407,6 +416,7 @@ def _voter_bytes(request: SignVoteRequest) -> bytes:
 
 
 def _vote_bytes(vote: Vote, later_fields: bytes) -> bytes:
+    """Encode fields 1 to 5 of a `Vote`, followed by `later_fields`, which are already encoded."""
     return (
         varint_field(1, vote.type)
         + varint_field(2, vote.height)
@@ -418,6 +428,7 @@ def _vote_bytes(vote: Vote, later_fields: bytes) -> bytes:
 
 
 def _proposal_bytes(proposal: Proposal, later_fields: bytes = b"") -> bytes:
+    """Encode fields 1 to 6 of a `Proposal`, followed by `later_fields`, which are already encoded."""
     return (
         varint_field(1, SignedMsgType.PROPOSAL)
         + varint_field(2, proposal.height)
@@ -445,13 +456,15 @@ def encode_signed_raw_bytes_response(signature: bytes) -> bytes:
 
 def decode_response(kind: RequestKind, message: bytes) -> Response:
     """Decode a signer's response to a request of this kind, without its length prefix. Raises `WireFormatError`."""
-    response = _chunks(message).get(kind + 1)  # A response's field follows its request's.
+    response = _bytes_fields(message).get(kind + 1)  # A response's field follows its request's.
     if response is None:
         raise WireFormatError(f"it is not a response to a {_describe(kind)}")
     try:
-        body = _chunks(response)
-        if (error := body.get(2)) is not None:
-            refusal = privval_pb2.RemoteSignerError.FromString(error)
+        # In every kind of response, field 1 is the result and field 2 is the error.
+        body = _bytes_fields(response)
+        encoded_error = body.get(2)
+        if encoded_error is not None:
+            refusal = privval_pb2.RemoteSignerError.FromString(encoded_error)
             return Response(error=refusal.description, error_code=refusal.code)
         payload = body.get(1, b"")
         match kind:
@@ -475,7 +488,7 @@ def decode_response(kind: RequestKind, message: bytes) -> Response:
         raise WireFormatError(f"the response to a {_describe(kind)} is not valid protobuf") from error
 
 
-def _chunks(message: bytes) -> dict[int, bytes]:
+def _bytes_fields(message: bytes) -> dict[int, bytes]:
     """Return the fields that hold bytes, keeping the last of any duplicates."""
     return {number: value for number, value in read_fields(message).items() if isinstance(value, bytes)}
 

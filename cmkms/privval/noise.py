@@ -39,11 +39,11 @@ _TAG_BYTES = 16
 _LENGTH = struct.Struct(">H")
 _MAX_PLAINTEXT_BYTES = 0xFFFF - _TAG_BYTES
 
-_STATIC_KEY = b"noise-libp2p-static-key:"
+_STATIC_KEY_PREFIX = b"noise-libp2p-static-key:"
 """The prefix that precedes the static key in the signed data."""
-_ED25519 = bytes.fromhex("08011220")
+_ED25519_PREFIX = bytes.fromhex("08011220")
 """The prefix of an Ed25519 key in libp2p's `PublicKey` message."""
-_IDENTITY_MULTIHASH = bytes([0, len(_ED25519) + _KEY_BYTES])
+_IDENTITY_MULTIHASH = bytes([0, len(_ED25519_PREFIX) + _KEY_BYTES])
 """The multihash prefix of a peer ID. A key this short is embedded directly rather than hashed."""
 _NODE_ID_DIGITS = 40
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
@@ -51,7 +51,7 @@ _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 def peer_id(public_key: bytes) -> str:
     """Return an Ed25519 key's peer ID (`12D3KooW...`), as printed by `cometbft show-node-id --libp2p`."""
-    number = int.from_bytes(_IDENTITY_MULTIHASH + _ED25519 + public_key)
+    number = int.from_bytes(_IDENTITY_MULTIHASH + _ED25519_PREFIX + public_key)
     text = ""
     while number:
         number, digit = divmod(number, len(_BASE58))
@@ -65,10 +65,11 @@ def parse_peer_id(text: str) -> str:
     is_hex = set(text.lower()) <= set("0123456789abcdef")
     if len(text) == _NODE_ID_DIGITS and is_hex:
         return text.lower()
+    # Decode the base58 text, whose last 32 bytes are the public key. No character needs checking here, because the text
+    # is valid only if that key encodes to exactly the same ID.
     number = 0
     for letter in text[:64]:
         number = number * len(_BASE58) + _BASE58.find(letter)
-    # The key is at the end, and the text is valid if that key encodes to the same ID.
     public_key = (number % 256**_KEY_BYTES).to_bytes(_KEY_BYTES)
     if peer_id(public_key) != text:
         raise ValueError(
@@ -80,10 +81,10 @@ def parse_peer_id(text: str) -> str:
 class _Handshake:
     """The symmetric handshake state: a hash of all messages and a key derived from all secrets (Noise, section 5.2)."""
 
-    __slots__ = ("_chaining", "_cipher", "_hash")
+    __slots__ = ("_chaining_key", "_cipher", "_hash")
 
     def __init__(self) -> None:
-        self._chaining = _NAME
+        self._chaining_key = _NAME
         self._hash = sha256(_NAME).digest()  # with an empty prologue
         self._cipher: CountingCipher | None = None
 
@@ -91,33 +92,34 @@ class _Handshake:
         self._hash = sha256(self._hash + data).digest()
 
     def mix_secret(self, private: X25519PrivateKey, public: bytes) -> None:
+        """Perform a Diffie-Hellman exchange, and derive a new chaining key and cipher from its result."""
         try:
             shared = private.exchange(X25519PublicKey.from_public_bytes(public))
         except ValueError:
             raise HandshakeError("one of the node's keys is a low-order point") from None
-        self._chaining, key = self._derive(shared)
+        self._chaining_key, key = self._derive(shared)
         self._cipher = CountingCipher(key)
 
     def split(self) -> tuple[bytes, bytes]:
         return self._derive(b"")
 
     def seal(self, plaintext: bytes) -> bytes:
-        sealed = self._with_key().encrypt(plaintext, self._hash)
+        sealed = self._require_cipher().encrypt(plaintext, self._hash)
         self.mix_hash(sealed)
         return sealed
 
     def open(self, sealed: bytes) -> bytes:
-        plaintext = self._with_key().decrypt(sealed, self._hash)
+        plaintext = self._require_cipher().decrypt(sealed, self._hash)
         self.mix_hash(sealed)
         return plaintext
 
-    def _with_key(self) -> CountingCipher:
+    def _require_cipher(self) -> CountingCipher:
         if self._cipher is None:
             raise BrokenInvariantError("attempt to encrypt before a key was established")
         return self._cipher
 
     def _derive(self, secret: bytes) -> tuple[bytes, bytes]:
-        derived = HKDF(SHA256(), 2 * _KEY_BYTES, salt=self._chaining, info=b"").derive(secret)
+        derived = HKDF(SHA256(), 2 * _KEY_BYTES, salt=self._chaining_key, info=b"").derive(secret)
         return derived[:_KEY_BYTES], derived[_KEY_BYTES:]
 
 
@@ -167,7 +169,7 @@ class NoiseConnection:
         plaintext = b""
         while (frame := self._next_frame()) is not None:
             if self._opener is None:
-                self._opener = self._answer(frame)
+                self._opener = self._complete_handshake(frame)
             else:
                 plaintext += self._opener.decrypt(frame)
         return plaintext
@@ -201,8 +203,9 @@ class NoiseConnection:
         self._opener = CountingCipher(*keys.receiving)
 
     def _next_frame(self) -> bytes | None:
+        """Remove and return the next length-prefixed frame, or None if it is incomplete."""
         incoming = self._incoming
-        # No Noise handshake starts with these bytes, which would mean a length of 8,714.
+        # This is how a SecretConnection starts. As a Noise frame, it would claim 8,714 bytes, which no handshake has.
         if self._opener is None and incoming.startswith(EPHEMERAL_PREFIX):
             raise HandshakeError(
                 "the node is using tcp:// at that address; use tcp:// in validator_addr, or noise:// in "
@@ -210,50 +213,53 @@ class NoiseConnection:
             )
         if len(incoming) < _LENGTH.size:
             return None
-        end = _LENGTH.size + _LENGTH.unpack_from(incoming)[0]
+        (length,) = _LENGTH.unpack_from(incoming)
+        end = _LENGTH.size + length
         if len(incoming) < end:
             return None
         frame = bytes(incoming[_LENGTH.size : end])
         del incoming[:end]
         return frame
 
-    def _answer(self, message: bytes) -> CountingCipher:
+    def _complete_handshake(self, message: bytes) -> CountingCipher:
         """Process the node's handshake message, and respond if it is the expected node.
 
         Returns the cipher for the node's later frames.
         """
         handshake = self._handshake
-        ephemeral = message[:_KEY_BYTES]
-        payload_at = 2 * _KEY_BYTES + _TAG_BYTES
-        if len(message) < payload_at + _TAG_BYTES:
+        # The message holds the node's ephemeral key, its encrypted static key, and its encrypted proof of identity.
+        node_ephemeral = message[:_KEY_BYTES]
+        payload_start = 2 * _KEY_BYTES + _TAG_BYTES
+        if len(message) < payload_start + _TAG_BYTES:
             raise HandshakeError(
                 "the service at that address is not a node; validator_addr must match the node's priv_validator_laddr"
             )
         try:
-            handshake.mix_hash(ephemeral)
-            handshake.mix_secret(self._ephemeral, ephemeral)
-            static = handshake.open(message[_KEY_BYTES:payload_at])
-            handshake.mix_secret(self._ephemeral, static)
-            payload = handshake.open(message[payload_at:])
+            handshake.mix_hash(node_ephemeral)
+            handshake.mix_secret(self._ephemeral, node_ephemeral)
+            node_static = handshake.open(message[_KEY_BYTES:payload_start])
+            handshake.mix_secret(self._ephemeral, node_static)
+            payload = handshake.open(message[payload_start:])
         except CipherError:
             raise HandshakeError(
                 "cannot decrypt the node's first message; check that this is its priv_validator_laddr"
             ) from None
-        public_key = _proven_key(payload, static)
+        public_key = _proven_key(payload, node_static)
         hex_id = sha256(public_key).hexdigest()[:_NODE_ID_DIGITS]  # p2p/key.go
         if self.remote_id not in {peer_id(public_key), hex_id}:
             raise WrongNodeError(peer_id(public_key))
+        # It is the right node, so reveal our own static key and identity.
         sealed_static = handshake.seal(self._static.public_key().public_bytes_raw())
-        handshake.mix_secret(self._static, ephemeral)
-        self._outgoing = _framed(sealed_static + handshake.seal(self._proof()))
+        handshake.mix_secret(self._static, node_ephemeral)
+        self._outgoing = _framed(sealed_static + handshake.seal(self._identity_proof()))
         to_node, from_node = handshake.split()
         self._sealer = CountingCipher(to_node)
         self.remote_public_key = public_key
         return CountingCipher(from_node)
 
-    def _proof(self) -> bytes:
-        signature = self._identity.sign(_STATIC_KEY + self._static.public_key().public_bytes_raw())
-        public_key = _ED25519 + self._identity.public_key().public_bytes_raw()
+    def _identity_proof(self) -> bytes:
+        signature = self._identity.sign(_STATIC_KEY_PREFIX + self._static.public_key().public_bytes_raw())
+        public_key = _ED25519_PREFIX + self._identity.public_key().public_bytes_raw()
         # The last field, for extensions, is empty, but Go sends it too.
         return message_field(1, public_key) + message_field(2, signature) + message_field(4, b"")
 
@@ -266,13 +272,14 @@ def _proven_key(payload: bytes, static: bytes) -> bytes:
         raise HandshakeError("the node's proof of identity is not valid protobuf") from error
     key = fields.get(1, b"")
     signature = fields.get(2, b"")
-    if not isinstance(key, bytes) or not isinstance(signature, bytes) or key[: len(_ED25519)] != _ED25519:
+    if not isinstance(key, bytes) or not isinstance(signature, bytes) or not key.startswith(_ED25519_PREFIX):
         raise HandshakeError("the node's identity (its node_key.json) is not an Ed25519 key")
+    public_key = key.removeprefix(_ED25519_PREFIX)
     try:
-        Ed25519PublicKey.from_public_bytes(key[len(_ED25519) :]).verify(signature, _STATIC_KEY + static)
+        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, _STATIC_KEY_PREFIX + static)
     except (InvalidSignature, ValueError):
         raise HandshakeError("the node failed to prove its identity: its signature is invalid") from None
-    return key[len(_ED25519) :]
+    return public_key
 
 
 def _framed(message: bytes) -> bytes:

@@ -99,16 +99,17 @@ class CountingCipher:
 
     def encrypt(self, plaintext: bytes, associated_data: bytes | None = None) -> bytes:
         """Encrypt the next frame. Raises `CipherError` if the nonces are exhausted."""
-        return self._cipher.encrypt(self._nonce(), plaintext, associated_data)
+        return self._cipher.encrypt(self._next_nonce(), plaintext, associated_data)
 
     def decrypt(self, frame: bytes, associated_data: bytes | None = None) -> bytes:
         """Decrypt the next frame. Raises `CipherError` on failure."""
         try:
-            return self._cipher.decrypt(self._nonce(), frame, associated_data)
+            return self._cipher.decrypt(self._next_nonce(), frame, associated_data)
         except InvalidTag:
             raise CipherError("cannot decrypt a frame: it was modified or is out of order") from None
 
-    def _nonce(self) -> bytes:
+    def _next_nonce(self) -> bytes:
+        """Count a frame and return its nonce: four zero bytes, and then its number in 64 little-endian bits."""
         if self._frames >= MAX_FRAMES:
             raise CipherError("this direction of the connection has exhausted its nonces")
         self._frames += 1
@@ -194,8 +195,9 @@ class SecretConnection:
         """
         opener = self._opener
         if opener is None:
+            # The peer's first message is its ephemeral key, and everything after that is encrypted.
             self._incoming += data
-            opener = self._read_ephemeral()
+            opener = self._read_ephemeral_key()
             if opener is None:
                 return b""
             self._opener = opener
@@ -203,11 +205,12 @@ class SecretConnection:
         plaintext = self._open_frames(opener, data)
         if self.remote_public_key is not None:
             return plaintext
+        # The first encrypted message is the peer's proof of identity.
         self._auth_reader.feed(plaintext)
         message = self._auth_reader.next_message()
         if message is None:
             return b""
-        self.remote_public_key = self._verify(message)
+        self.remote_public_key = self._verify_identity_proof(message)
         return self._auth_reader.take_rest()
 
     def take_outgoing(self) -> bytes:
@@ -235,19 +238,20 @@ class SecretConnection:
         self._opener = FrameOpener(*keys.receiving)
 
     def _open_frames(self, opener: FrameOpener, data: bytes) -> bytes:
+        """Decrypt all complete frames, and keep any incomplete one in the buffer."""
         if len(data) == SEALED_FRAME_BYTES and not self._incoming:  # fast path: most messages are a single frame
             return opener.open(data)
         incoming = self._incoming
         incoming += data
-        end = len(incoming) - len(incoming) % SEALED_FRAME_BYTES
+        complete_bytes = len(incoming) - len(incoming) % SEALED_FRAME_BYTES
         plaintext = b"".join(
             opener.open(bytes(incoming[start : start + SEALED_FRAME_BYTES]))
-            for start in range(0, end, SEALED_FRAME_BYTES)
+            for start in range(0, complete_bytes, SEALED_FRAME_BYTES)
         )
-        del incoming[:end]
+        del incoming[:complete_bytes]
         return plaintext
 
-    def _read_ephemeral(self) -> FrameOpener | None:
+    def _read_ephemeral_key(self) -> FrameOpener | None:
         """Derive the keys once the peer's ephemeral key is complete. Raises `HandshakeError` on a wrong prefix."""
         prefix = bytes(self._incoming[: len(EPHEMERAL_PREFIX)])
         if not EPHEMERAL_PREFIX.startswith(prefix):
@@ -262,10 +266,13 @@ class SecretConnection:
             return None
         remote = bytes(self._incoming[len(EPHEMERAL_PREFIX) : _EPHEMERAL_MESSAGE_BYTES])
         del self._incoming[:_EPHEMERAL_MESSAGE_BYTES]
-        return self._agree(remote)
+        return self._derive_keys(remote)
 
-    def _agree(self, remote: bytes) -> FrameOpener:
-        """Derive the keys and the challenge, and sign the challenge."""
+    def _derive_keys(self, remote: bytes) -> FrameOpener:
+        """Derive the session keys and the challenge, and queue our proof of identity. Return the receiving cipher.
+
+        `remote` is the peer's ephemeral public key.
+        """
         if self._ephemeral is None:
             raise BrokenInvariantError("an ephemeral key was used twice")
         local = self._ephemeral_public
@@ -276,7 +283,7 @@ class SecretConnection:
         try:
             shared = self._ephemeral.exchange(X25519PublicKey.from_public_bytes(remote))
         except ValueError:
-            shared = _ALL_ZERO
+            shared = _ALL_ZERO  # The library may itself reject an all-zero result.
         if shared == _ALL_ZERO:
             raise HandshakeError("the peer's ephemeral key is a low-order point")
         self._ephemeral = None
@@ -289,14 +296,14 @@ class SecretConnection:
         self._challenge = transcript.challenge_bytes(b"SECRET_CONNECTION_MAC", _KEY_BYTES)
         receive_key, send_key = derive_session_keys(shared, local_is_least=local == least)
         self._sealer = FrameSealer(send_key)
-        self._outgoing = self._sealer.seal(delimit(self._proof()))
+        self._outgoing = self._sealer.seal(delimit(self._identity_proof()))
         return FrameOpener(receive_key)
 
-    def _proof(self) -> bytes:
+    def _identity_proof(self) -> bytes:
         public_key = types_pb2.PublicKey(ed25519=self._identity.public_key().public_bytes_raw())
         return conn_pb2.AuthSigMessage(pub_key=public_key, sig=self._identity.sign(self._challenge)).SerializeToString()
 
-    def _verify(self, message: bytes) -> bytes:
+    def _verify_identity_proof(self, message: bytes) -> bytes:
         """Verify the peer's signature over the challenge, and return its static key."""
         try:
             proof = conn_pb2.AuthSigMessage.FromString(message)

@@ -105,7 +105,7 @@ class ValidatorSession:
         encryption = self._encryption
         if encryption is None:
             plaintext = data
-        elif encryption.remote_public_key is not None:
+        elif encryption.remote_public_key is not None:  # The handshake is complete.
             plaintext = encryption.receive(data)
         else:
             plaintext = self._handshake(encryption, data, events)
@@ -129,6 +129,7 @@ class ValidatorSession:
 
 
 def _decode(message: bytes) -> Event:
+    """Decode a message. An invalid request becomes an event if it can get an error response, and otherwise raises."""
     if message == NOT_LISTED_MESSAGE:
         return NotListedByRelay()
     try:

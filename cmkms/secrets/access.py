@@ -35,17 +35,24 @@ class Published(Struct, Generic[_R], frozen=True):
 
 
 def file_revokes(signer: bytes, developer: bytes, in_file: Sized) -> bool:
-    """Return True if a file ends a publication: it lists no developer, or has releases that a new one has signed."""
+    """Return True if the configuration file revokes a publication that `signer` signed.
+
+    It does if it lists no `developer` for the application, or if it lists a different one and has releases (`in_file`),
+    which that new developer must have signed.
+    """
     if not developer:
         return True
     return signer != developer and bool(in_file)
 
 
 def effective_releases(developer: bytes, in_file: tuple[_R, ...], published: Published[_R] | None) -> tuple[_R, ...]:
-    """Return the releases to serve. `developer` is the application's accepted key, or empty if it has none."""
+    """Return the releases to serve: those of the publication if it is in effect, and otherwise those in the file.
+
+    `developer` is the application's accepted key, or empty if it has none.
+    """
     if published is None or file_revokes(published.signer, developer, in_file):
         return in_file
-    # The publication replaced whatever its key had signed in the file, so a revocation must not bring that back.
+    # Any releases in the file are older ones that the publication replaced, so a revocation must not restore them.
     if published.is_revoked:
         return ()
     return published.releases or in_file
@@ -111,6 +118,7 @@ class Access(Struct, frozen=True):
         }
 
     def _credentials(self, release: ReleaseSummary) -> Iterator[str]:
+        """Yield a description of each way in which an application can authenticate for a release."""
         yield from (f"key {key}..." for key in release.keys)
         if self.issuer:
             claims = f"claims {release.claims[:12]}" if release.claims else "any claims"
@@ -126,10 +134,12 @@ class Access(Struct, frozen=True):
         return replace(self, developer=key, listed=key, pinned=key or self.pinned, issuer=issuer, in_file=in_file)
 
     def once_installed(self, app_id: str, service: Service) -> Self:
-        """Return the access after the running server has loaded another file."""
+        """Return the access after a running server has loaded another file, without any approval by its operator."""
         written = self.as_written(app_id, service)
-        key, in_file = accept_entry(app_id, service, pinned=self.pinned, listed=written.in_file, previous=self.in_file)
-        return replace(written, developer=key, pinned=key or self.pinned, in_file=in_file)
+        developer_key, in_file = accept_entry(
+            app_id, service, pinned=self.pinned, listed=written.in_file, previous=self.in_file
+        )
+        return replace(written, developer=developer_key, pinned=developer_key or self.pinned, in_file=in_file)
 
     def describe(self) -> str:
         """Say which releases are in effect and, after a revocation, how to undo it."""
@@ -138,9 +148,9 @@ class Access(Struct, frozen=True):
             return served
         publication = f"the publication of {rfc3339(self.published.number)}"
         if self.is_revoked:
-            relist = "" if self.listed else "the operators must list the application in [developers], and then "
+            first_step = "" if self.listed else "the operators must list the application in [developers], and then "
             return (
-                f"{publication} has been revoked, and {served}. If that was a mistake, {relist}the developer must "
+                f"{publication} has been revoked, and {served}. If that was a mistake, {first_step}the developer must "
                 "publish again with `cmkms kms-client release`"
             )
         images = ", ".join(release.image for release in self.releases)
@@ -180,11 +190,11 @@ class AccessReport(Struct, frozen=True):
 
 def merge_by_server(items_by_server: Mapping[str, Iterable[_H]]) -> Iterator[tuple[_H, str]]:
     """Yield each distinct item once, with a suffix that names its key servers unless all of them have it."""
-    holders = dict[_H, list[str]]()
+    servers_by_item = dict[_H, list[str]]()
     for server, items in sorted(items_by_server.items()):
-        for item in dict.fromkeys(items):
-            holders.setdefault(item, []).append(server)
-    for item, servers in holders.items():
+        for item in dict.fromkeys(items):  # This drops duplicates but keeps the order.
+            servers_by_item.setdefault(item, []).append(server)
+    for item, servers in servers_by_item.items():
         is_on_all = len(servers) == len(items_by_server)
         suffix = "" if is_on_all else f" (key server {', '.join(servers)})"
         yield item, suffix

@@ -161,13 +161,15 @@ _T = TypeVar("_T", bound=ServerAnswer)
 
 
 def most_common_answer(answers: Mapping[str, _T], common: Callable[[_T], object]) -> dict[str, _T]:
-    """Return the responses of the largest group of servers that agree, by URL."""
-    # The compared values may be unhashable, so a group is keyed by the position at which its value first occurs.
+    """Return the responses of the largest group of servers that agree, by URL.
+
+    `common` extracts the part of a response on which they must agree.
+    """
     values = [common(answer) for answer in answers.values()]
     groups = dict[int, dict[str, _T]]()
     for url, value in zip(answers, values, strict=True):
-        group = groups.setdefault(values.index(value), {})
-        group[url] = answers[url]
+        group_id = values.index(value)  # A value may be unhashable, so use the position where it first occurs.
+        groups.setdefault(group_id, {})[url] = answers[url]
     return max(groups.values(), key=servers, default={})
 
 
@@ -182,7 +184,9 @@ def needed_answers(listed: int, without_share: int) -> int:
     This is two thirds of the servers that have a share. If several servers are listed it is at least two, because after
     a loss a single server may be the only remaining shareholder.
     """
-    return max(usual_threshold(listed - without_share), min(listed, _MIN_AGREEING))
+    two_thirds = usual_threshold(listed - without_share)
+    minimum = min(listed, _MIN_AGREEING)
+    return max(two_thirds, minimum)
 
 
 class KeyAssembler:
@@ -194,12 +198,12 @@ class KeyAssembler:
         `master_key` is the master public key, if known. `unseal` decrypts a partial key, or raises `ValueError`.
         """
         self._app_id = app_id
-        self._needed = 0
+        self._needed_servers = 0
         self._master_key = master_key
         self._unseal = cache(unseal)
-        self._fits = cache(fits)
+        self._is_valid_key = cache(fits)
         self._decrypt = cache(decrypt)
-        self.wrong: dict[str, str] = {}
+        self.faults: dict[str, str] = {}
         """An error message for each server whose response contradicts the others, by URL."""
         self.failure_reason = "no key server returned a partial key"
         """Why `join` last returned None."""
@@ -208,45 +212,59 @@ class KeyAssembler:
 
     def join(self, answers: Mapping[str, Part], needed: int) -> Joined | None:
         """Return the key and environment if `needed` servers agree and their partial keys verify, otherwise None."""
-        self.wrong = {}
-        self._needed = needed
-        if self._master_key:
-            expected = self._master_key.hex()
-            others = {url: part for url, part in answers.items() if part.master_public_key.lower() != expected}
-            self._blame(others, "returned a partial key for a different master key")
-            answers = {url: part for url, part in answers.items() if url not in others}
+        self.faults = {}
+        self._needed_servers = needed
+        answers = self._without_other_master_keys(answers)
+
         agreeing = most_common_answer(answers, lambda part: part.about_key)
         if not self._check_agreement(agreeing, "on the master key"):
             return None
         agreed = next(iter(agreeing.values()))
         self.holders = agreed.holders
         # Servers in another epoch are not at fault, because a resharing may be in progress.
-        self._blame(
-            {url: part for url, part in answers.items() if url not in agreeing and part.version == agreed.version},
-            "reports a different master key from the others",
-        )
+        dissenting = {
+            url: part for url, part in answers.items() if url not in agreeing and part.version == agreed.version
+        }
+        self._record_wrong(dissenting, "reports a different master key from the others")
+
         key = self._combine(agreeing, agreed)
         if key is None:
             return None
-        same_release = most_common_answer(
-            agreeing, lambda part: (part.image_digest, part.public_env, self._decrypted(key, part.encrypted_env))
-        )
-        if not self._check_agreement(
-            same_release, f"on the release of {self._app_id} (their configuration files may differ)"
-        ):
+        release = self._agreed_release(agreeing, key)
+        if release is None:
             return None
-        self._blame({url: part for url, part in agreeing.items() if url not in same_release}, "has a different release")
-        release = next(iter(same_release.values()))
         return Joined(key, release.encrypted_env, release.public_env, release.image_digest)
+
+    def _without_other_master_keys(self, answers: Mapping[str, Part]) -> Mapping[str, Part]:
+        """If the master public key is known in advance, record and drop the responses that name another."""
+        if not self._master_key:
+            return answers
+        expected = self._master_key.hex()
+        others = {url: part for url, part in answers.items() if part.master_public_key.lower() != expected}
+        self._record_wrong(others, "returned a partial key for a different master key")
+        return {url: part for url, part in answers.items() if url not in others}
+
+    def _agreed_release(self, answers: Mapping[str, Part], key: bytes) -> Part | None:
+        """Return a response with the image and environment that enough servers agree on, or None."""
+        same_release = most_common_answer(
+            answers, lambda part: (part.image_digest, part.public_env, self._comparable_env(key, part.encrypted_env))
+        )
+        subject = f"on the release of {self._app_id} (their configuration files may differ)"
+        if not self._check_agreement(same_release, subject):
+            return None
+        dissenting = {url: part for url, part in answers.items() if url not in same_release}
+        self._record_wrong(dissenting, "has a different release")
+        return next(iter(same_release.values()))
 
     def _combine(self, answers: Mapping[str, Part], agreed: Part) -> bytes | None:
         """Combine the valid partial keys, or return None if they yield no key under the master key in `agreed`."""
         partial_keys = dict[int, bytes]()
         for url, part in answers.items():
-            if partial_key := self._checked_part(part):
-                partial_keys[agreed.holders[part.operator].index] = partial_key
+            if partial_key := self._verified_partial_key(part):
+                holder_index = agreed.holders[part.operator].index
+                partial_keys[holder_index] = partial_key
             else:
-                self._blame({url: part}, "returned an invalid partial key")
+                self._record_wrong({url: part}, "returned an invalid partial key")
         count = len(partial_keys)
         if count < max(1, agreed.threshold):
             self.failure_reason = (
@@ -254,7 +272,7 @@ class KeyAssembler:
             )
             return None
         key = combine(partial_keys)
-        if not self._fits(key, self._app_id, decoded(from_hex, agreed.master_public_key)):
+        if not self._is_valid_key(key, self._app_id, decoded(from_hex, agreed.master_public_key)):
             self.failure_reason = "the key servers' partial keys do not combine into a valid key"
             return None
         return key
@@ -262,26 +280,26 @@ class KeyAssembler:
     def _check_agreement(self, agreeing: Mapping[str, Part], about: str) -> bool:
         """Return True if enough servers agree, and otherwise record the reason."""
         count = servers(agreeing)
-        if count < self._needed:
-            self.failure_reason = f"only {count} of the key servers agree {about}; {self._needed} are needed"
-        return count >= self._needed
+        if count < self._needed_servers:
+            self.failure_reason = f"only {count} of the key servers agree {about}; {self._needed_servers} are needed"
+        return count >= self._needed_servers
 
-    def _blame(self, answers: Mapping[str, Part], reason: str) -> None:
-        self.wrong |= {url: f"key server {answer.operator} at {url} {reason}" for url, answer in answers.items()}
+    def _record_wrong(self, answers: Mapping[str, Part], reason: str) -> None:
+        self.faults |= {url: f"key server {answer.operator} at {url} {reason}" for url, answer in answers.items()}
 
-    def _checked_part(self, answer: Part) -> bytes:
+    def _verified_partial_key(self, answer: Part) -> bytes:
         """Return a server's partial key if it verifies against the server's public share, otherwise `b""`."""
         try:
-            part = self._unseal(base64.b64decode(answer.encrypted_partial_sig))
+            partial_key = self._unseal(base64.b64decode(answer.encrypted_partial_sig))
         except ValueError:
             return b""
         holder = answer.holders.get(answer.operator)
         if holder is None:
             return b""
         public_share = decoded(from_hex, holder.public_share)
-        return part if self._fits(part, self._app_id, public_share) else b""
+        return partial_key if self._is_valid_key(partial_key, self._app_id, public_share) else b""
 
-    def _decrypted(self, key: bytes, encrypted: str) -> bytes | str:
+    def _comparable_env(self, key: bytes, encrypted: str) -> bytes | str:
         """Decrypt an environment for comparison, since encrypting the same plaintext twice gives different bytes."""
         try:
             return self._decrypt(self._app_id, key, from_base64(encrypted))

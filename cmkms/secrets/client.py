@@ -149,10 +149,11 @@ class KMSClient:
         self.patience = 30.0
         """Seconds to keep retrying while servers are busy, offline or in disagreement."""
         if registry is not None:
-            operators = _run(self._read_registry(*registry))
+            operators = _run_sync(self._read_registry(*registry))
         elif config is not None:
             operators = read_operators(Path(config))
         elif all(is_local(url) for url in urls):
+            # With no URLs or only local ones, assume the default development servers, whose keys are known.
             operators = read_operators(None)
             self._is_trial = not pubkey
         else:
@@ -167,8 +168,8 @@ class KMSClient:
         self._urls = urls
         self._attest = attest
         self._key = SigningKey(key) if key else None
-        self._pubkey = _master_key(pubkey) if pubkey else b""
-        self._needed = usual_threshold(len(self._public_keys or urls))
+        self._pubkey = _parse_master_key(pubkey) if pubkey else b""
+        self._needed_servers = usual_threshold(len(self._public_keys or urls))
         """The number of servers that must agree."""
 
     # ------------------------------------------------------------------------------------------------ public operations
@@ -178,24 +179,26 @@ class KMSClient:
         if self._pubkey:
             return self._pubkey
         master_key_of = attrgetter("master_public_key")
-        agreeing, polling = _run(self._poll_until_agreed("GET", "/pubkey", KeyAnswer, master_key_of))
+        agreeing, polling = _run_sync(self._poll_until_agreed("GET", "/pubkey", KeyAnswer, master_key_of))
         if agreeing is None:
             count = servers(most_common_answer(polling.answers, master_key_of))
-            shortfall = f"only {count} of the key servers agree on the master public key; {self._needed} are needed"
-            raise _refusal(shortfall, polling)
-        return _master_key(agreeing[0].master_public_key)
+            shortfall = (
+                f"only {count} of the key servers agree on the master public key; {self._needed_servers} are needed"
+            )
+            raise _query_error(shortfall, polling)
+        return _parse_master_key(agreeing[0].master_public_key)
 
     def get_status(self) -> Mapping[str, ServerStatus | str]:
         """Return each key server's status, or the error that prevented fetching it, by URL."""
-        return _run(self._find_status())
+        return _run_sync(self._fetch_statuses())
 
     def get_access(self, apps: Sequence[str], skip: Collection[str] = ()) -> Mapping[str, AccessReport | CmkmsError]:
         """Return each key server's report on these applications, or its error, by URL. `skip` lists URLs to omit."""
-        return _run(self._find_access(apps, [url for url in self._urls if url not in skip]))
+        return _run_sync(self._fetch_access(apps, [url for url in self._urls if url not in skip]))
 
     def encrypt(self, app_id: str, data: bytes) -> str:
         """Encrypt `data` for an application, and return the ciphertext in base64."""
-        _check_name(app_id)
+        _check_app_id(app_id)
         if self._is_trial:
             _log.warning(
                 "Encrypted for the local development servers, whose keys are public. For a real secret, specify your "
@@ -215,13 +218,13 @@ class KMSClient:
             UnavailableError: If too few servers agree.
         """
 
-        def proof(digest: str) -> dict[str, Any]:
+        def proof(rsa_digest: str) -> dict[str, Any]:
             now = int(time.time())
             if self._attest is not None:
                 method = "jwt"
-                content = self._attest(digest)
+                content = self._attest(rsa_digest)
             elif self._key is not None:
-                signed = _sign(self._key, statement(app_id, image_digest, now, digest))
+                signed = _sign(self._key, statement(app_id, image_digest, now, rsa_digest))
                 method = "challenge"
                 content = json.dumps({"image_digest": image_digest} | signed)
             else:
@@ -229,8 +232,8 @@ class KMSClient:
                 content = json.dumps({"image_digest": image_digest} if image_digest else {})
             return {"attestation_method": method, "attestation": to_base64(content.encode()), "attest_time": now}
 
-        joined = _run(self._find_key("/secrets", app_id, proof))
-        if image_digest and joined.image_digest not in {"", as_digest(image_digest)}:
+        joined = _run_sync(self._fetch_app_key("/secrets", app_id, proof))
+        if image_digest and joined.image_digest not in {"", as_digest(image_digest)}:  # Earlier releases omit it.
             raise OperatorError(
                 f"{app_id}: the attestation is for image {joined.image_digest}, not the expected {image_digest}"
             )
@@ -238,15 +241,18 @@ class KMSClient:
         return Secrets(joined.key, joined.encrypted_env, joined.public_env, env)
 
     def get_app_key(self, app_id: str) -> bytes:
-        caller = self._key
-        if caller is None:
+        """Return an application's private key, authenticating with the client's `key` alone."""
+        signing_key = self._key
+        if signing_key is None:
             raise OperatorError("/app/sign requires a private key whose public key is listed in the release")
 
-        def proof(digest: str) -> dict[str, Any]:
+        def proof(rsa_digest: str) -> dict[str, Any]:
             now = int(time.time())
-            return {"attest_time": now} | _sign(caller, statement(app_id, "", now, digest))
+            return {"attest_time": now} | _sign(
+                signing_key, statement(app_id, image_digest="", at=now, rsa_digest=rsa_digest)
+            )
 
-        return _run(self._find_key("/app/sign", app_id, proof)).key
+        return _run_sync(self._fetch_app_key("/app/sign", app_id, proof)).key
 
     @staticmethod
     def open(app_id: str, app_key: bytes, encrypted: str) -> bytes:
@@ -278,34 +284,32 @@ class KMSClient:
         Returns:
             The number of key servers that accepted the releases. The others fetch them from these.
         """
-        listed = read_releases(releases)
-        app_id = listed[0].app_id
+        parsed_releases = read_releases(releases)
+        app_id = parsed_releases[0].app_id
         warnings: list[str] = []
         prepared = None if env is None else prepare_secrets(env, key)
         if prepared is not None:
             warnings = prepared.warnings
             encrypted = self.encrypt(app_id, prepared.content)
-            releases = prepared.comment + with_values(releases, "encrypted_env", [encrypted] * len(listed))
-        size = len(msgspec.json.encode(releases))
-        if size > MAX_PUBLICATION_BYTES:
-            raise OperatorError(
-                f"the releases and their secrets take {size} bytes, but the limit is {MAX_PUBLICATION_BYTES}; list "
-                "fewer images, since each has its own copy of the secrets"
-            )
-        current = _run(self._find_inventory(app_id, SigningKey(key)))
+            releases = prepared.comment + with_values(releases, "encrypted_env", [encrypted] * len(parsed_releases))
+        _check_publication_size(releases)
+
+        current = _run_sync(self._fetch_inventory(app_id, SigningKey(key)))
         if prepared is not None and current is not None:
             refuse_malformed(prepared, current, key)
         warnings = [*warnings, *review(releases, current, key)]
         if warnings:
             warn(warnings)
-        body = msgspec.json.encode(publish(releases, self._next_number(app_id), key))
-        # Every acceptance counts, so treat all responses as one group.
-        agreeing, polling = _run(
-            self._poll_until_agreed("POST", "/releases", PublicationAccepted, lambda _: None, body)
+
+        body = msgspec.json.encode(publish(releases, self._next_publication_number(app_id), key))
+        agreeing, polling = _run_sync(
+            self._poll_until_agreed("POST", "/releases", PublicationAccepted, _any_answer, body)
         )
         if not agreeing:
-            shortfall = f"only {servers(polling.answers)} key servers accepted the releases; {self._needed} are needed"
-            raise _refusal(f"{shortfall}, and the releases will take effect if the others can fetch them", polling)
+            shortfall = (
+                f"only {servers(polling.answers)} key servers accepted the releases; {self._needed_servers} are needed"
+            )
+            raise _query_error(f"{shortfall}, and the releases will take effect if the others can fetch them", polling)
         return len({answer.operator for answer in agreeing})
 
     def get_history(self, app_id: str) -> tuple[ReleaseChange, ...]:
@@ -314,71 +318,80 @@ class KMSClient:
 
     def get_history_and_access(self, app_id: str) -> tuple[tuple[ReleaseChange, ...], dict[str, Access]]:
         """Return the history, and the application's access on each key server that has responded, by server ID."""
-        _check_name(app_id)
-        agreeing, polling = _run(
+        _check_app_id(app_id)
+        agreeing, polling = _run_sync(
             self._poll_until_agreed("GET", history_path(app_id), ReleaseHistory, attrgetter("changes"))
         )
         access = {answer.operator: answer.access for answer in polling.answers.values() if answer.access}
         if agreeing is not None:
             return agreeing[0].changes, access
+        # Too few servers have the very same history, so keep the individual changes that enough of them report.
         histories = {answer.operator: answer.changes for answer in polling.answers.values()}.values()
-        if len(histories) < self._needed:
-            raise self._too_few(polling)
+        if len(histories) < self._needed_servers:
+            raise self._too_few_responses_error(polling)
         _log.warning("the key servers' histories differ; entries that too few of them have are left out")
-        counts = Counter(change for history in histories for change in {*history})
-        agreed = (change for change, count in counts.items() if count >= self._needed)
+        counts = Counter(change for history in histories for change in set(history))
+        agreed = (change for change, count in counts.items() if count >= self._needed_servers)
         return tuple(sorted(agreed, key=attrgetter("number"))), access
 
-    def _next_number(self, app_id: str) -> int:
-        """Return the current time, unless the last publication was in the same second or had a faster clock.
+    def _next_publication_number(self, app_id: str) -> int:
+        """Return the number for a new publication: the current Unix time, or the last number plus 1 if that is higher.
 
         The servers need not agree on the history, because publishing is also how a developer repairs a disagreement.
         """
-        histories, polling = _run(self._poll_until_agreed("GET", history_path(app_id), ReleaseHistory, lambda _: None))
+        histories, polling = _run_sync(
+            self._poll_until_agreed("GET", history_path(app_id), ReleaseHistory, _any_answer)
+        )
         if histories is None:
-            raise self._too_few(polling)
+            raise self._too_few_responses_error(polling)
         now = int(time.time())
-        latest = [latest_number(answer.changes) for answer in histories]
-        plausible = [number for number in latest if number < now + _CLOCK_SECONDS]
-        # A number far in the future counts only if every responding server has reached it.
-        last_number = max(plausible, default=min(latest))
+        latest_numbers = [latest_number(answer.changes) for answer in histories]
+        plausible = [number for number in latest_numbers if number < now + _CLOCK_SECONDS]
+        # Ignore a number far in the future, which one faulty server could invent, unless all of them report one.
+        last_number = max(plausible, default=min(latest_numbers))
         return max(now, last_number + 1)
 
-    async def _find_inventory(self, app_id: str, key: SigningKey) -> Inventory | None:
-        """Return what most key servers have for an application, or None if they are too old to say."""
+    async def _fetch_inventory(self, app_id: str, key: SigningKey) -> Inventory | None:
+        """Return what most key servers have stored for an application, or None if their release cannot report that."""
         request = InventoryRequest.create(app_id, key)
         body = msgspec.json.encode(request)
         common = attrgetter("common")
 
         async def ask(url: str) -> InventoryAnswer:
-            answer = await self._ask(http, "POST", f"{url}/publications", SealedInventory, request.nonce, content=body)
+            answer = await self._request(
+                http, "POST", f"{url}/publications", SealedInventory, request.nonce, content=body
+            )
             return InventoryAnswer(answer.operator, answer.open(key))
 
         def is_enough(answers: Mapping[str, InventoryAnswer]) -> bool:
-            return servers(most_common_answer(answers, common)) + count_outdated() >= self._needed
+            return servers(most_common_answer(answers, common)) + count_earlier_releases() >= self._needed_servers
 
-        def count_outdated() -> int:
+        def count_earlier_releases() -> int:
+            # A server from an earlier release lacks this route, but still counts as having responded.
             return sum(isinstance(error, NotFoundError) for error in polling.errors.values())
 
         async with new_http(self._ca_file, proxies=True) as http:
             polling = Polling(self._urls, ask, self.patience)
             await polling.until(is_enough)
-        if servers(polling.answers) + count_outdated() < self._needed:
-            raise self._too_few(polling)
+        if servers(polling.answers) + count_earlier_releases() < self._needed_servers:
+            raise self._too_few_responses_error(polling)
         agreeing = list(most_common_answer(polling.answers, common).values())
         return agreeing[0].inventory if agreeing else None
 
-    def _too_few(self, polling: Polling[Any]) -> CmkmsError:
-        return _refusal(f"only {servers(polling.answers)} key servers responded; {self._needed} are needed", polling)
+    def _too_few_responses_error(self, polling: Polling[Any]) -> CmkmsError:
+        return _query_error(
+            f"only {servers(polling.answers)} key servers responded; {self._needed_servers} are needed", polling
+        )
 
     # -------------------------------------------------------------------------------------------------------- internals
 
-    async def _find_status(self) -> Mapping[str, ServerStatus | str]:
+    async def _fetch_statuses(self) -> Mapping[str, ServerStatus | str]:
         async def ask(url: str) -> ServerStatus | str:
             try:
-                status = await self._ask(http, "GET", f"{url}/status", ServerStatus)
+                status = await self._request(http, "GET", f"{url}/status", ServerStatus)
             except CmkmsError as error:
                 return str(error)
+            # The status will be printed, so neutralize any control characters in the server's text.
             texts = {name: inert(value) for name, value in asdict(status).items() if isinstance(value, str)}
             holders = {inert(holder): inert(state) for holder, state in status.holders.items()}
             clock_skew = int(abs(time.time() - status.time)) if status.time else 0
@@ -388,7 +401,9 @@ class KMSClient:
             statuses = await asyncio.gather(*map(ask, self._urls))
         return dict(zip(self._urls, statuses, strict=True))
 
-    async def _find_access(self, apps: Sequence[str], urls: Sequence[str]) -> Mapping[str, AccessReport | CmkmsError]:
+    async def _fetch_access(self, apps: Sequence[str], urls: Sequence[str]) -> Mapping[str, AccessReport | CmkmsError]:
+        """Return each server's report on `apps`, or its error. A long list is requested in batches and merged."""
+
         async def ask(url: str) -> AccessReport | CmkmsError:
             reports = list[AccessReport]()
             try:
@@ -397,14 +412,18 @@ class KMSClient:
                     batch = list(apps[start : start + MAX_APPS_PER_REQUEST])
                     request = AccessRequest(batch, nonce=os.urandom(16).hex())
                     body = msgspec.json.encode(request)
-                    report = await self._ask(http, "POST", f"{url}/access", AccessReport, request.nonce, content=body)
+                    report = await self._request(
+                        http, "POST", f"{url}/access", AccessReport, request.nonce, content=body
+                    )
                     reports.append(report)
             except CmkmsError as error:
                 return error
-            return replace(reports[-1], apps={app: access for report in reports for app, access in report.apps.items()})
+            all_apps = {app: access for report in reports for app, access in report.apps.items()}
+            return replace(reports[-1], apps=all_apps)
 
         async with new_http(self._ca_file, proxies=True) as http:
-            return dict(zip(urls, await asyncio.gather(*map(ask, urls)), strict=True))
+            results = await asyncio.gather(*map(ask, urls))
+            return dict(zip(urls, results, strict=True))
 
     async def _poll_until_agreed(
         self, method: str, path: str, kind: type[_Same], common: Callable[[_Same], object], body: bytes | None = None
@@ -413,39 +432,43 @@ class KMSClient:
 
         def decide(answers: Mapping[str, _Same]) -> list[_Same] | None:
             agreeing = most_common_answer(answers, common)
-            if servers(agreeing) < self._needed:
+            if servers(agreeing) < self._needed_servers:
                 return None
             return list(agreeing.values())
 
         async with new_http(self._ca_file, proxies=True) as http:
-            ask = partial(self._ask, http, method, answer_type=kind, content=body)
+            ask = partial(self._request, http, method, answer_type=kind, content=body)
             polling = Polling[_Same](self._urls, lambda url: ask(url + path), self.patience)
             return await polling.until(decide), polling
 
-    async def _find_key(self, path: str, app_id: str, proof: Callable[[str], dict[str, Any]]) -> Joined:
-        """Return the application's key and environment as soon as enough servers agree."""
-        _check_name(app_id)
+    async def _fetch_app_key(self, path: str, app_id: str, proof: Callable[[str], dict[str, Any]]) -> Joined:
+        """Return the application's key and environment as soon as enough servers agree.
+
+        The servers encrypt their partial keys to a temporary RSA key. `proof` receives that key's digest, and returns
+        the request fields that authenticate the application.
+        """
+        _check_app_id(app_id)
         rsa_key = rsa.generate_private_key(65537, _RSA_BITS)
         pem = rsa_key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-        digest = hashlib.sha256(pem).hexdigest()
-        request = {"app_id": app_id, "rsa_pubkey_tmp": to_base64(pem)} | proof(digest)
+        rsa_digest = hashlib.sha256(pem).hexdigest()
+        request = {"app_id": app_id, "rsa_pubkey_tmp": to_base64(pem)} | proof(rsa_digest)
         assembler = KeyAssembler(app_id, self._pubkey, lambda sealed: rsa_key.decrypt(sealed, RSA_PADDING))
 
         def decide(answers: Mapping[str, Part]) -> Joined | _UnknownServers | None:
-            without_share = {error.operator for error in polling.errors.values() if isinstance(error, _NoShareError)}
-            needed = needed_answers(len(self._public_keys), len(without_share)) if without_share else self._needed
-            if joined := assembler.join(answers, needed):
+            if joined := assembler.join(answers, self._count_needed_for_key(polling)):
                 return joined
-            if self._public_keys and assembler.holders.keys() - self._public_keys.keys():
+            unknown_holders = assembler.holders.keys() - self._public_keys.keys()
+            if self._public_keys and unknown_holders:
+                # The shares have moved to servers that we do not list, so polling the old ones would not help.
                 return _UnknownServers()
             return None
 
         async def ask(url: str) -> Part:
-            part = await self._ask(http, "POST", url + path, Part, digest, json=request)
+            part = await self._request(http, "POST", url + path, Part, rsa_digest, json=request)
             if part.master_public_key:
                 return part
             # Earlier releases describe the master key only in a separate response.
-            key_answer = await self._ask(http, "GET", f"{url}/pubkey", KeyAnswer)
+            key_answer = await self._request(http, "GET", f"{url}/pubkey", KeyAnswer)
             if (key_answer.operator, key_answer.version) != (part.operator, part.version):
                 raise UnavailableError(f"{url}: a resharing is in progress")
             return part.with_key(key_answer)
@@ -455,20 +478,27 @@ class KMSClient:
             joined: Joined | _UnknownServers | None = await polling.until(decide)
             if isinstance(joined, _UnknownServers):
                 await self._follow_new_servers()
-                return await self._find_key(path, app_id, proof)
+                return await self._fetch_app_key(path, app_id, proof)
         if joined is None:
-            raise _refusal("; ".join([assembler.failure_reason, *assembler.wrong.values()]), polling)
+            raise _query_error("; ".join([assembler.failure_reason, *assembler.faults.values()]), polling)
         peer_errors = [error for error in polling.errors.values() if isinstance(error, PeerError)]
-        for fault in (*assembler.wrong.values(), *peer_errors):
+        for fault in (*assembler.faults.values(), *peer_errors):
             _log.warning("%s; the remaining key servers were sufficient", fault)
         return joined
+
+    def _count_needed_for_key(self, polling: Polling[Part]) -> int:
+        """Return how many servers must agree on a key. Those that confirm having no share lower that number."""
+        without_share = {error.operator for error in polling.errors.values() if isinstance(error, _NoShareError)}
+        if not without_share:
+            return self._needed_servers
+        return needed_answers(len(self._public_keys), len(without_share))
 
     async def _follow_new_servers(self) -> None:
         """Switch to the key servers that currently hold the shares, if enough of the known servers agree on them."""
         agreeing, polling = await self._poll_until_agreed("GET", "/pubkey", KeyAnswer, lambda answer: answer.servers)
         addresses = agreeing[0].servers if agreeing else {}
         if not addresses or addresses.keys() <= self._public_keys.keys():
-            raise _refusal(
+            raise _query_error(
                 "the master key has moved to other key servers, and too few servers agree on their URLs", polling
             )
         _log.warning(
@@ -477,12 +507,12 @@ class KMSClient:
         )
         self._public_keys = {server_id: from_base64(address.public_key) for server_id, address in addresses.items()}
         self._urls = [http_address(address.url) for address in addresses.values()]
-        self._needed = usual_threshold(len(addresses))
+        self._needed_servers = usual_threshold(len(addresses))
 
-    async def _ask(
-        self, http: httpx.AsyncClient, method: str, url: str, answer_type: type[_T], digest: str = "", **request: Any
+    async def _request(
+        self, http: httpx.AsyncClient, method: str, url: str, answer_type: type[_T], nonce: str = "", **request: Any
     ) -> _T:
-        """Send one request to one server. `digest` is the nonce that the response's signature must cover, if any.
+        """Send one request to one server. `nonce` is the nonce that the response's signature must cover, if any.
 
         Raises:
             UnavailableError: If a retry may help.
@@ -492,28 +522,34 @@ class KMSClient:
         answer = await fetch(http, method, url, max_bytes=_MAX_ANSWER_BYTES, seconds=self.patience, **request)
         try:
             if answer.status != httpx.codes.OK:
-                refusal = read_json_as(answer.body, dict[str, str])
-                reason = inert(refusal["error"])
-                operator = refusal.get("operator", "")
-                # The only error that a server signs is that it has no share.
-                if digest and self._has_signed(operator, answer, digest):
-                    raise _NoShareError(f"{url}: {reason}", operator)
-                if answer.status == httpx.codes.NOT_FOUND:
-                    raise NotFoundError(reason)
-                raise answer.retry_error(f"{url}: {reason}") if answer.is_temporary else OperatorError(reason)
+                raise self._error_from(answer, url, nonce)
             parsed = read_json_as(answer.body, answer_type)
         except (ValueError, KeyError):
             if answer.is_temporary:
                 raise answer.retry_error(f"{url}: HTTP status {answer.status}") from None
             raise PeerError(f"{url}: not a valid key server response (HTTP status {answer.status})") from None
-        if self._public_keys and not self._has_signed(parsed.operator, answer, digest):
+        if self._public_keys and not self._has_signed(parsed.operator, answer, nonce):
             reason = f"the response is not signed with the configured key for key server {inert(parsed.operator)}"
             raise PeerError(f"{url}: {reason}")
         return parsed
 
-    def _has_signed(self, operator: str, answer: HttpAnswer, digest: str) -> bool:
+    def _error_from(self, answer: HttpAnswer, url: str, nonce: str) -> CmkmsError:
+        """Convert an error response into an exception. Raises `ValueError` or `KeyError` if it is malformed."""
+        refusal = read_json_as(answer.body, dict[str, str])
+        reason = inert(refusal["error"])
+        operator = refusal.get("operator", "")
+        # The only error that a server signs is that it has no share.
+        if nonce and self._has_signed(operator, answer, nonce):
+            return _NoShareError(f"{url}: {reason}", operator)
+        if answer.status == httpx.codes.NOT_FOUND:
+            return NotFoundError(reason)
+        if answer.is_temporary:
+            return answer.retry_error(f"{url}: {reason}")
+        return OperatorError(reason)
+
+    def _has_signed(self, operator: str, answer: HttpAnswer, nonce: str) -> bool:
         key = self._public_keys.get(operator)
-        return key is not None and answer.is_signed_by(key, digest)
+        return key is not None and answer.is_signed_by(key, nonce)
 
     async def _read_registry(self, rpc_url: str, registry: str) -> Mapping[str, Operator]:
         async with new_http(self._ca_file, proxies=True) as http:
@@ -524,7 +560,20 @@ def _sign(key: SigningKey, message: bytes) -> dict[str, str]:
     return {"public_key": to_base64(bytes(key.verify_key)), "signature": to_base64(key.sign(message).signature)}
 
 
-def _check_name(app_id: str) -> None:
+def _any_answer(_answer: object) -> None:
+    """Serve as the comparison for a query in which all responses count as agreeing."""
+
+
+def _check_publication_size(releases: str) -> None:
+    size = len(msgspec.json.encode(releases))
+    if size > MAX_PUBLICATION_BYTES:
+        raise OperatorError(
+            f"the releases and their secrets take {size} bytes, but the limit is {MAX_PUBLICATION_BYTES}; list "
+            "fewer images, since each has its own copy of the secrets"
+        )
+
+
+def _check_app_id(app_id: str) -> None:
     if not 0 < len(app_id) <= MAX_NAME:
         raise OperatorError(f"invalid application ID {app_id[:MAX_NAME]!a}: must be 1 to {MAX_NAME} characters long")
     try:
@@ -533,30 +582,35 @@ def _check_name(app_id: str) -> None:
         raise OperatorError(f"invalid application ID {app_id!a}: not valid UTF-8") from None
 
 
-def _run(job: Coroutine[Any, Any, _R]) -> _R:
+def _run_sync(job: Coroutine[Any, Any, _R]) -> _R:
     """Run a coroutine to completion, even if called from inside a running event loop."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:
-        pass  # Run it below, so that this error is not chained into the application's tracebacks.
+        pass  # No loop is running. Run the job outside this handler, or the error would be chained to its own.
     else:
+        # `asyncio.run` cannot be nested, so use another thread.
         with ThreadPoolExecutor(1) as pool:
             return pool.submit(asyncio.run, job).result()
     return asyncio.run(job)
 
 
-def _refusal(shortfall: str, polling: Polling[Any]) -> CmkmsError:
-    """Build the error for a failed query. If no key server responded, prefer the most common error."""
+def _query_error(shortfall: str, polling: Polling[Any]) -> CmkmsError:
+    """Build the error for a failed query. `shortfall` says how many servers agreed.
+
+    If no server gave a usable response, the most common error is more informative, so it is returned instead. If all
+    failed temporarily for different reasons, those are listed.
+    """
     errors = [*polling.errors.values()]
     if polling.answers or not errors:
         return UnavailableError("; ".join([shortfall, *sorted({str(error) for error in errors})]))
-    commonest, count = Counter(str(error) for error in errors).most_common(1)[0]
+    commonest_message, count = Counter(str(error) for error in errors).most_common(1)[0]
     if count == 1 and all(isinstance(error, UnavailableError) for error in errors):
         return UnavailableError("; ".join(sorted(map(str, errors))))
-    return next(error for error in errors if str(error) == commonest)
+    return next(error for error in errors if str(error) == commonest_message)
 
 
-def _master_key(text: str) -> bytes:
+def _parse_master_key(text: str) -> bytes:
     try:
         return G2.decode_element(from_hex(text))
     except ValueError:
@@ -569,10 +623,10 @@ def confidential_space(audience: str, socket: str = _LAUNCHER) -> Callable[[str]
     """Return an `attest` function for a `KMSClient` that runs in Google Confidential Space."""
 
     def attest(nonce: str) -> str:
-        wanted = {"audience": audience, "token_type": "OIDC", "nonces": [nonce]}
+        token_request = {"audience": audience, "token_type": "OIDC", "nonces": [nonce]}
         with httpx.Client(transport=httpx.HTTPTransport(uds=socket), timeout=_ATTEST_SECONDS) as launcher:
             try:
-                return launcher.post("http://localhost/v1/token", json=wanted).raise_for_status().text
+                return launcher.post("http://localhost/v1/token", json=token_request).raise_for_status().text
             except httpx.HTTPError as error:
                 raise UnavailableError(f"{socket}: cannot get an attestation token: {error}") from None
 

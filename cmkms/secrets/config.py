@@ -56,7 +56,9 @@ from cmkms.secrets.toml_tables import PublicKey, Signature, Table, key_of, read_
 DEV_CHAIN: Final = 31337
 """The chain ID of Anvil and Hardhat, used for development. The private keys of its key servers are public."""
 
-_INTERVALS: Final = {1: 600, 11155111: 120, DEV_CHAIN: 60}
+_MAINNET: Final = 1
+_SEPOLIA: Final = 11155111
+_INTERVALS: Final = {_MAINNET: 600, _SEPOLIA: 120, DEV_CHAIN: 60}
 """Default resharing intervals in seconds for mainnet, Sepolia and Anvil. Other chains use the mainnet value."""
 
 _TRIAL_OPERATORS: Final = 3
@@ -181,6 +183,7 @@ def read_operators(path: Path | None) -> Mapping[str, Operator]:
 
 
 def _operators(content: _File, path: Path | None, chain_id: int) -> Mapping[str, Operator]:
+    """Return the key servers by ID. A local development server without a `public_key` gets its trial key."""
     operators = {}
     for server in content.operator:
         name = str(server.id)
@@ -212,7 +215,7 @@ def read_service(path: Path | None, chain_id: int, *, skip_unreadable: bool = Fa
     if path:
         files.append(path)
         check_developers(releases, content.developers, path, all_signed=False)
-        if tokens is not None and "://" not in tokens.jwks:
+        if tokens is not None and "://" not in tokens.jwks:  # It is a path, relative to the configuration file.
             tokens = tokens.model_copy(update={"jwks": str(path.parent / tokens.jwks)})
     if path and content.releases:
         signed_file = path.parent / content.releases
@@ -223,12 +226,14 @@ def read_service(path: Path | None, chain_id: int, *, skip_unreadable: bool = Fa
             signed_releases = read_table(signed_file, ReleaseFile).release
             check_developers(signed_releases, content.developers, signed_file, all_signed=True)
             releases += signed_releases
+    default_interval = _INTERVALS.get(chain_id, _INTERVALS[_MAINNET])
+    proxies = tuple(address for network in content.trusted_proxies for address in _address_forms(network))
     return Service(
         operators=operators,
         releases=by_application(releases, path, unambiguous=tokens is not None),
-        interval=content.renew_seconds or _INTERVALS.get(chain_id, _INTERVALS[1]),
+        interval=content.renew_seconds or default_interval,
         tokens=tokens,
-        trusted_proxies=tuple(address for network in content.trusted_proxies for address in _address_forms(network)),
+        trusted_proxies=proxies,
         recovery_key=content.recovery,
         developers=content.developers,
         handed_over=content.handed_over,

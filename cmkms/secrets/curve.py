@@ -26,7 +26,7 @@ _HASH_TO_G1: Final = b"BLS_SIG_BLS12381G1_XMD:SHA-256_SSWU_RO_NUL_"
 _ORDER: Final = 0x73EDA753299D7D483339D80809A1D80553BDA402FFFE5BFEFFFFFFFF00000001
 
 _MAX_CACHED: Final = 1024
-_points: Final[dict[bytes, G2Point]] = {}
+_decoded_points: Final[dict[bytes, G2Point]] = {}
 """Cache of decoded points, since decoding is a hundred times slower than an addition. All of them are public."""
 
 
@@ -41,7 +41,7 @@ class Bls12381:
         return Scalar(data)
 
     def decode_element(self, data: bytes) -> Element:
-        if data in _points:
+        if data in _decoded_points:
             return Element(data)
         try:
             # The library accepts several encodings only for the identity, which `_element` rejects.
@@ -90,23 +90,23 @@ G2: Final = Bls12381()
 
 def key_part(share: Scalar, app_id: str) -> bytes:
     """Return a share's partial key for an application. Given the master key itself, return the whole key."""
-    return (_point_of(app_id) * _scalar(share)).to_compressed_bytes()
+    return (_hash_to_g1(app_id) * _scalar(share)).to_compressed_bytes()
 
 
 def fits(part: bytes, app_id: str, public: bytes) -> bool:
     """Return True if `part` was derived from the secret behind `public` (a public share or the master key)."""
     try:
         # Check that e(part, generator) = e(H(app_id), public).
-        return GT.pairing_check(
-            [_point_of_g1(part), -_point_of(app_id)], [G2Point(), _point(G2.decode_element(public))]
-        )
+        g1_points = [_decode_g1(part), -_hash_to_g1(app_id)]
+        g2_points = [G2Point(), _point(G2.decode_element(public))]  # `G2Point()` is the generator.
+        return GT.pairing_check(g1_points, g2_points)
     except ValueError:
         return False
 
 
 def combine(partial_keys: Mapping[int, bytes]) -> bytes:
     """Combine partial keys, indexed by holder, into an application's key. Use `fits` to verify the result."""
-    weighted = [_point_of_g1(part) * _scalar(weight(G2, index, partial_keys)) for index, part in partial_keys.items()]
+    weighted = [_decode_g1(part) * _scalar(weight(G2, index, partial_keys)) for index, part in partial_keys.items()]
     return reduce(add, weighted).to_compressed_bytes()
 
 
@@ -116,20 +116,21 @@ def agree(app_id: str, master_key: bytes) -> tuple[bytes, bytes]:
     The application recovers the secret with `agreed`. Raises `ValueError` if the master public key is invalid.
     """
     ephemeral = _scalar(G2.random_scalar())
-    secret = GT.pairing(_point_of(app_id) * ephemeral, _point(G2.decode_element(master_key)))
-    return _element(G2Point() * ephemeral), bytes.fromhex(str(secret))
+    secret = GT.pairing(_hash_to_g1(app_id) * ephemeral, _point(G2.decode_element(master_key)))
+    public_value = _element(G2Point() * ephemeral)
+    return public_value, bytes.fromhex(str(secret))  # The library serializes a pairing only as hex text.
 
 
 def agreed(app_key: bytes, public: bytes) -> bytes:
     """Recover the shared secret created by `agree`. Raises `ValueError` for invalid input."""
-    return bytes.fromhex(str(GT.pairing(_point_of_g1(app_key), _point(G2.decode_element(public)))))
+    return bytes.fromhex(str(GT.pairing(_decode_g1(app_key), _point(G2.decode_element(public)))))
 
 
 # ------------------------------------------------------------------------------------------------ encoding and decoding
 
 
 def _point(element: Element) -> G2Point:
-    point = _points.get(element)
+    point = _decoded_points.get(element)
     if point is None:
         point = G2Point.from_compressed_bytes(element)
         _cache(element, point)
@@ -145,12 +146,12 @@ def _element(point: G2Point) -> Element:
 
 
 def _cache(element: Element, point: G2Point) -> None:
-    if len(_points) >= _MAX_CACHED:
-        _points.clear()
-    _points[element] = point
+    if len(_decoded_points) >= _MAX_CACHED:
+        _decoded_points.clear()
+    _decoded_points[element] = point
 
 
-def _point_of_g1(element: bytes) -> G1Point:
+def _decode_g1(element: bytes) -> G1Point:
     try:
         point = G1Point.from_compressed_bytes(element)
     except ValueError:
@@ -164,5 +165,5 @@ def _scalar(scalar: Scalar) -> FieldElement:
     return FieldElement.from_be_bytes(scalar)
 
 
-def _point_of(app_id: str) -> G1Point:
+def _hash_to_g1(app_id: str) -> G1Point:
     return G1Point.hash_to_curve(app_id.encode(), _HASH_TO_G1)

@@ -32,12 +32,12 @@ def accept_entry(
 ) -> tuple[bytes, tuple[_R, ...]]:
     """Return the developer key and the releases that an application has once a key server has loaded `service`.
 
-    The commands predict this from summaries of the releases, so the releases `listed` in `service` and the `previous`
-    ones may be in either form.
+    `pinned` is the developer key that the server remembers, `listed` the application's releases in `service`, and
+    `previous` the ones that it had before. The releases are only passed through, so they may also be summaries.
     """
     if not _needs_approval(app_id, pinned, service):
         return service.developers.get(app_id, b""), listed
-    # An unapproved file can withdraw all of the releases, but cannot change them.
+    # Until the change of developer is approved, the file can withdraw all of the releases but cannot alter them.
     releases = previous if listed else ()
     return pinned, releases
 
@@ -46,10 +46,11 @@ def _needs_approval(app_id: str, pinned: bytes, service: Service) -> bool:
     """Return True if a file takes an application away from its pinned developer without that developer's signature."""
     if not pinned:
         return False
-    if (key := service.developers.get(app_id)) is None:
+    listed_key = service.developers.get(app_id)
+    if listed_key is None:  # Any releases that remain in the file would then need no signature.
         return app_id in service.releases
-    signed = signed_fields("cmkms developer", app_id, key.hex())
-    return key != pinned and not verify(pinned, signed, service.handed_over.get(app_id, b""))
+    handover = signed_fields("cmkms developer", app_id, listed_key.hex())
+    return listed_key != pinned and not verify(pinned, handover, service.handed_over.get(app_id, b""))
 
 
 class Developers:
@@ -64,24 +65,28 @@ class Developers:
 
     def judge(self, new: Service, last: Service | None) -> Service:
         """Return the accepted part of a new configuration, and pin its developer keys. May raise `DiskError`."""
-        on_disk = self._read()
-        before = last.releases if last else {}
+        already_pinned = self._read()
+        previous_releases = last.releases if last else {}
         developers: dict[str, bytes] = {}
         unapproved: dict[str, bytes] = {}
         releases = dict(new.releases)
         for app in new.applications:
-            key, accepted = accept_entry(
-                app, new, pinned=on_disk.get(app, b""), listed=new.releases.get(app, ()), previous=before.get(app, ())
+            accepted_key, accepted_releases = accept_entry(
+                app,
+                new,
+                pinned=already_pinned.get(app, b""),
+                listed=new.releases.get(app, ()),
+                previous=previous_releases.get(app, ()),
             )
-            if key:
-                developers[app] = key
+            if accepted_key:
+                developers[app] = accepted_key
             listed_key = new.developers.get(app, b"")
-            if key != listed_key:
+            if accepted_key != listed_key:
                 unapproved[app] = listed_key
             if app in releases:
-                releases[app] = accepted
-        pinned = on_disk | developers
-        if pinned != on_disk:
+                releases[app] = accepted_releases
+        pinned = already_pinned | developers
+        if pinned != already_pinned:
             self._write(pinned)
         return replace(
             new, releases=releases, developers=developers, unapproved_developers=unapproved, pinned_developers=pinned
@@ -89,13 +94,13 @@ class Developers:
 
     def accept(self, app_id: str, key: bytes) -> None:
         """Pin `key` for an application. An empty key removes the need for signatures. May raise `CmkmsError`."""
-        accepted = self._read()
-        any_key = accepted.pop(app_id, key)  # the pinned key, or else the new one
-        if not any_key:
+        pinned = self._read()
+        known_key = pinned.pop(app_id, key)  # If none is pinned, there must at least be a new one.
+        if not known_key:
             raise OperatorError(f"{app_id} has no developer key, here or in the configuration file; check the name")
         if key:
-            accepted[app_id] = key
-        self._write(accepted)
+            pinned[app_id] = key
+        self._write(pinned)
 
     def _read(self) -> dict[str, bytes]:
         try:

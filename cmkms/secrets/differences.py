@@ -52,6 +52,7 @@ def changes(old: Service, new: Service) -> Iterator[Difference]:
 
 
 def differences(subject: str, old: Mapping[str, object], new: Mapping[str, object]) -> Iterator[Difference]:
+    """Yield the entries that were added, removed or changed, each described as `subject` followed by its name."""
     for name in sorted({*old, *new}):
         if name not in old:
             yield Difference(f"{subject} {name}", Edit.ADDED)

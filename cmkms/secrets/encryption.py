@@ -35,7 +35,7 @@ def encrypt(app_id: str, master_key: bytes, data: bytes) -> bytes:
     """Encrypt `data` for an application. Raises `ValueError` if the master public key is invalid."""
     point, secret = agree(app_id, master_key)
     nonce = os.urandom(_NONCE_BYTES)
-    sealed = AESGCM(_key(secret, app_id)).encrypt(nonce, data, app_id.encode() + _MAGIC + point)
+    sealed = AESGCM(_derive_aes_key(secret, app_id)).encrypt(nonce, data, app_id.encode() + _MAGIC + point)
     return _MAGIC + point + nonce + sealed
 
 
@@ -49,10 +49,11 @@ def decrypt(app_id: str, app_key: bytes, ciphertext: bytes) -> bytes:
     if not ciphertext.startswith(_MAGIC):
         raise OperatorError("this is not a ciphertext produced by `cmkms kms-client encrypt`")
     point = ciphertext[len(_MAGIC) : _POINT_END]
-    rest = ciphertext[_POINT_END:]
+    nonce = ciphertext[_POINT_END : _POINT_END + _NONCE_BYTES]
+    sealed = ciphertext[_POINT_END + _NONCE_BYTES :]
     try:
-        key = _key(agreed(app_key, point), app_id)
-        return AESGCM(key).decrypt(rest[:_NONCE_BYTES], rest[_NONCE_BYTES:], app_id.encode() + _MAGIC + point)
+        key = _derive_aes_key(agreed(app_key, point), app_id)
+        return AESGCM(key).decrypt(nonce, sealed, app_id.encode() + _MAGIC + point)
     except (ValueError, InvalidTag):
         raise OperatorError(
             f"cannot decrypt with the key for {app_id}: the data was encrypted for another application or master key, "
@@ -60,5 +61,5 @@ def decrypt(app_id: str, app_key: bytes, ciphertext: bytes) -> bytes:
         ) from None
 
 
-def _key(secret: bytes, app_id: str) -> bytes:
+def _derive_aes_key(secret: bytes, app_id: str) -> bytes:
     return HKDF(SHA256(), _KEY_BYTES, _SALT, b"IBE-encryption|v1|" + app_id.encode()).derive(secret)

@@ -42,20 +42,25 @@ def read_environment(data: bytes) -> dict[str, str]:
 
 
 def resembles_variables(data: bytes, names: Iterable[str]) -> bool:
-    """Tell variables that `read_environment` rejects (True) from another format. `names` are the expected variables."""
+    """Return True if data that `read_environment` rejects looks like mistyped variables, not another format.
+
+    `names` are the variables that it is expected to define.
+    """
     text = normalize_utf8(data).decode(errors="replace")
     if "\N{REPLACEMENT CHARACTER}" in text and _CONTROL.search(text):
-        return False  # It is binary, rather than text in another encoding.
+        return False  # Invalid UTF-8 with control characters is binary data, not text in another encoding.
     if _is_json(text):
         try:
-            return not any(isinstance(value, dict | list) for value in read_json(text).values())
+            values = read_json(text).values()
         except ValueError:
-            return True
-    lines = [line for line in text.splitlines() if line.strip() and not line.lstrip().startswith(("#", ";"))]
-    prefixes = tuple(names)
-    if lines and _OTHER_FORMAT.match(lines[0]):
+            return True  # It was probably meant to be a JSON object of variables.
+        is_nested = any(isinstance(value, dict | list) for value in values)
+        return not is_nested
+    content_lines = [line for line in text.splitlines() if line.strip() and not line.lstrip().startswith(("#", ";"))]
+    expected_names = tuple(names)
+    if content_lines and _OTHER_FORMAT.match(content_lines[0]):
         return False
-    return any(_VARIABLE_LINE.match(line) or line.startswith(prefixes) for line in lines)
+    return any(_VARIABLE_LINE.match(line) or line.startswith(expected_names) for line in content_lines)
 
 
 def warn_about_references(data: bytes) -> list[str]:
@@ -71,7 +76,7 @@ def warn_about_references(data: bytes) -> list[str]:
     if _is_json(text):
         return []
     places = [
-        f"{_shown(line.key)} (line {_line_number(line)})"
+        f"{_displayable_name(line.key)} (line {_line_number(line)})"
         for line in parse_stream(StringIO(text))
         if line.key and _has_reference(line, variables)
     ]
@@ -83,6 +88,7 @@ def warn_about_references(data: bytes) -> list[str]:
 
 
 def _has_reference(line: Binding, variables: Mapping[str, str]) -> bool:
+    """Return True if a line's value, unless single-quoted, contains `${NAME}`, or `$NAME` for a defined variable."""
     if _SINGLE_QUOTED.match(line.original.string):
         return False
     references = _REFERENCE.finditer(line.value or "")
@@ -98,17 +104,19 @@ def check_variables(variables: Mapping[str, str]) -> None:
         try:
             entry = f"{name}={value}".encode()
         except UnicodeEncodeError:
-            raise OperatorError(f"variable {_shown(name)} is not valid Unicode") from None
+            raise OperatorError(f"variable {_displayable_name(name)} is not valid Unicode") from None
         if b"\0" in entry:
-            raise OperatorError(f"variable {_shown(name)} contains a NUL byte, which the environment cannot hold")
+            raise OperatorError(
+                f"variable {_displayable_name(name)} contains a NUL byte, which the environment cannot hold"
+            )
         if len(entry) > _MAX_VARIABLE_BYTES:
-            raise OperatorError(f"variable {_shown(name)} exceeds Linux's limit of 128 KiB")
+            raise OperatorError(f"variable {_displayable_name(name)} exceeds Linux's limit of 128 KiB")
         total += len(entry)
     if total > _MAX_TOTAL_BYTES:
         raise OperatorError("the variables exceed Linux's limit of 2 MiB in total")
 
 
-def _shown(name: str) -> str:
+def _displayable_name(name: str) -> str:
     """Return a name for use in a message. An implausible one may be part of a secret in some other format."""
     return name if re.fullmatch(r"[A-Za-z0-9_.-]{1,100}", name) else REDACTED
 
@@ -125,6 +133,7 @@ def _is_json(text: str) -> bool:
 
 
 def _from_json(text: str) -> dict[str, str]:
+    """Parse a JSON object of variables. Numbers and Booleans are converted to their JSON text."""
     try:
         document = read_json(text)
     except ValueError:

@@ -105,9 +105,9 @@ async def fetch(
     except TimeoutError:
         raise UnavailableError(f"{url}: no response within {seconds:g} s") from None
     except (httpx.HTTPError, httpx.InvalidURL, UnicodeError, ssl.SSLError) as error:
-        why = explain_tls(error, "pass its certificate authority with --ca-file") or inert(error)
-        kind = PeerError if "CERTIFICATE_VERIFY_FAILED" in str(error) else UnavailableError
-        raise kind(f"{url}: {why or type(error).__name__}") from None
+        reason = explain_tls(error, "pass its certificate authority with --ca-file") or inert(error)
+        error_type = PeerError if "CERTIFICATE_VERIFY_FAILED" in str(error) else UnavailableError
+        raise error_type(f"{url}: {reason or type(error).__name__}") from None
     except Exception as error:
         # httpx does not translate every error from the layers below it. On uvloop, for example, a connection that is
         # reset just after it was established raises AttributeError.

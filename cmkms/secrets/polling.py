@@ -42,17 +42,20 @@ class Polling(Generic[_T]):
         """The last error from each failing server, by URL."""
 
     async def until(self, decide: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
-        """Return the first result that `decide` produces, or None on a timeout or if retries cannot help."""
-        tasks = [asyncio.create_task(self._ask_one(url, decide)) for url in self._urls]
+        """Query the servers until `decide` returns a result for the responses so far, and return it.
+
+        The result is None after a timeout, or once retries cannot change anything.
+        """
+        tasks = [asyncio.create_task(self._keep_asking(url, decide)) for url in self._urls]
         try:
-            for answered in asyncio.as_completed(tasks, timeout=self._timeout):
-                result = await answered
-                if result or self._is_final():
+            for next_finished in asyncio.as_completed(tasks, timeout=self._timeout):
+                result = await next_finished
+                if result or self._is_settled():
                     return result
         except TimeoutError:
-            silent = {*self._urls} - {*self.answers, *self.errors}
+            silent_urls = {*self._urls} - {*self.answers, *self.errors}
             reason = f"no response within {self._timeout:g} s"
-            self.errors |= {url: UnavailableError(f"{url}: {reason}") for url in silent}
+            self.errors |= {url: UnavailableError(f"{url}: {reason}") for url in silent_urls}
             return decide(self.answers)  # The last response may have only just arrived.
         finally:
             for task in tasks:
@@ -60,9 +63,10 @@ class Polling(Generic[_T]):
             await asyncio.gather(*tasks, return_exceptions=True)
         return None
 
-    async def _ask_one(self, url: str, decide: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
+    async def _keep_asking(self, url: str, decide: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
+        """Query one server and call `decide`, repeating both until there is a result or retries cannot help."""
         pauses = chain(_PAUSES, repeat(_LONG_PAUSE))
-        while not self._is_final():
+        while not self._is_settled():
             try:
                 self.answers[url] = await self._ask(url)
                 self.errors.pop(url, None)
@@ -78,17 +82,18 @@ class Polling(Generic[_T]):
                     break  # A retry cannot fix an invalid or unauthenticated response.
             if result := decide(self.answers):
                 return result
-            if not self._is_final():
+            if not self._is_settled():
                 await asyncio.sleep(next(pauses))
         return None
 
-    def _is_final(self) -> bool:
-        """Return True if retries cannot change the result. Servers disagree during a resharing or config rollout."""
+    def _is_settled(self) -> bool:
+        """Return True if every server has responded or failed, and retries cannot change the outcome."""
         if len(self.answers) + len(self.errors) != len(self._urls):
             return False
         retried_errors = [error for error in self.errors.values() if not isinstance(error, PeerError)]
-        if not self.answers:
+        if not self.answers:  # If all servers refuse, only a temporary failure is worth retrying.
             return not any(isinstance(error, UnavailableError) for error in retried_errors)
+        # Servers differ briefly during a resharing or a configuration rollout, so retry while some refuse or disagree.
         if retried_errors:
             return False
         first, *others = (answer.common for answer in self.answers.values())

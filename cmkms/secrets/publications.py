@@ -64,7 +64,7 @@ class Publication(Struct, frozen=True, dict=True):
 
     def is_signed_by(self, key: bytes) -> bool:
         signed = signed_fields("cmkms releases", self.app_id, self.number, self.releases)
-        # `fromhex` skips whitespace, with which anyone could inflate a publication.
+        # `fromhex` ignores whitespace, so without `isalnum`, anyone could pad a valid signature to inflate it.
         return self.signature.isalnum() and verify(key, signed, decoded(bytes.fromhex, self.signature))
 
 
@@ -182,28 +182,42 @@ def build_log(signers: Mapping[Publication, str], known: Iterable[ReleaseChange]
         known: History entries, which are used where there are no longer two publications to compare. If several have
             the same number, the last one counts.
     """
-    # Developers who publish at the same time may pick the same number, and all servers must choose the same winner.
+    # Two publications may have the same number. Sorting by content too makes all servers keep the same one, the last.
     ranked = sorted(signers, key=lambda publication: (publication.number, publication.releases, publication.signature))
     publications = {publication.number: publication for publication in ranked}
     *earlier, newest = publications.values()
-    changes = {change.number: change for change in known if 0 < change.number <= newest.number}
-    before = dict[str, Release]()
-    for previous, number in pairwise([0, *sorted({*changes, *publications})]):
-        if publication := publications.get(number):
-            after = by_image(publication.parsed)
-            is_first = previous == 0
-            is_comparable = is_first or previous in publications
-            if is_comparable or number not in changes:
-                edits = tuple(map(str, differences("the release for", before, after)))
-            else:
-                edits = changes[number].what
-            changes[number] = ReleaseChange(number, signers[publication], edits)
-            before = after
-    history = tuple(changes[number] for number in sorted(changes)[-_MAX_CHANGES:])
+    known_changes = {change.number: change for change in known if 0 < change.number <= newest.number}
+    history = _build_history(publications, signers, known_changes)
     return PublicationLog(newest, history, _newest_that_fit(earlier))
 
 
+def _build_history(
+    publications: Mapping[int, Publication], signers: Mapping[Publication, str], known: Mapping[int, ReleaseChange]
+) -> tuple[ReleaseChange, ...]:
+    """Return the latest history entries, oldest first. `publications` and `known` are keyed by number."""
+    changes = dict(known)
+    numbers = sorted({*changes, *publications})
+    previous_releases = dict[str, Release]()
+    for previous_number, number in pairwise([0, *numbers]):
+        publication = publications.get(number)
+        if publication is None:  # Only its history entry is left.
+            continue
+        releases = by_image(publication.parsed)
+        # The changes can be computed only if we still have the preceding publication, or if there was none. Otherwise,
+        # prefer an entry that was computed earlier.
+        is_first = previous_number == 0
+        can_compare = is_first or previous_number in publications
+        if can_compare or number not in changes:
+            edits = tuple(map(str, differences("the release for", previous_releases, releases)))
+        else:
+            edits = changes[number].what
+        changes[number] = ReleaseChange(number, signers[publication], edits)
+        previous_releases = releases
+    return tuple(changes[number] for number in sorted(changes)[-_MAX_CHANGES:])
+
+
 def _newest_that_fit(superseded: list[Publication]) -> tuple[Publication, ...]:
+    """Return the newest superseded publications that fit within the limits on count and size, oldest first."""
     kept = list[Publication]()
     total_bytes = 0
     for publication in reversed(superseded[-_MAX_EARLIER:]):

@@ -54,14 +54,17 @@ async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) ->
             return read_listing(read_json(answer.body))
         except (CmkmsError, ValueError) as error:
             reason = str(error) if isinstance(error, CmkmsError) else f"{url}: the response is not JSON"
+            # The URL may contain an API key, so show only its host.
             return UnavailableError(reason.replace(url, _host(url)))
 
     answers = await asyncio.gather(*map(ask, urls))
     listings = [answer for answer in answers if not isinstance(answer, UnavailableError)]
     for listing in listings:
-        if 2 * listings.count(listing) > len(urls):
+        has_majority = 2 * listings.count(listing) > len(urls)
+        if has_majority:
             return listing
-    if errors := Counter(str(answer) for answer in answers if isinstance(answer, UnavailableError)):
+    errors = Counter(str(answer) for answer in answers if isinstance(answer, UnavailableError))
+    if errors:
         commonest, _ = errors.most_common(1)[0]
         raise UnavailableError(commonest)
     raise UnavailableError(f"{', '.join(map(_host, urls))}: the endpoints disagree on the list of key servers")
@@ -79,14 +82,15 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
         if "error" in answer:
             raise UnavailableError(f"the chain returned an error: {inert(answer['error'])[:200]}")
         data = bytes.fromhex(answer["result"].removeprefix("0x"))
-        start = _number(data, 0)
-        count = _number(data, start)
+        # In the Solidity ABI, the first word is the array's offset. The array starts with its length.
+        array_start = _read_number(data, 0)
+        count = _read_number(data, array_start)
         if not 0 < count <= _MAX_SERVERS:
             raise UnavailableError(f"the registry lists {count} key servers; expected 1 to {_MAX_SERVERS}")
-        # In the Solidity ABI, the count is followed by the entries' offsets, which are relative to this position.
-        start += _WORD
-        offsets = [_number(data, start + _WORD * index) for index in range(count)]
-        operators = [_operator(data, start + offset) for offset in offsets]
+        # Next comes a table with each entry's offset, relative to the start of that table.
+        table_start = array_start + _WORD
+        offsets = [_read_number(data, table_start + _WORD * index) for index in range(count)]
+        operators = [_decode_operator(data, table_start + offset) for offset in offsets]
     except (ValueError, KeyError, TypeError, AttributeError):
         raise UnavailableError(
             "the registry did not return a list of key servers; check that --registry is a contract that implements "
@@ -98,25 +102,26 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
     return listed
 
 
-def _operator(data: bytes, at: int) -> Operator:
+def _decode_operator(data: bytes, at: int) -> Operator:
     """Decode a `(uint256 id, string url, bytes32 publicKey)` tuple."""
     # The second word is the offset of the URL, which is stored as a length followed by the text.
-    url_at = at + _number(data, at + _WORD)
-    url = _bytes(data, url_at + _WORD, size=_number(data, url_at)).decode()
+    url_at = at + _read_number(data, at + _WORD)
+    url = _read_bytes(data, url_at + _WORD, size=_read_number(data, url_at)).decode()
     if not url.startswith(("http://", "https://")):
         raise ValueError("not an HTTP URL")
-    public_key = _bytes(data, at + 2 * _WORD, size=_WORD)
-    return Operator(id=str(_number(data, at)), url=url.rstrip("/"), public_key=public_key)
+    public_key = _read_bytes(data, at + 2 * _WORD, size=_WORD)
+    return Operator(id=str(_read_number(data, at)), url=url.rstrip("/"), public_key=public_key)
 
 
-def _number(data: bytes, at: int) -> int:
-    number = int.from_bytes(_bytes(data, at, _WORD))
+def _read_number(data: bytes, at: int) -> int:
+    """Read a 32-byte integer that is an ID, a length or an offset, and must therefore be small."""
+    number = int.from_bytes(_read_bytes(data, at, _WORD))
     if number >= 1 << 31:
         raise ValueError("too large")
     return number
 
 
-def _bytes(data: bytes, at: int, size: int) -> bytes:
+def _read_bytes(data: bytes, at: int, size: int) -> bytes:
     chunk = data[at : at + size]
     if len(chunk) != size:
         raise ValueError("truncated data")

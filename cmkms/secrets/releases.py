@@ -95,17 +95,17 @@ def by_application(
             match two applications.
     """
     grouped = dict[str, tuple[Release, ...]]()
-    owners = dict[str, str]()
+    app_by_attestation = dict[str, str]()
     for release in releases:
-        others = grouped.get(release.app_id, ())
-        if any(release.image_digest == other.image_digest for other in others):
+        earlier_releases = grouped.get(release.app_id, ())
+        if any(release.image_digest == other.image_digest for other in earlier_releases):
             raise ConfigError(f"{path}: two releases of {release.app_id} have the same image_digest")
-        grouped[release.app_id] = (*others, release)
-        attested = json.dumps([release.image_digest, release.claims], sort_keys=True)
-        owner = owners.setdefault(attested, release.app_id)
-        if unambiguous and owner != release.app_id:
+        grouped[release.app_id] = (*earlier_releases, release)
+        required_attestation = json.dumps([release.image_digest, release.claims], sort_keys=True)
+        first_app = app_by_attestation.setdefault(required_attestation, release.app_id)
+        if unambiguous and first_app != release.app_id:
             raise ConfigError(
-                f"{path}: {owner} and {release.app_id} have the same image_digest, so their claims must differ"
+                f"{path}: {first_app} and {release.app_id} have the same image_digest, so their claims must differ"
             )
     return grouped
 
@@ -135,10 +135,10 @@ def sign_releases(path: Path, key: bytes) -> str:
 def with_values(text: str, name: str, values: Sequence[str]) -> str:
     """Set the string field `name` of each release in `text` to the corresponding value. May raise `ConfigError`."""
     without_field = re.sub(rf"(?m)^{name} *=.*\n", "", text)
-    head, *tables = re.split(r"(?m)^(?=\[\[release\]\])", without_field)
+    head, *tables = re.split(r"(?m)^(?=\[\[release\]\])", without_field)  # Split before each `[[release]]` line.
     if len(tables) != len(values):
         raise ConfigError("releases file: each release must start with a [[release]] line")
-    for number, value in enumerate(values):
-        first, _, rest = tables[number].partition("\n")
-        tables[number] = f'{first}\n{name} = "{value}"\n{rest}'
+    for index, value in enumerate(values):
+        header_line, _, rest = tables[index].partition("\n")
+        tables[index] = f'{header_line}\n{name} = "{value}"\n{rest}'
     return head + "".join(tables)

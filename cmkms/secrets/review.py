@@ -62,7 +62,11 @@ def _is_undecryptable(release: Release) -> bool:
 
 
 def prepare_secrets(env: bytes, key: bytes) -> PreparedSecrets:
-    """Prepare a file for publication. Anything other than variables is left exactly as it is."""
+    """Prepare a secrets file for publication.
+
+    If it defines variables, their names are encrypted into a comment, so that a later publication can tell which ones
+    it removes. Any other content is left exactly as it is.
+    """
     if _BASE64.fullmatch(env):
         return PreparedSecrets(env, comment="", warnings=[])
     try:
@@ -70,20 +74,23 @@ def prepare_secrets(env: bytes, key: bytes) -> PreparedSecrets:
     except OperatorError as error:
         effect = "`cmkms kms-client run` will fail, so the application must parse the secrets itself"
         return PreparedSecrets(env, comment="", warnings=[f"--env: {error}; {effect}"], syntax_error=error)
-    sealed_names = _box(key).encrypt(json.dumps(names).encode())
+    sealed_names = _names_box(key).encrypt(json.dumps(names).encode())
     comment = f"{_NAMES_PREFIX}{to_base64(sealed_names)}\n"
     # Clients in other languages do not expect a byte order mark.
     return PreparedSecrets(normalize_utf8(env), comment, warn_about_references(env))
 
 
 def refuse_malformed(secrets: PreparedSecrets, current: Inventory, key: bytes) -> None:
-    """Raise `OperatorError` if the secrets have a typo, and would replace a publication that consists of variables."""
+    """Raise `OperatorError` if secrets that look like mistyped variables would replace valid variables."""
     if secrets.syntax_error is None:
         return
     log = current.log or current.revoked
-    if log is None or not log.newest.releases.startswith(_NAMES_PREFIX):
+    if log is None:
         return
-    names = _secret_names(log.newest.releases, key)  # None if a former developer listed them.
+    lists_variable_names = log.newest.releases.startswith(_NAMES_PREFIX)
+    if not lists_variable_names:
+        return
+    names = _secret_names(log.newest.releases, key)  # This is None if they are encrypted to a former developer's key.
     if names == frozenset():
         return  # The current publication has no variables to lose.
     if resembles_variables(secrets.content, names or ()):
@@ -98,12 +105,12 @@ def _secret_names(text: str, key: bytes) -> frozenset[str] | None:
     """Return the names of a publication's secrets, or None if it does not list them for this key."""
     try:
         sealed = from_base64(text.partition("\n")[0].removeprefix(_NAMES_PREFIX))
-        return read_json_as(_box(key).decrypt(sealed), frozenset[str])
+        return read_json_as(_names_box(key).decrypt(sealed), frozenset[str])
     except (CryptoError, ValueError):
         return None
 
 
-def _box(key: bytes) -> SecretBox:
+def _names_box(key: bytes) -> SecretBox:
     return SecretBox(hashlib.blake2b(b"cmkms secret names", key=key, digest_size=SecretBox.KEY_SIZE).digest())
 
 
@@ -115,10 +122,12 @@ def review(text: str, current: Inventory | None, key: bytes) -> Iterator[str]:
     """
     releases = read_releases(text)
     new_names = _secret_names(text, key)
-    if undecryptable := [release for release in releases if _is_undecryptable(release)]:
+    undecryptable = [release for release in releases if _is_undecryptable(release)]
+    if undecryptable:
         raise OperatorError(next(find_defects(undecryptable)))
     yield from find_defects(releases)
-    if new_names == frozenset():
+    has_empty_env_file = new_names == frozenset()  # It is None if the publication lists no names.
+    if has_empty_env_file:
         if current is None or _may_have_variables(current, releases[0], key):
             raise OperatorError(f"--env: the file defines no variables; {_WITHOUT_SECRETS}")
         yield "--env: the file defines no variables"
@@ -128,22 +137,32 @@ def review(text: str, current: Inventory | None, key: bytes) -> Iterator[str]:
             if not release.encrypted_env:
                 yield f"image {release.image_digest} will get no secrets"
     else:
-        yield from _compare(current, releases, new_names, key)
+        yield from _compare_with_served(current, releases, new_names, key)
 
 
-def _may_have_variables(current: Inventory, empty: Release, key: bytes) -> bool:
-    """Return True if the release `empty`, which was made from a file without variables, may replace some."""
+def _may_have_variables(current: Inventory, empty_release: Release, key: bytes) -> bool:
+    """Return True if the current releases may have secret variables, which `empty_release` would remove.
+
+    `empty_release` was made from an `--env` file that defines no variables.
+    """
     if current.log is None:
         return any(release.has_secrets for release in current.served)
-    if (names := _secret_names(current.log.newest.releases, key)) is not None:
+    names = _secret_names(current.log.newest.releases, key)
+    if names is not None:
         return bool(names)
-    # Earlier releases listed no names, but the same file gives a ciphertext of the same length.
-    return any(len(release.encrypted_env) not in {0, len(empty.encrypted_env)} for release in current.log.newest.parsed)
+    # Earlier versions of cmkms listed no names. A ciphertext of the same length probably comes from the same empty
+    # file, so only other lengths count.
+    lengths_without_variables = {0, len(empty_release.encrypted_env)}
+    return any(len(release.encrypted_env) not in lengths_without_variables for release in current.log.newest.parsed)
 
 
-def _compare(
+def _compare_with_served(
     current: Inventory, releases: Sequence[Release], new_names: frozenset[str] | None, key: bytes
 ) -> Iterator[str]:
+    """Yield warnings about what the new releases take away, compared with those that the key servers now serve.
+
+    Raises `OperatorError` if an image would lose its secrets because its release omits `encrypted_env`.
+    """
     served = {outline.image_digest: outline for outline in current.served}
     images = by_image(releases)
     yield from (f"image {image} will no longer get its secrets" for image in served if image not in images)
@@ -151,7 +170,7 @@ def _compare(
     for image, release in images.items():
         if not release.keys and current.methods == {"challenge"}:
             yield f"image {image} cannot authenticate: its release has no keys, and the key servers accept no tokens"
-        # A new image usually succeeds the latest one, and needs what that one had.
+        # Compare with the same image or, for a new image, with the latest one, which it probably succeeds.
         if current.served:
             old = served.get(image, current.served[-1])
             is_omitted = "encrypted_env" not in release.model_fields_set
@@ -162,31 +181,44 @@ def _compare(
                     f"{release.app_id} has secrets, but image {image} would start without them. Pass them with --env "
                     f"FILE; {_WITHOUT_SECRETS}"
                 )
-            yield from _losses(old, release, new_names or frozenset())
-    old_names = _secret_names(current.log.newest.releases, key) if current.log else None
-    if old_names is not None and new_names is not None:
-        dropped = old_names - new_names
-        if removed := {name for name in dropped if any(name not in release.public_env for release in releases)}:
-            yield f"these secrets will be removed: {_listed(removed)}"
-    elif has_secrets and any(outline.has_secrets for outline in current.served):
-        yield (
-            f"all secrets will be replaced by {_listed(new_names) if new_names else 'the new ones'}; removed "
-            "ones can be named only if both publications pass variables to --env and use the same developer key"
-        )
+            yield from _describe_losses(old, release, new_names or frozenset())
+    yield from _describe_removed_secrets(current, releases, new_names, key)
     if "jwt" in current.methods:
         yield from warn_without_claims(releases)
 
 
-def _losses(old: ReleaseOutline, new: Release, secret_names: frozenset[str]) -> Iterator[str]:
+def _describe_removed_secrets(
+    current: Inventory, releases: Sequence[Release], new_names: frozenset[str] | None, key: bytes
+) -> Iterator[str]:
+    """Name the secrets that will be removed or, if either publication lists no names, warn about all of them."""
+    old_names = _secret_names(current.log.newest.releases, key) if current.log else None
+    if old_names is not None and new_names is not None:
+        dropped = old_names - new_names
+        # A secret that has become a public variable in every release is not lost.
+        removed = {name for name in dropped if not all(name in release.public_env for release in releases)}
+        if removed:
+            yield f"these secrets will be removed: {_listed(removed)}"
+        return
+    will_have_secrets = any(release.encrypted_env for release in releases)
+    if will_have_secrets and any(outline.has_secrets for outline in current.served):
+        yield (
+            f"all secrets will be replaced by {_listed(new_names) if new_names else 'the new ones'}; removed "
+            "ones can be named only if both publications pass variables to --env and use the same developer key"
+        )
+
+
+def _describe_losses(old: ReleaseOutline, new: Release, secret_names: frozenset[str]) -> Iterator[str]:
+    """Yield a warning for everything that an image had in the `old` release but lacks in the `new` one."""
     image = f"image {new.image_digest}"
     if old.has_secrets and not new.encrypted_env:
         yield f"{image} will get no secrets"
-    if names := old.public_names - {*new.public_env, *secret_names}:
-        yield f"{image} will not get these public variables: {_listed(names)}"
-    if keys := old.keys - {*new.keys}:
-        yield f"{image} will not accept these keys: {_listed(map(to_base64, keys))}"
-    if claims := [name for name, value in new.claims.items() if old.claims.get(name) != value]:
-        yield f"{image} will require different claims: {_listed(claims)}"
+    if lost_names := old.public_names - {*new.public_env, *secret_names}:
+        yield f"{image} will not get these public variables: {_listed(lost_names)}"
+    if lost_keys := old.keys - set(new.keys):
+        yield f"{image} will not accept these keys: {_listed(map(to_base64, lost_keys))}"
+    changed_claims = [name for name, value in new.claims.items() if old.claims.get(name) != value]
+    if changed_claims:
+        yield f"{image} will require different claims: {_listed(changed_claims)}"
 
 
 def _listed(names: Iterable[str]) -> str:

@@ -77,10 +77,13 @@ def read_text(text: str, form: type[_T], path: str) -> _T:
         return form.model_validate(read_toml(text))
     except ValidationError as error:
         first_error = error.errors(include_input=False, include_url=False)[0]
-        where = ", ".join(
-            f"entry {part + 1}" if isinstance(part, int) else excerpt(redact(part)) for part in first_error["loc"]
-        )
+        where = ", ".join(_describe_location(part) for part in first_error["loc"])
         reason = _MESSAGES.get(first_error["type"], first_error["msg"].removeprefix("Value error, "))
         raise ConfigError(f"{path}: {where}: {reason}") from None
     except ValueError as error:
         raise ConfigError(f"{path}: {error}") from None
+
+
+def _describe_location(part: int | str) -> str:
+    """Describe one step in the path to an invalid value: a list index or a key."""
+    return f"entry {part + 1}" if isinstance(part, int) else excerpt(redact(part))

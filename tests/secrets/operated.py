@@ -91,7 +91,7 @@ class OperatedServer(ExitStack):
         for _ in range(2):  # The server applies a file that drops a developer only when it reads it a second time.
             self._server._next_reload_at = 0
             self._server._reload_file()
-        self._server._save()
+        self._server._save_pending()
 
     def approve(self):
         _run(kms_server, "accept-developer", APP, "--config", self.config, "--home", self.home)

@@ -34,12 +34,13 @@ class FrameReader:
         return len(self._stream) - self._offset
 
     def feed(self, data: bytes) -> None:
+        """Append received bytes to the stream, and drop those that have been consumed."""
         if self.unread:
             # Append in place, because a large frame arrives in many pieces.
-            rest = self._stream if isinstance(self._stream, bytearray) else bytearray(self._stream)
-            del rest[: self._offset]
-            rest += data
-            self._stream = rest
+            buffer = self._stream if isinstance(self._stream, bytearray) else bytearray(self._stream)
+            del buffer[: self._offset]
+            buffer += data
+            self._stream = buffer
         else:
             self._stream = data
         self._offset = 0

@@ -60,8 +60,9 @@ def _check_members(ours: Hello, theirs: Hello) -> None:
         return
     our_ids = [member.id for member in ours.members]
     their_ids = [member.id for member in theirs.members]
-    if ours.member_id not in their_ids or theirs.member_id not in our_ids:
-        return  # they met through announcements and are not being activated together
+    list_each_other = ours.member_id in their_ids and theirs.member_id in our_ids
+    if not list_each_other:
+        return  # They met through a third replica's announcement, and are not being activated together.
     if sorted(our_ids) != sorted(their_ids):
         raise SessionDeclinedError(
             f"the peer lists differ: {theirs.member_id} has {_listed(their_ids)}, but {ours.member_id} has "

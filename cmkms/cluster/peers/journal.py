@@ -62,27 +62,28 @@ class PeerJournal:
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._links: defaultdict[str, RepeatFilter] = defaultdict(RepeatFilter)
+        self._repeats_by_member: defaultdict[str, RepeatFilter] = defaultdict(RepeatFilter)
         self._strangers = RepeatFilter()
         self._bugs = RepeatFilter()
 
     def connection(self, member: str, state: str, detail: str) -> None:
+        """Log a connection event unless it repeats a recent one. On connecting, `detail` is the address."""
         if state == LinkState.CONNECTED:
-            is_first_event = member not in self._links
-            was_failure_logged = self._links[member].resolve()
+            is_first_event = member not in self._repeats_by_member
+            was_failure_logged = self._repeats_by_member[member].resolve()
             if is_first_event or was_failure_logged:
                 self._log.info("peer connected", peer=member, addr=detail)
             return
         # Include the detail in the key, so that a refusal for a new reason is logged again.
-        times = self._links[member].should_log((state, detail), time.monotonic())
-        if not times:
+        times = self._repeats_by_member[member].should_log((state, detail), time.monotonic())
+        if not times:  # The repeat is suppressed, and counted toward the next line.
             return
-        write = self._log.warning
+        log_at_level = self._log.warning
         if state in {LinkState.REFUSED, LinkState.TWIN}:
-            write = self._log.error
+            log_at_level = self._log.error
         elif state == LinkState.LEFT:
-            write = self._log.info
-        write(f"peer {state}", peer=member, times=times, detail=detail[:MAX_DETAIL_CHARS])
+            log_at_level = self._log.info
+        log_at_level(f"peer {state}", peer=member, times=times, detail=detail[:MAX_DETAIL_CHARS])
 
     def stranger(self, address: str, reason: str) -> None:
         if times := self._strangers.should_log(reason, time.monotonic()):
@@ -92,8 +93,10 @@ class PeerJournal:
 
     def bug(self, member: str, error: Exception) -> None:
         """Log that a message was dropped because of a bug. Rate limited, because every message may hit the same bug."""
-        *_, (frame, line) = walk_tb(error.__traceback__)  # The innermost frame identifies the bug.
-        times = self._bugs.should_log((type(error), frame.f_code.co_filename, line), time.monotonic())
+        # A bug is identified by the type of its exception and the line that raised it.
+        frame, line = list(walk_tb(error.__traceback__))[-1]
+        bug_id = (type(error), frame.f_code.co_filename, line)
+        times = self._bugs.should_log(bug_id, time.monotonic())
         if times:
             message = "dropped a message because of a bug in cmkms; please report it"
             self._log.error(message, peer=member, times=times, exc_info=error)

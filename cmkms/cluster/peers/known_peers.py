@@ -43,7 +43,7 @@ def known_peers(
     announced: Iterable[Contact],
     removed: Container[str] = (),
     *,
-    all_typed: bool = False,
+    must_list_new_hosts: bool = False,
 ) -> dict[str, KnownPeer]:
     """Return all known replicas by ID, including this one.
 
@@ -52,31 +52,31 @@ def known_peers(
         signing: The identities of the roster members, by ID.
         announced: The contacts that peers have announced, most trusted first.
         removed: The IDs that an operator has removed on this replica.
-        all_typed: If True, announcements cannot introduce replicas that are not roster members.
+        must_list_new_hosts: If True, announcements cannot introduce replicas that are not roster members.
     """
-    peers = {
-        peer.id: KnownPeer(
-            peer.id,
-            (peer.addr,),
-            frozenset({bytes.fromhex(peer.pin)} if peer.pin else ()),
-            signing.get(peer.id, frozenset()),
-            pinned=peer.pin is not None,
-        )
-        for peer in own
-    }
+    peers = {peer.id: _listed_peer(peer, signing.get(peer.id, frozenset())) for peer in own}
     for contact in announced:
-        identities = signing.get(contact.id, frozenset())
+        roster_identities = signing.get(contact.id, frozenset())
         addr = HostPort(contact.host, contact.port)
-        peer = peers.get(contact.id, KnownPeer(contact.id, (), frozenset(), identities))
-        is_member = contact.key in peer.keys or hashlib.sha256(contact.key).digest() in identities
-        is_new = contact.id not in peers and not identities
-        may_join = is_new and not all_typed and contact.id not in removed
-        if not is_member and not may_join:
+        peer = peers.get(contact.id, KnownPeer(contact.id, addrs=(), keys=frozenset(), identities=roster_identities))
+
+        # An announcement counts if we already trust its key for that ID, or if it introduces a new host.
+        is_key_trusted = contact.key in peer.keys or hashlib.sha256(contact.key).digest() in roster_identities
+        is_new_id = contact.id not in peers and not roster_identities
+        may_join = is_new_id and not must_list_new_hosts and contact.id not in removed
+        if not is_key_trusted and not may_join:
             continue
-        has_another_id = any(contact.key in other.keys for other in peers.values() if other.id != contact.id)
-        is_one_too_many = contact.id not in peers and len(peers) >= MAX_MEMBERS
-        if has_another_id or is_one_too_many:
+        is_key_taken = any(contact.key in other.keys for other in peers.values() if other.id != contact.id)
+        exceeds_member_limit = contact.id not in peers and len(peers) >= MAX_MEMBERS
+        if is_key_taken or exceeds_member_limit:
             continue
         addrs = peer.addrs if addr in peer.addrs else (*peer.addrs, addr)
-        peers[contact.id] = KnownPeer(contact.id, addrs, peer.keys | {contact.key}, identities, pinned=peer.pinned)
+        keys = peer.keys | {contact.key}
+        peers[contact.id] = KnownPeer(contact.id, addrs, keys, roster_identities, pinned=peer.pinned)
     return peers
+
+
+def _listed_peer(peer: Peer, roster_identities: frozenset[bytes]) -> KnownPeer:
+    """Convert an entry in the local peer list. Its fingerprint, if it has one, is its public key in hex."""
+    keys = {bytes.fromhex(peer.pin)} if peer.pin else set()
+    return KnownPeer(peer.id, (peer.addr,), frozenset(keys), roster_identities, pinned=peer.pin is not None)

@@ -39,8 +39,8 @@ class PeerLink:
         self._since = time.time()
         self._received_at: float | None = None
         self._release = ""
-        self._boot = b""
-        self._superseded: deque[bytes] = deque(maxlen=MAX_SUPERSEDED)
+        self._boot_id = b""
+        self._superseded_boot_ids: deque[bytes] = deque(maxlen=MAX_SUPERSEDED)
 
     @property
     def id(self) -> str:
@@ -60,7 +60,8 @@ class PeerLink:
         """The peer's key from the current session or, failing that, from the roster. None if there is neither."""
         if self.session is not None:
             return self.session.key
-        return min((key for key in self.keys if self.is_in_roster(key)), default=None)
+        roster_keys = [key for key in self.keys if self.is_in_roster(key)]
+        return min(roster_keys, default=None)  # Any would do, but the choice must be stable.
 
     def is_in_roster(self, key: bytes) -> bool:
         """Return True if a current roster lists this identity key for the peer."""
@@ -70,38 +71,40 @@ class PeerLink:
         return key in self.keys or self.is_in_roster(key)
 
     def update(self, known: KnownPeer) -> None:
+        """Adopt the peer's latest addresses and keys, and switch addresses if the current one is gone."""
         if known != self.known:
             self.known = known
             self.tls_context = None
             if self.peer.addr not in known.addrs:
-                self._dial_at(known.addrs[0])
+                self._use_address(known.addrs[0])
 
     def try_next_address(self) -> None:
         addrs = self.known.addrs
         if len(addrs) > 1:
             next_index = (addrs.index(self.peer.addr) + 1) % len(addrs)
-            self._dial_at(addrs[next_index])
+            self._use_address(addrs[next_index])
 
-    def _dial_at(self, addr: HostPort) -> None:
+    def _use_address(self, addr: HostPort) -> None:
         self.peer = replace(self.peer, addr=addr)
         self.host = host_named(addr.host)
 
     def is_superseded(self, boot: bytes) -> bool:
         """Return True if the process with this boot ID has been replaced by a later one."""
-        return boot in self._superseded
+        return boot in self._superseded_boot_ids
 
     def is_current(self, boot: bytes) -> bool:
-        return boot == self._boot
+        return boot == self._boot_id
 
-    def is_crossed_by(self, session: Session) -> bool:
-        """Return True for a connection in the opposite direction from the usual one, while the peer is connected."""
+    def is_simultaneous_dial(self, session: Session) -> bool:
+        """Return True if the peer is already connected, and `session` was dialed by the side that normally listens."""
         return self.session is not None and session.dialed != self.dials
 
     def connected(self, session: Session, boot: bytes, release: str) -> None:
         """Record a new session with the peer's process that has the boot ID `boot`."""
-        if self._boot and self._boot != boot:
-            self._superseded.append(self._boot)
-        self._boot = boot
+        has_restarted = bool(self._boot_id) and self._boot_id != boot
+        if has_restarted:
+            self._superseded_boot_ids.append(self._boot_id)
+        self._boot_id = boot
         self._release = release
         self.session = session
         self.detail = ""
@@ -118,14 +121,14 @@ class PeerLink:
     def status(self, now: float) -> PeerLinkStatus:
         """Return the link's status. `now` is the event loop's time."""
         received_at = self._received_at if self.session is None else self.session.received_at
-        delay = self.host.delay if self.session is None else None
+        dns_problem = self.host.delay if self.session is None else None
         return PeerLinkStatus(
             id=self.id,
             address=str(self.peer.addr),
             connected=self.session is not None,
             since=self._since,
             last_seen=None if received_at is None else max(0.0, now - received_at),
-            detail=str(delay or self.detail),
+            detail=str(dns_problem or self.detail),
             release=self._release,
             rejects_us=self.rejects_us,
             round_trip=None if self.session is None else self.session.round_trip,

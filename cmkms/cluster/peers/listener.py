@@ -53,17 +53,17 @@ class Listener:
         self._new_session = new_session
         self._on_rejected = on_rejected
         self._fatal = fatal
-        self._unknown: dict[asyncio.Task[None], _UnknownCaller] = {}
-        self._pause: asyncio.TimerHandle | None = None
+        self._unknown_callers: dict[asyncio.Task[None], _UnknownCaller] = {}
+        self._resume_timer: asyncio.TimerHandle | None = None
         self._start_accepting()
 
     def close(self) -> None:
         """Stop listening and drop every caller that has not sent a hello."""
-        if self._pause is not None:
-            self._pause.cancel()
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
         self._loop.remove_reader(self.sock.fileno())
         self.sock.close()
-        for task in list(self._unknown):
+        for task in list(self._unknown_callers):
             task.cancel()
 
     def _start_accepting(self) -> None:
@@ -76,17 +76,21 @@ class Listener:
             return
         except OSError:  # Probably out of file descriptors. The socket stays readable, so pause instead of spinning.
             self._loop.remove_reader(self.sock.fileno())
-            self._pause = self._loop.call_later(_EXHAUSTED_SECONDS, self._start_accepting)
+            self._resume_timer = self._loop.call_later(_EXHAUSTED_SECONDS, self._start_accepting)
             return
-        if len(self._unknown) >= MAX_UNKNOWN_CALLERS:
-            oldest = next(iter(self._unknown))
-            oldest.cancel()
-            reason = f"more than {MAX_UNKNOWN_CALLERS} connections have not sent a hello"
-            self._on_rejected(self._unknown.pop(oldest).host, reason)
-        caller = _UnknownCaller(sock, str(address[0]).removeprefix("::ffff:"))
+        if len(self._unknown_callers) >= MAX_UNKNOWN_CALLERS:
+            self._evict_oldest_caller()
+        host = str(address[0]).removeprefix("::ffff:")  # A dual-stack socket reports IPv4 addresses with this prefix.
+        caller = _UnknownCaller(sock, host)
         task = begin_job(self._admit(caller), self._fatal)
-        self._unknown[task] = caller
-        task.add_done_callback(lambda done: self._finished(done, caller))
+        self._unknown_callers[task] = caller
+        task.add_done_callback(lambda done: self._clean_up_caller(done, caller))
+
+    def _evict_oldest_caller(self) -> None:
+        oldest = next(iter(self._unknown_callers))
+        oldest.cancel()
+        reason = f"more than {MAX_UNKNOWN_CALLERS} connections have not sent a hello"
+        self._on_rejected(self._unknown_callers.pop(oldest).host, reason)
 
     async def _admit(self, caller: _UnknownCaller) -> None:
         try:
@@ -114,9 +118,10 @@ class Listener:
             )
         return session
 
-    def _finished(self, task: asyncio.Task[None], caller: _UnknownCaller) -> None:
-        self._unknown.pop(task, None)
+    def _clean_up_caller(self, task: asyncio.Task[None], caller: _UnknownCaller) -> None:
+        """Stop tracking a caller. Close its connection if TLS failed or it was evicted before sending a hello."""
+        self._unknown_callers.pop(task, None)
         if caller.session is None:
             caller.sock.close()
-        elif task.cancelled() and not caller.session.up:
+        elif task.cancelled() and not caller.session.is_established:
             caller.session.end("it sent no hello and was evicted to make room for a new connection")

@@ -613,8 +613,8 @@ Message = (
 # -------------------------------------------------------------------------------------------- guard and signer messages
 
 # These two are packed by hand because they are on the hot path of every signature.
-_QUESTION: Final = struct.Struct(f">QQQ{DIGEST_BYTES}s{DIGEST_BYTES}sBH")
-_ANSWER: Final = struct.Struct(f">QQ{DIGEST_BYTES}sQIB{DIGEST_BYTES}sB{FILE_ID_BYTES}sQB")
+_ACCEPT_HEADER: Final = struct.Struct(f">QQQ{DIGEST_BYTES}s{DIGEST_BYTES}sBH")
+_ANSWERED_HEADER: Final = struct.Struct(f">QQ{DIGEST_BYTES}sQIB{DIGEST_BYTES}sB{FILE_ID_BYTES}sQB")
 _STEPS: Final = {step.value: step for step in Step}
 
 
@@ -630,20 +630,27 @@ class AcceptForm(Form[Accept]):
         chain_id = value.chain_id.encode()
         if len(roster_id.hash) != DIGEST_BYTES or len(key_hash) != DIGEST_BYTES:
             raise ValueError("a hash has the wrong length")
-        head = _QUESTION.pack(
+        head = _ACCEPT_HEADER.pack(
             value.rpc, value.term, roster_id.number, roster_id.hash, key_hash, len(chain_id), len(sign_bytes)
         )
         return head + chain_id + sign_bytes
 
     def read(self, data: bytes, at: int) -> tuple[Accept, int]:
-        rpc, term, roster_number, roster_hash, key_hash, id_size, vote_size = _QUESTION.unpack_from(data, at)
-        if id_size > MAX_CHAIN_ID_BYTES or vote_size > MAX_SIGN_BYTES:
-            raise ValueError(f"the chain ID ({id_size} bytes) or the sign-bytes ({vote_size} bytes) are too long")
-        id_at = at + _QUESTION.size
-        vote_at = id_at + id_size
-        end = vote_at + vote_size
-        key_id: KeyId = data[id_at:vote_at].decode()  # type: ignore[assignment]  # `KeyId()` would cost a call per vote
-        return Accept(rpc, term, key_id, key_hash, RosterId(roster_number, roster_hash), data[vote_at:end]), end
+        rpc, term, roster_number, roster_hash, key_hash, key_id_size, sign_bytes_size = _ACCEPT_HEADER.unpack_from(
+            data, at
+        )
+        if key_id_size > MAX_CHAIN_ID_BYTES or sign_bytes_size > MAX_SIGN_BYTES:
+            raise ValueError(
+                f"the chain ID ({key_id_size} bytes) or the sign-bytes ({sign_bytes_size} bytes) are too long"
+            )
+        key_id_start = at + _ACCEPT_HEADER.size
+        sign_bytes_start = key_id_start + key_id_size
+        end = sign_bytes_start + sign_bytes_size
+        # The annotation stands in for `KeyId(...)`, which would cost a function call for every vote.
+        key_id: KeyId = data[key_id_start:sign_bytes_start].decode()  # type: ignore[assignment]
+        return Accept(
+            rpc, term, key_id, key_hash, RosterId(roster_number, roster_hash), data[sign_bytes_start:end]
+        ), end
 
 
 class AnsweredForm(Form[Answered]):
@@ -668,7 +675,7 @@ class AnsweredForm(Form[Answered]):
             or len(file_id) not in {0, FILE_ID_BYTES}
         ):
             raise ValueError("a hash or file ID has the wrong length")
-        head = _ANSWER.pack(
+        head = _ANSWERED_HEADER.pack(
             value.rpc,
             roster_id.number,
             roster_id.hash,
@@ -684,19 +691,21 @@ class AnsweredForm(Form[Answered]):
         return head + chain_id + self._decision.write(value.decision)
 
     def read(self, data: bytes, at: int) -> tuple[Answered, int]:
-        rpc, roster_number, roster_hash, height, round_, step, digest, file_id_size, file_id, sequence, id_size = (
-            _ANSWER.unpack_from(data, at)
+        rpc, roster_number, roster_hash, height, round_, step, digest, file_id_size, file_id, sequence, key_id_size = (
+            _ANSWERED_HEADER.unpack_from(data, at)
         )
         if file_id_size != FILE_ID_BYTES:
-            if file_id_size or any(file_id):  # A missing ID must be padded with zeros.
+            # The only other valid case is a missing ID, which has size 0 and is padded with zeros.
+            if file_id_size != 0 or any(file_id):
                 raise ValueError(f"invalid file ID of {file_id_size} bytes")
             file_id = b""
-        if id_size > MAX_CHAIN_ID_BYTES:
-            raise ValueError(f"the chain ID is too long ({id_size} bytes)")
-        id_at = at + _ANSWER.size
-        end = id_at + id_size
-        key_id: KeyId = data[id_at:end].decode()  # type: ignore[assignment]  # as in `AcceptForm`
-        decision, end = self._decision.read(data, end)
+        if key_id_size > MAX_CHAIN_ID_BYTES:
+            raise ValueError(f"the chain ID is too long ({key_id_size} bytes)")
+        key_id_start = at + _ANSWERED_HEADER.size
+        decision_start = key_id_start + key_id_size
+        # The annotation stands in for `KeyId(...)`, which would cost a function call for every vote.
+        key_id: KeyId = data[key_id_start:decision_start].decode()  # type: ignore[assignment]
+        decision, end = self._decision.read(data, decision_start)
         hrs = HRS(height, round_, _STEPS[step])
         roster_id = RosterId(roster_number, roster_hash)
         return Answered(rpc, key_id, roster_id, hrs, digest, file_id, check_counter(sequence), decision), end

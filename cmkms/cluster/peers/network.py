@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Container, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, NoReturn, Protocol
 
 from cmkms.cluster.peers.dialing import OTHER_KEY, connect_tls, explain_dial_error, is_port_closed, present_certificate
 from cmkms.cluster.peers.frames import with_length
@@ -65,6 +65,9 @@ SETTLE_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 0.15
 """How long to wait at shutdown for the goodbyes to be sent."""
 
+_PREVIOUS_RUN: Final = ""
+"""Stands in for the announcer of the contacts that were loaded from disk. No replica has an empty ID."""
+
 
 class PeerHandlers(Protocol):
     """The replica's handlers for peer events. They are called on the event loop and must not block."""
@@ -110,15 +113,15 @@ class PeerNetwork:
         handlers: PeerHandlers,
         journal: PeerJournal,
         fatal: Callable[[BaseException], None],
-        all_typed: Callable[[], bool],
+        must_list_new_hosts: Callable[[], bool],
         identity_store: TrustOnFirstUse | None = None,
         removed: frozenset[str] = frozenset(),
     ) -> None:
         """Create the network without opening any connections.
 
-        `peers` may include this replica. `boot` is 16 random bytes that identify the process. `all_typed` returns
-        whether an operator must list every new host here. `identity_store` handles members without a fingerprint, and
-        `removed` holds the IDs that an operator has removed here.
+        `peers` may include this replica. `boot` is 16 random bytes that identify the process. `must_list_new_hosts`
+        returns whether an operator must list every new host here. `identity_store` handles members without a
+        fingerprint, and `removed` holds the IDs that an operator has removed here.
 
         Raises:
             OperatorError: If a file in `identity_store` is corrupt.
@@ -135,16 +138,18 @@ class PeerNetwork:
         self._credentials = TlsCredentials(identity, identity_store.authorities if identity_store else ())
         self._peer_list = peers
         self._removed = removed
-        self._all_typed = all_typed
+        self._must_list_new_hosts = must_list_new_hosts
         self._links = {peer.id: PeerLink(peer, dials=me < peer.id) for peer in peers if peer.id != me}
         self._roster_members: Mapping[str, frozenset[bytes]] = {}
         """The identities of the current rosters' members, by ID."""
         self._identity_store = identity_store
-        self._announced = {} if identity_store is None else {"": identity_store.contacts.known}
-        """The contacts announced by each peer. Contacts from the previous run are keyed by the empty string."""
-        self._deferred: dict[str, Contacts] = {}
-        """Each peer's latest announcement, while it is waiting for `_announcements`."""
-        self._announcements = Allowance(burst=2 * MAX_MEMBERS, per_second=1)
+        self._announced_contacts: dict[str, tuple[Contact, ...]] = {}
+        """The contacts announced by each peer, and those from the previous run under `_PREVIOUS_RUN`."""
+        if identity_store is not None:
+            self._announced_contacts[_PREVIOUS_RUN] = identity_store.contacts.known
+        self._deferred_contacts: dict[str, Contacts] = {}
+        """Each peer's latest announcement, while it is waiting for `_announcement_allowance`."""
+        self._announcement_allowance = Allowance(burst=2 * MAX_MEMBERS, per_second=1)
         """Limits changes to a peer's contacts, each of which may be written to disk and have new addresses dialed."""
         self._turns: dict[str | None, Turns] = {}
         self._contacts = Contacts(())
@@ -153,11 +158,12 @@ class PeerNetwork:
         self._load_first_use_keys()
         self._accept_context: ssl.SSLContext | None = None
         self._listener: Listener | None = None
-        self._follower = NameFollower(listen, self._accept_on)
+        self._address_follower = NameFollower(listen, self._accept_on)
         self._listen_error: Problem | None = None
         """The reason this replica is not listening."""
         self._tasks: set[asyncio.Task[None]] = set()
-        self._started = self._stopping = False
+        self._started = False
+        self._stopping = False
         # Cache the last message, so that a broadcast is encoded only once.
         self._encoded_message: Message | None = None
         self._encoded_frame = b""
@@ -168,8 +174,9 @@ class PeerNetwork:
     # -------------------------------------------------------------------------------------------- called by the replica
 
     async def start(self) -> None:
+        """Start listening for peers and dialing them."""
         if not self._links and self._trust_on_first_use is None:
-            return  # a standalone replica without a consensus key cannot authenticate any caller
+            return  # There are no peers, and without a consensus key, no caller could be authenticated either.
         await self._listen()
         self._spawn(self._keep_listening())
         self._started = True
@@ -184,23 +191,22 @@ class PeerNetwork:
             self._listener.close()
         for task in list(self._tasks):
             task.cancel()
-        ending = self.sessions.values()
-        for session in ending:
+        sessions = self.sessions.values()
+        for session in sessions:
             session.end_with(Goodbye(), "this replica is shutting down")
-        waiting = {*self._tasks, *(session.over for session in ending)}
-        if waiting:
-            await asyncio.wait(waiting, timeout=STOP_SECONDS)
-        for session in ending:
+        unfinished = {*self._tasks, *(session.over for session in sessions)}
+        if unfinished:
+            await asyncio.wait(unfinished, timeout=STOP_SECONDS)
+        for session in sessions:
             session.abort()
 
     async def set_peers(
         self, peers: tuple[Peer, ...], removed: frozenset[str], authorities: tuple[Identity, ...]
     ) -> None:
-        """Switch to another peer list, and to the current `authorities`, since a new host has only the current key.
+        """Switch to another peer list and certificate authorities, and restart the sessions that need a new handshake.
 
-        A session is replaced if it needs another handshake: its peer is no longer known by that identity, takes the
-        list only from a hello, or has to compare lists because no key is active. That happens one peer at a time, to
-        keep a majority connected.
+        The authorities are updated too, because a host that joins after a key rotation has only the current consensus
+        key. Sessions are restarted one at a time, to keep a majority connected.
         """
         self._peer_list = peers
         self._removed = removed
@@ -212,6 +218,8 @@ class PeerNetwork:
         connected = [(link, link.session) for link in self._links.values() if link.session is not None]
         for link, session in connected:
             is_still_known = link.id in known_ids and link.is_known_by(session.key)
+            # An earlier release reads our peer list only from a hello. And until a key is active, the peers must
+            # compare their lists, which they do in the handshake.
             needs_new_hello = not session.accepts_peer_list or not self._roster_members
             if needs_new_hello or not is_still_known:
                 await self._restart_session(link, session)
@@ -220,8 +228,10 @@ class PeerNetwork:
         """End a session, and give its peer time to reconnect if it is a roster member."""
         session.end("the peer list has changed")
         deadline = self.clock() + RECONNECT_SECONDS
+        shortest_redial_seconds = REDIAL_SECONDS[0]
         while link.session is None and link.is_in_roster(session.key) and self.clock() < deadline:  # noqa: ASYNC110
-            await asyncio.sleep(REDIAL_SECONDS[0])
+            await asyncio.sleep(shortest_redial_seconds)
+        # Let the new session carry a heartbeat and its acknowledgment before the caller ends the next one.
         await asyncio.sleep(SETTLE_SECONDS + (session.round_trip or 0.0))
 
     def set_authorities(self, authorities: tuple[Identity, ...]) -> None:
@@ -260,7 +270,7 @@ class PeerNetwork:
     @property
     def older_releases(self) -> list[str]:
         """The connected peers that announce no contacts, because their release uses only its own peer list."""
-        return [member for member in self.sessions if member not in self._announced]
+        return [member for member in self.sessions if member not in self._announced_contacts]
 
     @property
     def contacts(self) -> tuple[Contact, ...]:
@@ -268,6 +278,7 @@ class PeerNetwork:
         return self._contacts.known
 
     def lines(self) -> dict[str, str]:
+        """Return each peer's entry as it would appear in a peer list, without its fingerprint."""
         return {link.id: f"{link.id}={link.peer.addr}" for link in self._links.values()}
 
     @property
@@ -275,8 +286,8 @@ class PeerNetwork:
         """The local problem, if any, that keeps peers from connecting to this replica."""
         if self._listener is None or self._stopping:  # a status request may outlive the socket
             return self._listen_error
-        others = [link.host.known for link in self._links.values()]
-        cause = self._follower.problem or loopback_problem(self._address, self._listener.sock, others)
+        peer_addresses = [link.host.known for link in self._links.values()]
+        cause = self._address_follower.problem or loopback_problem(self._address, self._listener.sock, peer_addresses)
         return None if cause is None else PeerPortUnusable(cause)
 
     # ------------------------------------------------------------------------------------------- called by the sessions
@@ -294,8 +305,13 @@ class PeerNetwork:
         return self._turns[account]
 
     def _account_of(self, member: str) -> str | None:
-        """Return the ID that a peer's work is charged to. Unlisted non-members can be invented, so they share None."""
-        return member if member in self._roster_members or any(peer.id == member for peer in self._peer_list) else None
+        """Return the ID that a peer's work is charged to.
+
+        Replicas that are neither in a roster nor in the peer list all share the account None, since a peer could
+        otherwise invent IDs to multiply its allowance.
+        """
+        is_known = member in self._roster_members or any(peer.id == member for peer in self._peer_list)
+        return member if is_known else None
 
     def member_with(self, key: bytes) -> str | None:
         """Return the member with this public key, or None for a new identity that the consensus key has certified.
@@ -310,12 +326,13 @@ class PeerNetwork:
         raise PeerError(f"the identity {key.hex()} does not match the fingerprint of any other member of this cluster")
 
     def admit(self, session: Session, hello: Hello) -> None:
-        """Raise `PeerError` if this process or another one is already using the member's identity."""
-        if (link := self._links.get(session.member)) is None:
+        """Raise `PeerError` if a new session conflicts with the peer list, another session or another process."""
+        link = self._links.get(session.member)
+        if link is None:
             raise SessionDeclinedError(
                 f"{session.member} is no longer known, because the replica that announced it has disconnected"
             )
-        dialed_another_member = session.called not in {"", hello.member_id}
+        dialed_another_member = session.dialed_member not in {"", hello.member_id}  # It is empty if the peer dialed us.
         if dialed_another_member and not link.is_known_by(session.key):
             raise SessionDeclinedError(_wrong_address(session, hello.member_id))
         has_other_identity = link.session is not None and link.session.key != session.key
@@ -325,11 +342,15 @@ class PeerNetwork:
             raise SessionDeclinedError(
                 f"{link.id} has this replica's own identity; its fingerprint in the peer list is wrong"
             )
-        if link.is_crossed_by(session) and link.is_current(hello.boot):
-            # Both sides must keep the same connection. Otherwise each closes one, and on a slow link they cross again.
+        if link.is_simultaneous_dial(session) and link.is_current(hello.boot):
+            # Both sides dialed at once, and both must keep the connection in the usual direction. If each kept a
+            # different one, both would close, and on a slow link the redials would cross again.
             raise PeerError(f"{link.id} is already connected")
-        if not link.is_superseded(hello.boot):
-            return
+        if link.is_superseded(hello.boot):
+            self._reject_duplicate_process(link, session, hello)
+
+    def _reject_duplicate_process(self, link: PeerLink, session: Session, hello: Hello) -> NoReturn:
+        """Decline a process that reconnects after a newer one with the same identity has replaced it."""
         reason = (
             f"two processes have the identity of {link.id}: the one at {session.address} was replaced but is running "
             "again; stop one of them, and never start a copy of a home directory"
@@ -352,26 +373,33 @@ class PeerNetwork:
         link.connected(session, hello.boot, hello.release)
         self.journal.connection(link.id, LinkState.CONNECTED, session.address)
         self._handlers.peer_up(link.id, hashlib.sha256(session.key).digest(), hello)
-        if not self._broadcast_contacts():  # The new peer needs them even if they are unchanged.
+        was_broadcast = self._broadcast_contacts()
+        if not was_broadcast:  # The contacts are unchanged, but the new peer has yet to receive them.
             session.send(self._contacts)
 
     def received(self, session: Session, message: Message) -> None:
+        """Pass a message to the replica, except for announced contacts, which are handled here at a limited rate."""
         if isinstance(message, Contacts):
-            self._deferred[session.member] = message
+            self._deferred_contacts[session.member] = message
             self._apply_contacts(session.member)
         else:
             self._handlers.received(session.member, message)
 
     def keep_alive(self, session: Session) -> None:
-        # A session that is still being established has not replaced the link's current one yet. On that session, the
-        # last status could be older than a response sent since, and would look like a rollback.
-        if (link := self._links.get(session.member)) is not None and link.session is session:
-            self.send(session.member, WatermarkUpdate() if session.accepts_updates else self._handlers.status())
+        """Send a heartbeat: an empty watermark update or, to an earlier release, the last status."""
+        link = self._links.get(session.member)
+        if link is None or link.session is not session:
+            # The session is still being established. Our last status could be older than a response that the peer has
+            # received since, so sending it now would look like a rollback.
+            return
+        heartbeat = WatermarkUpdate() if session.accepts_watermark_updates else self._handlers.status()
+        self.send(session.member, heartbeat)
 
     def ended(self, session: Session) -> None:
-        link = self._links.get(session.member or session.called)
+        """Report a session's end, whether its peer was unknown, connected through it, or still trying to connect."""
+        link = self._links.get(session.member or session.dialed_member)
         if link is None:
-            self.journal.stranger(session.address, session.why)
+            self.journal.stranger(session.address, session.end_reason)
         elif link.session is session:
             self._session_lost(link, session)
         else:
@@ -379,43 +407,51 @@ class PeerNetwork:
 
     def _attempt_failed(self, link: PeerLink, session: Session) -> None:
         """Report the end of a connection that is not the link's current session."""
-        if link.is_crossed_by(session) and not session.declined:
+        if link.is_simultaneous_dial(session) and not session.declined:
             return  # Both sides dialed, and the other connection was kept.
+        # A peer that completes the TLS handshake but hangs up before its hello does not recognize this replica.
         link.rejects_us = session.declined or not session.was_established
-        self._report_failure(link, LinkState.REFUSED if session.declined else LinkState.UNREACHABLE, session.why)
+        state = LinkState.REFUSED if session.declined else LinkState.UNREACHABLE
+        self._report_failure(link, state, session.end_reason)
 
     def _session_lost(self, link: PeerLink, session: Session) -> None:
-        link.disconnected(session.why)
-        self._deferred.pop(link.id, None)
+        """Report the end of a link's current session, and check whether the peer's process has exited."""
+        link.disconnected(session.end_reason)
+        self._deferred_contacts.pop(link.id, None)
         if session.declined:
             state = LinkState.REFUSED
-        elif session.departing or self._stopping:
+        elif session.has_said_goodbye or self._stopping:
             state = LinkState.LEFT
         else:
             state = LinkState.ENDED
-        self.journal.connection(link.id, state, session.why)
-        self._handlers.peer_down(link.id, session.why)
+        self.journal.connection(link.id, state, session.end_reason)
+        self._handlers.peer_down(link.id, session.end_reason)
         if not self._stopping:
             self._spawn(self._probe(link))
             if link.id not in self._roster_members:
-                self._announced.pop(link.id, None)
+                self._announced_contacts.pop(link.id, None)
             self._refresh_peers()
 
     # --------------------------------------------------------------------------------------------------------- contacts
 
     def _credible_contacts(self, arriving: str) -> list[Contact]:
-        """Return the announced contacts that count, starting with those from roster members."""
-        announcers = sorted(self._announced, key=lambda announcer: announcer not in self._roster_members)
+        """Return the announced contacts that count, starting with those from roster members.
+
+        `arriving` names a peer that counts as connected although it is still in its handshake, or is empty.
+        """
+        member_announcers = [peer for peer in self._announced_contacts if peer in self._roster_members]
+        other_announcers = [peer for peer in self._announced_contacts if peer not in self._roster_members]
         connected = set(self.sessions)
         if arriving:
             connected.add(arriving)
-        # Accept a non-member only from a connected announcer, because it may have been removed in the meantime.
-        return [
-            contact
-            for announcer in announcers
-            for contact in self._announced[announcer]
-            if announcer in connected or contact.id in self._roster_members
-        ]
+        credible = []
+        for announcer in member_announcers + other_announcers:
+            for contact in self._announced_contacts[announcer]:
+                # A disconnected peer's announcement may be stale, and name a host that has since been removed. It
+                # therefore counts only for roster members.
+                if announcer in connected or contact.id in self._roster_members:
+                    credible.append(contact)  # noqa: PERF401
+        return credible
 
     def _add_link(self, peer: Peer) -> None:
         self._links[peer.id] = PeerLink(peer, dials=self._me < peer.id)
@@ -427,32 +463,39 @@ class PeerNetwork:
         `arriving` names a peer that is still in its handshake, but whose announcements already count.
         """
         contacts = self._credible_contacts(arriving)
-        peers = known_peers(self._peer_list, self._roster_members, contacts, self._removed, all_typed=self._all_typed())
+        peers = known_peers(
+            self._peer_list,
+            self._roster_members,
+            contacts,
+            self._removed,
+            must_list_new_hosts=self._must_list_new_hosts(),
+        )
         for link in [*self._links.values()]:
             if link.id not in peers and link.session is None:
                 del self._links[link.id]
         del peers[self._me]
         for peer in peers.values():
             if peer.id not in self._links:
+                # The link starts with any one address and key, and `update` then supplies the rest.
                 self._add_link(Peer(peer.id, peer.addrs[0], pin=min(peer.keys).hex()))
             self._links[peer.id].update(peer)
-        self._accept_context = None
+        self._accept_context = None  # The trusted keys may have changed, so it must be rebuilt.
         self._broadcast_contacts()
         return peers.keys()
 
     def _apply_contacts(self, member: str) -> None:
-        """Act on a peer's latest announcement, unless it has changed its contacts too often."""
-        contacts = self._deferred[member].known
-        if contacts == self._announced.get(member):
-            del self._deferred[member]
-        elif self._announcements.take(self._account_of(member), self.clock()):
-            del self._deferred[member]
-            self._announced[member] = contacts
+        """Apply a peer's latest announcement, or leave it deferred if the peer has changed its contacts too often."""
+        contacts = self._deferred_contacts[member].known
+        if contacts == self._announced_contacts.get(member):
+            del self._deferred_contacts[member]
+        elif self._announcement_allowance.take(self._account_of(member), self.clock()):
+            del self._deferred_contacts[member]
+            self._announced_contacts[member] = contacts
             self._refresh_peers()
 
     def settle_contacts(self) -> None:
         """Apply the deferred announcements, and retry storing the contacts if a write failed. Call once a second."""
-        for member in [*self._deferred]:
+        for member in [*self._deferred_contacts]:
             self._apply_contacts(member)
         if self._identity_store is not None:
             self._identity_store.write_contacts()
@@ -465,7 +508,7 @@ class PeerNetwork:
             key = link.verified_key
             if key is not None:
                 others.append(_contact_of(link.peer, key))
-        # The list is bounded, so put roster members first.
+        # The message has room for `MAX_MEMBERS` contacts. Sort roster members first, so that they are never cut.
         others.sort(key=lambda contact: (contact.id not in self._roster_members, contact.id))
         listed = own + others[: MAX_MEMBERS - len(own)]
         return Contacts(tuple(sorted(listed, key=lambda contact: contact.id)))
@@ -473,10 +516,10 @@ class PeerNetwork:
     def _broadcast_contacts(self) -> bool:
         """Store the members' contacts, and send all contacts to all peers. Return False if they have not changed."""
         contacts = self._current_contacts()
-        members = tuple(contact for contact in contacts.known if contact.id in self._roster_members)
-        has_every_member = bool(members) and len(members) == len(self._roster_members)
+        member_contacts = tuple(contact for contact in contacts.known if contact.id in self._roster_members)
+        has_every_member = bool(member_contacts) and len(member_contacts) == len(self._roster_members)
         if self._identity_store is not None and has_every_member:
-            self._identity_store.set_contacts(Contacts(members))
+            self._identity_store.set_contacts(Contacts(member_contacts))
         if contacts == self._contacts:
             return False
         self._contacts = contacts
@@ -487,30 +530,34 @@ class PeerNetwork:
     # ------------------------------------------------------------------------------------------------------- identities
 
     def _load_first_use_keys(self) -> None:
+        """Decide whether peers may be trusted on first use, and load the keys that were stored for them earlier."""
         store = self._identity_store
-        listed = [peer for peer in self._peer_list if peer.id != self._me]
-        admits_unpinned = not listed or any(peer.pin is None for peer in listed)
+        listed_peers = [peer for peer in self._peer_list if peer.id != self._me]
+        admits_unpinned = not listed_peers or any(peer.pin is None for peer in listed_peers)
         has_authority = store is not None and bool(store.authorities)
         self._trust_on_first_use = store if admits_unpinned and has_authority else None
         for link in self._links.values():
             # Load the stored key even if the consensus key is in a device or has not been loaded yet.
-            link.first_use_key = None if store is None or link.pinned else store.known(link.id)
+            if store is None or link.pinned:
+                link.first_use_key = None
+            else:
+                link.first_use_key = store.known(link.id)
             link.tls_context = None
 
     def identify(self, session: Session, member: str, *, signs: bool = False) -> None:
-        """Associate a session's identity with a member, or raise `SessionDeclinedError`.
+        """Associate a session with the member that we dialed or that its hello names, or raise `SessionDeclinedError`.
 
-        An identity that is not known yet has been certified by the consensus key. `signs` is True if the peer's hello
-        reports an active guard.
+        `signs` is True if the peer's hello reports an active guard.
         """
-        recognized_as = session.member
+        recognized_as = session.member  # The member whose key the peer presented, or empty for an unknown key.
         session.member = member
         if not recognized_as:
-            self._identify_new(session, member, signs=signs)
+            self._identify_new_key(session, member, signs=signs)
         elif recognized_as != member:
             raise SessionDeclinedError(_wrong_address(session, recognized_as))
 
-    def _identify_new(self, session: Session, member: str, *, signs: bool) -> None:
+    def _identify_new_key(self, session: Session, member: str, *, signs: bool) -> None:
+        """Raise `SessionDeclinedError` unless a new identity, certified by the consensus key, may be `member`'s."""
         caller = f"the replica at {session.address}"
         if session.key == self._own_key:
             raise SessionDeclinedError(
@@ -525,9 +572,7 @@ class PeerNetwork:
         if signs and knows_no_other_member and is_stranger:
             # Either this replica is new and has just met its first roster member, or it is running standalone because
             # it has lost its peer list.
-            port = next(peer.addr.port for peer in self._peer_list if peer.id == self._me)
-            self._announced[member] = (Contact(member, session.address, port, session.key),)
-            self._refresh_peers(arriving=member)
+            self._add_caller_as_peer(session, member)
             return
         link = self._links.get(member)
         if link is None:
@@ -542,15 +587,21 @@ class PeerNetwork:
             )
         if link.session is not None:
             raise SessionDeclinedError(_duplicate_name(member, session))
-        self._check_binding(link, session.key)
+        self._check_stored_identity(link, session.key)
 
-    def _check_binding(self, link: PeerLink, key: bytes) -> None:
+    def _add_caller_as_peer(self, session: Session, member: str) -> None:
+        """Treat a caller as if it had announced itself. Its listening port is assumed to match ours."""
+        own_port = next(peer.addr.port for peer in self._peer_list if peer.id == self._me)
+        self._announced_contacts[member] = (Contact(member, session.address, own_port, session.key),)
+        self._refresh_peers(arriving=member)
+
+    def _check_stored_identity(self, link: PeerLink, key: bytes) -> None:
         """Raise `SessionDeclinedError` if a different identity is stored for a member that has no fingerprint."""
         try:
-            stored = None if self._trust_on_first_use is None else self._trust_on_first_use.known(link.id)
+            stored_key = None if self._trust_on_first_use is None else self._trust_on_first_use.known(link.id)
         except (OperatorError, DiskError) as error:
             raise SessionDeclinedError(str(error)) from None
-        if stored in {None, key} or link.is_in_roster(key):
+        if stored_key is None or stored_key == key or link.is_in_roster(key):
             return
         raise SessionDeclinedError(
             f"the identity of {link.id} has changed. If you created a new home for it, run `cmkms identity forget "
@@ -562,7 +613,7 @@ class PeerNetwork:
         if self._trust_on_first_use is None:
             return
         # Check again, because another session may have bound this ID in the meantime.
-        self._check_binding(link, key)
+        self._check_stored_identity(link, key)
         try:
             self._trust_on_first_use.bind(link.id, key, overwrite=link.is_in_roster(key))
         except DiskError as error:
@@ -579,6 +630,7 @@ class PeerNetwork:
             self._spawn(self._keep_dialing(link) if link.dials else self._keep_calling_back(link))
 
     async def _keep_dialing(self, link: PeerLink) -> None:
+        """Dial a peer, and redial whenever that fails or the session ends, until its link is removed."""
         while self._links.get(link.id) is link:
             try:
                 await self._run_session(link)
@@ -600,7 +652,7 @@ class PeerNetwork:
     async def _run_session(self, link: PeerLink) -> None:
         address = str(link.peer.addr)
         session = await connect_tls(
-            link, self._dialing_context(link), lambda: Session(self, address, dialed=True, called=link.id)
+            link, self._dialing_context(link), lambda: Session(self, address, dialed=True, dialed_member=link.id)
         )
         try:
             await session.over
@@ -611,20 +663,23 @@ class PeerNetwork:
         """Return the TLS context for dialing a peer. Raises `PeerError` if there is no way to authenticate it."""
         if link.tls_context is None:
             keys = link.keys
-            certified = self._trust_on_first_use is not None and not link.pinned
-            if not keys and not certified:
+            trusts_certified_keys = self._trust_on_first_use is not None and not link.pinned
+            if not keys and not trusts_certified_keys:
                 raise PeerError(
                     f"{link.id} needs a fingerprint because this replica holds no whole consensus key; run `cmkms "
                     "identity show` there and add the line that it prints to `peer`"
                 )
-            link.tls_context = self._credentials.dialing(*keys, certified=certified)
+            link.tls_context = self._credentials.dialing(*keys, certified=trusts_certified_keys)
         return link.tls_context
 
     def _unreachable(self, link: PeerLink, error: OSError) -> None:
+        """Report a failed dial. A refused connection also tells the election that the peer's process has exited."""
         link.rejects_us = False
         detail = explain_dial_error(error, link)
         is_new_failure = detail != link.detail
         if isinstance(error, ssl.SSLCertVerificationError) and is_new_failure:
+            # We aborted the handshake before presenting our certificate. Show it once, so that the peer can report the
+            # mismatch to its operator too.
             self._spawn(present_certificate(link, self._credentials))
         self._report_failure(link, LinkState.UNREACHABLE, detail)
         if isinstance(error, ConnectionRefusedError):
@@ -666,7 +721,7 @@ class PeerNetwork:
         while self._listener is None:
             await asyncio.sleep(LISTEN_AGAIN_SECONDS)
             await self._listen()
-        await self._follower.run(self._listener.sock)
+        await self._address_follower.run(self._listener.sock)
 
     def _accepting_context(self) -> ssl.SSLContext:
         if self._accept_context is None:
@@ -680,10 +735,13 @@ class PeerNetwork:
             self.journal.stranger(host, reason)
             return
         detail = self._explain_tls_error(reason)
-        links = [link for link in self._links.values() if host in link.host.known]
-        is_attributable = len(links) == 1 and links[0].session is None
+        links_at_host = [link for link in self._links.values() if host in link.host.known]
+        is_attributable = len(links_at_host) == 1 and links_at_host[0].session is None
+        # Any local process can connect from a loopback address, so such an address identifies nobody.
         if is_attributable and not ipaddress.ip_address(host).is_loopback:
-            self._report_failure(links[0], LinkState.UNREACHABLE, f"rejected a connection from {host}: {detail}")
+            self._report_failure(
+                links_at_host[0], LinkState.UNREACHABLE, f"rejected a connection from {host}: {detail}"
+            )
         else:
             self.journal.stranger(host, detail)
 
@@ -714,4 +772,4 @@ def _duplicate_name(member: str, session: Session) -> str:
 
 
 def _wrong_address(session: Session, member: str) -> str:
-    return f"{member} responded at {session.address}, but the peer list has {session.called} at that address"
+    return f"{member} responded at {session.address}, but the peer list has {session.dialed_member} at that address"

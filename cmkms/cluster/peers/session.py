@@ -1,8 +1,8 @@
 """A session with one peer after the TLS handshake: the hello exchange, ordered messages, heartbeats and teardown.
 
 An invalid message is ignored, but invalid framing closes the connection because nothing after it can be parsed. A
-message that triggers a bug is dropped and logged (see `_handle`). Errors inside a guard and all other bugs are passed
-to `fatal`, because the event loop would merely log them.
+message that triggers a bug is dropped and logged (see `_call_handler`). Errors inside a guard and all other bugs are
+passed to `fatal`, because the event loop would merely log them.
 
 Everything that the peer causes, including its hello and its disconnection, runs in that peer's turns (`turns.py`).
 """
@@ -67,7 +67,11 @@ _Input = TypeVar("_Input")
 
 
 def until_next(period: float, now: float) -> float:
-    """Return the seconds until the next multiple of `period`, so that an idle process's timers all fire together."""
+    """Return the seconds until the next multiple of `period`, so that an idle process's timers all fire together.
+
+    A multiple that is at most a quarter of a period away is skipped, so that a timer never fires twice in quick
+    succession.
+    """
     wait = period - now % period
     return wait if wait > period / 4 else wait + period
 
@@ -107,7 +111,7 @@ class SessionOwner(Protocol):
         """Send a heartbeat."""
 
     def ended(self, session: Session) -> None:
-        """Handle the end of the session. The reason is in `session.why`."""
+        """Handle the end of the session. The reason is in `session.end_reason`."""
 
     def fatal(self, error: BaseException, /) -> None:
         """Terminate the process because of a bug."""
@@ -117,33 +121,33 @@ class Session(asyncio.Protocol):
     """The asyncio protocol for one peer connection.
 
     `member` is the authenticated peer. For a new peer without a fingerprint, it is empty until the hello arrives.
-    `called` is the member that we dialed, or empty for an inbound connection.
+    `dialed_member` is the member that we dialed, or empty for an inbound connection.
     """
 
-    def __init__(self, owner: SessionOwner, address: str, *, dialed: bool, called: str = "") -> None:
+    def __init__(self, owner: SessionOwner, address: str, *, dialed: bool, dialed_member: str = "") -> None:
         self._owner = owner
         self._loop = loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._frames = FrameReader(MAX_HELLO_BYTES)
         self._own_hello: Hello | None = None
         self._silent_ticks = 0
-        self._is_lost = False
+        self._is_connection_lost = False
         self._connection_error: Exception | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.address = address
         self.dialed = dialed
-        self.called = called
+        self.dialed_member = dialed_member
         self.member = ""
         self.key = b""
-        self.up = False
+        self.is_established = False
         self.was_established = False
-        self.why = ""
+        self.end_reason = ""
         """The reason that the session ended, or empty while it is open."""
         self.declined = False
         """Whether the session was declined because the hellos disagree."""
-        self.departing = False
+        self.has_said_goodbye = False
         """Whether the peer has sent a `Goodbye`."""
-        self.accepts_updates = False
+        self.accepts_watermark_updates = False
         """Whether the peer supports `WatermarkUpdate`, which is the smallest heartbeat."""
         self.accepts_peer_list = False
         self.received_at = self._last_sent_at = loop.time()
@@ -161,15 +165,15 @@ class Session(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports do not subclass `asyncio.Transport`.
         self._transport = stream = cast("asyncio.Transport", transport)
-        self._run_callback(self._handle, self._start, stream)
+        self._run_callback(self._call_handler, self._start, stream)
 
     def data_received(self, data: bytes) -> None:
-        if self.why:  # The session has ended.
+        if self.end_reason:
             return
         self._silent_ticks = 0
         self.received_at = self._loop.time()
         self._frames.feed(data)
-        self._work()
+        self._schedule_work()
         if self._frames.unread > MAX_BACKLOG_FRAMES * self._frames.limit:
             self.end("it sends messages faster than this replica can handle them")
 
@@ -180,9 +184,9 @@ class Session(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """End the session after the messages that have arrived, or when the silence timer expires."""
         self._transport = None
-        self._is_lost = True
+        self._is_connection_lost = True
         self._connection_error = exc
-        self._work()
+        self._schedule_work()
 
     # ---------------------------------------------------------------------------------------------- called by the owner
 
@@ -197,21 +201,26 @@ class Session(asyncio.Protocol):
     def write(self, framed: bytes) -> bool:
         """Write a length-prefixed frame, or return False if the session has ended."""
         transport = self._transport
-        if self.why or transport is None or transport.is_closing():
+        if self.end_reason or transport is None or transport.is_closing():
             return False
-        if framed[_TYPE_OFFSET] < FIRST_OPTIONAL:  # A message that the peer may skip cannot replace a heartbeat.
+        # An earlier release skips optional messages, so only a mandatory one postpones the next heartbeat.
+        message_type = framed[_TYPE_OFFSET]
+        if message_type < FIRST_OPTIONAL:
             self._last_sent_at = self._loop.time()
         transport.write(framed)
         return True
 
     def end(self, reason: str) -> None:
         """End the session immediately, discarding unsent data. Only the first reason is kept."""
-        if self._finish(reason):
+        if self._mark_ended(reason):
             self.abort()
 
     def end_with(self, last_message: Message, reason: str) -> None:
+        """Send a last message and end the session, allowing `CLOSE_SECONDS` for the message to leave."""
         self.send(last_message)
-        if self._finish(reason) and (transport := self._transport) is not None:
+        was_open = self._mark_ended(reason)
+        transport = self._transport
+        if was_open and transport is not None:
             transport.close()
             self._loop.call_later(CLOSE_SECONDS, transport.abort)
 
@@ -223,14 +232,15 @@ class Session(asyncio.Protocol):
     # -------------------------------------------------------------------------------------------------------- internals
 
     def _start(self, transport: asyncio.Transport) -> None:
+        """Identify the peer from its TLS certificate, start the hello timeout and, if we dialed, send our hello."""
         transport.set_write_buffer_limits(high=MAX_UNSENT_BYTES)
         timeout_reason = f"no hello within {HELLO_SECONDS:.0f} s"
         self._timer = self._loop.call_later(HELLO_SECONDS, self._run_callback, self.end, timeout_reason)
         self.key = proven_key(transport.get_extra_info("ssl_object"))
-        self.member = self._owner.member_with(self.key) or ""
+        self.member = self._owner.member_with(self.key) or ""  # The owner of a new key is not known yet.
         try:
-            if self.called:
-                self._owner.identify(self, self.called)
+            if self.dialed_member:  # Check that the member that we dialed is the one that responded.
+                self._owner.identify(self, self.dialed_member)
         except SessionDeclinedError as error:
             self._decline(error)
             return
@@ -244,18 +254,18 @@ class Session(asyncio.Protocol):
             self.send(self._own_hello)
         return self._own_hello
 
-    def _work(self) -> None:
-        self._owner.turns_of(self.member).run(self._step, self._loop.call_soon)
+    def _schedule_work(self) -> None:
+        self._owner.turns_of(self.member).run(self._handle_next_event, self._loop.call_soon)
 
-    def _step(self) -> bool:
-        """Handle the next frame or, after the last one, the loss of the connection. Implements `turns.Step`."""
+    def _handle_next_event(self) -> bool:
+        """Handle the next frame or, after the last one, the loss of the connection. Return True if more may remain."""
         unread_before = self._frames.unread
-        if unread_before and not self.why:
+        if unread_before and not self.end_reason:
             self._run_callback(self._handle_next_frame)
         has_consumed_frame = self._frames.unread < unread_before
         if has_consumed_frame:
-            return self._is_lost or self._frames.unread > 0
-        if self._is_lost:
+            return self._is_connection_lost or self._frames.unread > 0
+        if self._is_connection_lost:
             if not self.over.done():
                 self.over.set_result(None)
             self._run_callback(self.end, self._explain_end(self._connection_error))
@@ -263,31 +273,31 @@ class Session(asyncio.Protocol):
 
     def _handle_next_frame(self) -> None:
         if (frame := self._frames.next_frame()) is not None:
-            self._handle(self._handle_message if self.up else self._handle_hello, frame)
+            self._call_handler(self._handle_message if self.is_established else self._handle_hello, frame)
 
-    def _handle(self, handler: Callable[[_Input], None], argument: _Input) -> None:
+    def _call_handler(self, handler: Callable[[_Input], None], argument: _Input) -> None:
         """Call a handler. An error drops the message or, before the hellos are exchanged, ends the session.
 
         A bug inside a guard terminates the process.
         """
-        was_up = self.up
+        was_established = self.is_established
         try:
             handler(argument)
         except PeerError as error:
-            if not was_up:
+            if not was_established:
                 raise
             self._owner.journal.connection(self.member, LinkState.MISUNDERSTOOD, str(error))
         except GuardBugError:
             raise
         except Exception as error:  # noqa: BLE001 - a peer must not be able to crash the process
             self._owner.journal.bug(self.member or self.address, error)
-            if not was_up:
+            if not was_established:
                 self.end("internal error in cmkms")
 
     def _handle_message(self, frame: bytes) -> None:
         match message := decode(frame):
             case None:
-                pass  # an optional message from a newer release
+                pass  # This is an optional message from a newer release, which we skip.
             case Hello():
                 raise PeerProtocolError("received a second hello in the same session")
             case Declined(reason=reason):
@@ -295,23 +305,28 @@ class Session(asyncio.Protocol):
             case Echo(is_response=False):
                 self.send(Echo(is_response=True))
             case Echo():
-                if self._echoes_sent_at:
-                    self.echoes.record(self._owner.clock() - self._echoes_sent_at.popleft())
-                    self.round_trip = median_low(self.echoes)
+                self._record_round_trip()
             case _:
+                # The owner handles all other messages, but these also tell the session something about its peer.
                 kind = type(message)
                 if kind is Goodbye:
-                    self.departing = True
+                    self.has_said_goodbye = True
                 elif kind is WatermarkUpdate:
-                    self.accepts_updates = True
+                    self.accepts_watermark_updates = True
                 elif kind is PeerList:
                     self.accepts_peer_list = True
                 self._owner.received(self, message)
 
+    def _record_round_trip(self) -> None:
+        """Time an echo response against the oldest unanswered request, since responses arrive in order."""
+        if self._echoes_sent_at:
+            self.echoes.record(self._owner.clock() - self._echoes_sent_at.popleft())
+            self.round_trip = median_low(self.echoes)
+
     def _handle_hello(self, frame: bytes) -> None:
         versions = versions_of(frame)
         if versions is None:  # The frame is not a hello.
-            self._handle_refusal(decode(frame))
+            self._handle_message_before_hello(decode(frame))
             return
         try:
             hello = self._checked_hello(frame, versions)
@@ -321,6 +336,7 @@ class Session(asyncio.Protocol):
             self._establish(hello)
 
     def _checked_hello(self, frame: bytes, versions: tuple[int, int]) -> Hello:
+        """Decode the peer's hello, and raise `PeerError` unless that peer may open this session."""
         ours = self._own_hello or self._owner.hello()
         # Check before decoding, because another protocol version may use a different layout for the hello.
         check_versions(ours, versions, self.member or f"the replica at {self.address}")
@@ -328,8 +344,8 @@ class Session(asyncio.Protocol):
         if not isinstance(hello, Hello):
             raise PeerProtocolError("its first message was not a hello")
         if not self.member:
-            signs = any(claim.phase is GuardPhase.ARMED for claim in hello.guards)
-            self._owner.identify(self, hello.member_id, signs=signs)
+            has_active_guard = any(claim.phase is GuardPhase.ARMED for claim in hello.guards)
+            self._owner.identify(self, hello.member_id, signs=has_active_guard)
         self._owner.admit(self, hello)
         check_hello(ours, hello, self.member)
         return hello
@@ -338,10 +354,11 @@ class Session(asyncio.Protocol):
         self.declined = True
         self.end_with(Declined(str(error)), str(error))
 
-    def _handle_refusal(self, message: Message | None) -> None:
+    def _handle_message_before_hello(self, message: Message | None) -> None:
+        """Handle what a peer sends instead of a hello when it rejects this replica."""
         match message:
             case DisableGuard() | SignedSequence():
-                # A replaced process never receives a hello, but it still has to get these messages.
+                # A peer that takes this process for a duplicate sends these to warn it, and then declines the session.
                 self._owner.received(self, message)
             case Declined(reason=reason):
                 self._handle_declined(reason)
@@ -352,8 +369,9 @@ class Session(asyncio.Protocol):
         self._send_hello()
         self._stop_timer()
         self._frames.limit = MAX_FRAME_BYTES
-        self.up = self.was_established = True
-        self._watch_silence()
+        self.is_established = True
+        self.was_established = True
+        self._tick()
         self._set_hello_done()
         self._owner.established(self, hello)
 
@@ -361,15 +379,16 @@ class Session(asyncio.Protocol):
         self.declined = True
         self.end(f"{self.member or self.address} declined the session: {reason}")
 
-    def _watch_silence(self) -> None:
-        """Send heartbeats, and end the session if the peer has gone silent.
+    def _tick(self) -> None:
+        """End the session if the peer has gone silent, or else send an echo and any heartbeat that is due.
 
-        We count ticks rather than seconds, so that a pause in this process is not mistaken for the peer's silence.
+        This runs every `_TICK_SECONDS`. We count ticks rather than seconds, so that a pause in this process is not
+        mistaken for the peer's silence.
         """
         self._silent_ticks += 1
-        limit = max(SILENCE_SECONDS, self._owner.patience)
-        if self._silent_ticks * _TICK_SECONDS > limit:
-            self.end(f"silent: nothing received for {limit:.1f} s")
+        max_silence = max(SILENCE_SECONDS, self._owner.patience)
+        if self._silent_ticks * _TICK_SECONDS > max_silence:
+            self.end(f"silent: nothing received for {max_silence:.1f} s")
             return
         now = self._loop.time()
         if now - self._last_sent_at > _KEEPALIVE_SECONDS:
@@ -377,14 +396,14 @@ class Session(asyncio.Protocol):
         if len(self._echoes_sent_at) < _MAX_ECHOES:
             self._echoes_sent_at.append(self._owner.clock())
             self.send(Echo(is_response=False))
-        self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._watch_silence)
+        self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._tick)
 
-    def _finish(self, reason: str) -> bool:
+    def _mark_ended(self, reason: str) -> bool:
         """Mark the session as ended and tell the owner. Return False if it had already ended."""
-        if self.why:
+        if self.end_reason:
             return False
-        self.why = reason
-        self.up = False
+        self.end_reason = reason
+        self.is_established = False
         self._stop_timer()
         self._set_hello_done()
         self._run_callback(self._owner.ended, self)
@@ -400,7 +419,8 @@ class Session(asyncio.Protocol):
             self._timer = None
 
     def _explain_end(self, error: Exception | None) -> str:
-        if self.departing:
+        """Explain why the peer's side closed the connection."""
+        if self.has_said_goodbye:
             return "shut down gracefully"
         if not self.was_established:
             return (

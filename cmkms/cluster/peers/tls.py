@@ -30,8 +30,8 @@ class TlsCredentials:
     def __init__(self, identity: Identity, authorities: tuple[Identity, ...] = ()) -> None:
         self._leaf = make_leaf(identity)
         # One certificate is enough if all replicas have the same keys, and OpenSSL only follows the first.
-        self._certified = b"".join(certify(identity.public_key, authority) for authority in authorities[:1])
-        self._authorities = tuple(authority.public_key for authority in authorities)
+        self._identity_certificate = certify(identity.public_key, authorities[0]) if authorities else b""
+        self._authority_keys = tuple(authority.public_key for authority in authorities)
 
     def accepting(self, trusted: Iterable[bytes], *, certified: bool = False) -> ssl.SSLContext:
         """Return a server context that trusts these peers and, if `certified`, anyone with the consensus key."""
@@ -57,11 +57,11 @@ class TlsCredentials:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= _NO_CHECK_TIME
-        _load(context, self._leaf.pem + self._certified)
+        _load(context, self._leaf.pem + self._identity_certificate)
         for public_key in sorted(set(trusted)):
             context.load_verify_locations(cadata=anchor_for(public_key))
         if certified:
-            for public_key in self._authorities:
+            for public_key in self._authority_keys:
                 context.load_verify_locations(cadata=anchor_for(public_key, authority=True))
         return context
 

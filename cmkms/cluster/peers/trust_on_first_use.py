@@ -36,7 +36,7 @@ class TrustOnFirstUse:
         backup = self._read_contacts(home.contacts_backup_file)
         self.contacts = stored or backup or Contacts(())
         """The last known addresses of the roster members."""
-        self._written = self.contacts if stored == backup else None
+        self._written_contacts = self.contacts if stored == backup else None
         """The contacts that both files hold, or None if they differ and must be rewritten."""
 
     def known(self, member: str) -> bytes | None:
@@ -56,10 +56,9 @@ class TrustOnFirstUse:
     def bind(self, member: str, key: bytes, *, overwrite: bool = False) -> None:
         """Store a member's identity key, replacing an existing one only if `overwrite` is set. Raises `DiskError`."""
         path = self._home.known_peer_file(member)
-        if not is_missing(path):
-            must_replace = overwrite and not self._is_bound(member, key)
-            if not must_replace:
-                return
+        should_write = is_missing(path) or (overwrite and not self._is_bound(member, key))
+        if not should_write:
+            return
         make_private_dir(path.parent)
         write_durably(path, key.hex().encode() + b"\n")
 
@@ -77,12 +76,12 @@ class TrustOnFirstUse:
 
     def write_contacts(self) -> None:
         """Write the contacts if they have changed. This is called repeatedly, because the disk may be full."""
-        if self.contacts != self._written:
+        if self.contacts != self._written_contacts:
             with suppress(DiskError):
                 write_durably(self._home.contacts_file, encode(self.contacts))
                 make_private_dir(self._home.contacts_backup_file.parent)
                 write_durably(self._home.contacts_backup_file, encode(self.contacts))
-                self._written = self.contacts
+                self._written_contacts = self.contacts
 
     def _read_contacts(self, path: Path) -> Contacts | None:
         with suppress(FileNotFoundError, CmkmsError):

@@ -41,12 +41,16 @@ class Turns:
 
     def run(self, step: Step, call_soon: CallSoon) -> None:
         """Call `step` until it returns False: immediately while the balance lasts, and then in later turns."""
-        is_scheduled = bool(self._steps)
-        self._steps[step] = None
-        if not is_scheduled:
+        is_turn_pending = bool(self._steps)  # A turn is running or scheduled whenever the queue is not empty.
+        self._steps[step] = None  # The dict serves as an ordered set.
+        if not is_turn_pending:
             self._take_turn(call_soon, credit=0.0)
 
     def _take_turn(self, call_soon: CallSoon, credit: float) -> None:
+        """Run the queued steps in rotation until the peer's balance of time is spent, and schedule a turn for the rest.
+
+        `credit` is added to the balance, along with the time that has passed since the last turn.
+        """
         steps = self._steps
         now = self._clock()
         balance = self._balance + now - self._idle_since + credit
@@ -58,6 +62,7 @@ class Turns:
             if has_more:
                 steps[step] = None  # It goes to the back of the queue.
             now = self._clock()
+        # The last step may have run past the end of the turn, which leaves the balance negative.
         self._balance = max(ends_at - now, -_MAX_DEBT_SECONDS)
         self._idle_since = now
         if steps:

@@ -99,6 +99,7 @@ class Region:
             raise _translate_error(error, "aws-kms", self.region_name, key_id="") from None
 
     def _connect(self, timeout: float) -> Any:
+        """Create a botocore client for this region, which uses our credentials and does not retry by itself."""
         endpoint = self._table.get("endpoint") or None
         if endpoint:
             check_url(self._table, "endpoint", endpoint)
@@ -149,7 +150,8 @@ class KmsClient:
             pauses = iter(_PAUSES)
             while True:
                 try:
-                    return convert(getattr(self._client, method)(**arguments), reply)
+                    response = getattr(self._client, method)(**arguments)
+                    return convert(response, reply)
                 except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
                     pause = next(pauses, None)
                     if not _may_retry(method, error) or pause is None:
@@ -184,18 +186,22 @@ def _is_temporary(error: Exception) -> bool:
 
 
 def _may_retry(method: str, error: Exception) -> bool:
-    if method == "create_key":  # After any other error, the key may have been created.
+    if method == "create_key":  # After any error but throttling, the key may exist, and a retry would duplicate it.
         return _code_of(error) == _THROTTLED
     # AWS closes idle connections, which we may notice only after sending a request.
     return _is_temporary(error) or _code_of(error) == _NOT_FOUND or isinstance(error, exceptions.ConnectionClosedError)
 
 
 def _key_option(region_option: str, key_id: str, message: str) -> str:
-    """Return the options that identify a key to a command that does not accept an alias."""
+    """Return the `--region` and `--key-id` options for an `aws kms` command that does not accept an alias.
+
+    An alias is replaced by the key's ARN if AWS's error `message` has it, and otherwise by a shell command that looks
+    it up.
+    """
     if "alias/" in key_id:
         lookup = f"aws kms describe-key {region_option} --key-id {key_id} --query KeyMetadata.Arn --output text"
-        arn = _KEY_ARN.search(message)
-        key_id = arn[0] if arn else f'"$({lookup})"'
+        arn_match = _KEY_ARN.search(message)
+        key_id = arn_match[0] if arn_match else f'"$({lookup})"'
     return f"{region_option} --key-id {key_id}"
 
 

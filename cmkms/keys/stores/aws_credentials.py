@@ -74,15 +74,19 @@ def fetch(table: StoreTable, region: str) -> Issued[AccessKey]:
     session = new_session(table)
     session.set_config_variable("region", region)
     session.set_default_client_config(_ISSUER_CONFIG)
-    _limit_helpers(session)
-    if (credentials := session.get_credentials()) is None:
+    _limit_credential_processes(session)
+    credentials = session.get_credentials()
+    if credentials is None:
         raise NoCredentialsError
     frozen = credentials.get_frozen_credentials()
     return Issued(AccessKey(frozen.access_key, frozen.secret_key, frozen.token), _lifetime(credentials))
 
 
-def _limit_helpers(session: Session) -> None:
-    """Have a `credential_process` killed at the deadline. botocore waits forever, so hung helpers would pile up."""
+def _limit_credential_processes(session: Session) -> None:
+    """Wrap each profile's `credential_process` in `timeout`, so that it is killed at the login deadline.
+
+    botocore would wait for it forever, so hung processes would pile up.
+    """
     if timeout_program := shutil.which("timeout"):
         for profile in session.full_config["profiles"].values():
             if command := profile.get("credential_process"):
@@ -90,9 +94,10 @@ def _limit_helpers(session: Session) -> None:
 
 
 def _lifetime(credentials: object) -> float | None:
-    """Return the seconds until credentials expire. botocore reveals only whether they expire within a given time."""
+    """Return the seconds until credentials expire, or None if they do not."""
     if not isinstance(credentials, RefreshableCredentials):
         return None
-    # Search for the shortest time for which `refresh_needed` is true. A lifetime of 0 would mean unlimited.
+    # botocore does not expose the expiry, but `refresh_needed(n)` tells whether it is less than n seconds away. So do a
+    # binary search for the smallest such n.
     seconds = bisect_left(range(_MAX_LIFETIME_SECONDS), x=True, key=credentials.refresh_needed)
-    return max(1, seconds)
+    return max(1, seconds)  # A lifetime of 0 would mean unlimited.

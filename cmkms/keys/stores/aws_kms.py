@@ -97,6 +97,8 @@ class AwsKms(SigningStore):
             region.close()
 
     def _region_of(self, name: str) -> Region:
+        """Return the `Region` that all keys in this key's region share."""
+        # Creating one opens no connection, and resolves the default region if the name does not specify any.
         region = Region(self._table, _parse_key_name(name)["region"] or "")
         return self._regions.setdefault(region.region_name, region)
 
@@ -112,10 +114,14 @@ class AwsKms(SigningStore):
         return key
 
     def _resolve(self, client: KmsClient, name: str, pub_key: str) -> _PublicKey:
-        """Look up a key, unless the name has already led to the expected one. The caller reports a wrong key."""
+        """Return the ARN and public key that a name refers to, from the cache if that has the expected `pub_key`.
+
+        This does not check the result against `pub_key`, which is left to the caller.
+        """
         cache_key = (name, *map(self._table.get, ("region", "profile", "endpoint")))
         cached = _RESOLVED.get(cache_key)
-        if cached and cached.public_key.hex().endswith(pub_key):  # An empty `pub_key` matches any key.
+        # The cached key has a DER header before the raw key. An empty `pub_key` matches any key.
+        if cached and cached.public_key.hex().endswith(pub_key):
             return cached
         resolved = client.call("get_public_key", _PublicKey, KeyId=name)
         if resolved.key_spec != _KEY_SPEC:
@@ -136,8 +142,9 @@ class AwsKms(SigningStore):
         parsed = _parse_key_name(name)
         client = KmsClient(self._region_of(name), name, _IMPORT_SECONDS)
         description = f"cmkms validator {key.address}"
+        describe_key = partial(client.call, "describe_key", _KeyDescription, KeyId=name)
         try:
-            metadata = client.call("describe_key", _KeyDescription, KeyId=name).key_metadata
+            metadata = describe_key().key_metadata
         except MissingKeyError:
             if not parsed["alias"]:
                 raise OperatorError(
@@ -145,9 +152,7 @@ class AwsKms(SigningStore):
                     "aws-kms:alias/validator"
                 ) from None
             _create_empty_key(client, name, parsed["alias"], description)
-            metadata = _retry_until_visible(
-                name, partial(client.call, "describe_key", _KeyDescription, KeyId=name)
-            ).key_metadata
+            metadata = _retry_until_visible(name, describe_key).key_metadata
         if metadata.key_state != "PendingImport":
             raise AlreadyThereError(f"aws-kms:{name}")
         if metadata.description != description:
@@ -174,13 +179,15 @@ def _sign(client: KmsClient, arn: str, sign_bytes: bytes) -> bytes:
 
 def _create_empty_key(client: KmsClient, name: str, alias: str, description: str) -> None:
     """Create a key without key material, and give it the alias unless another replica has just taken that."""
+    # Reuse a key that an earlier attempt created but could not name, because AWS charges for each one.
     if (name, description) not in _EMPTY_KEYS:
         details = {"KeySpec": _KEY_SPEC, "KeyUsage": "SIGN_VERIFY", "Origin": "EXTERNAL", "Description": description}
         _EMPTY_KEYS[name, description] = client.call("create_key", _KeyDescription, **details).key_metadata.arn
     arn = _EMPTY_KEYS[name, description]
     account_prefix, _, _ = arn.rpartition("key/")
     try:
-        if name.startswith("arn:") and name.removesuffix(alias) != account_prefix:
+        is_for_other_account = name.startswith("arn:") and name.removesuffix(alias) != account_prefix
+        if is_for_other_account:
             raise OperatorError(f"aws-kms:{name}: the credentials belong to a different AWS account")
         with suppress(AliasTakenError):
             _retry_until_visible(name, partial(client.call, "create_alias", object, AliasName=alias, TargetKeyId=arn))
@@ -201,6 +208,7 @@ def _retry_until_visible(name: str, step: Callable[[], _Result]) -> _Result:
 
 
 def _import(client: KmsClient, arn: str, pkcs8: bytes) -> None:
+    """Import key material into an empty key, encrypted with a wrapping key that AWS provides."""
     # RSA-3072 is as strong as Ed25519.
     wrapping = {"WrappingAlgorithm": "RSAES_OAEP_SHA_256", "WrappingKeySpec": "RSA_3072"}
     parameters = client.call("get_parameters_for_import", _ImportParameters, KeyId=arn, **wrapping)

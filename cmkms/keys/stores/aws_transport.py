@@ -49,16 +49,23 @@ class Transport:
             response = AWSResponse(request.url, raw.status, raw.headers, raw)
             response.content  # noqa: B018 - reads the body, which frees the connection
         except HTTPError as error:
-            cause = http.cause_of(error)
-            if isinstance(cause, ssl.SSLError):
-                self._pools = self._new_pools()  # The operator may be about to add the issuer.
-                raise exceptions.SSLError(endpoint_url=self._url, error=error) from error
-            if isinstance(error, ReadTimeoutError):
-                raise exceptions.ReadTimeoutError(endpoint_url=self._url) from error
-            is_closed = isinstance(cause, ConnectionResetError | BadStatusLine) or not isinstance(cause, OSError)
-            error_type = exceptions.ConnectionClosedError if is_closed else exceptions.EndpointConnectionError
-            raise error_type(endpoint_url=self._url) from error
+            raise self._translate_error(error) from error
         return response
+
+    def _translate_error(self, error: HTTPError) -> Exception:
+        """Return the botocore error for a failed request. After a TLS error, also reload the trusted certificates."""
+        cause = http.cause_of(error)
+        if isinstance(cause, ssl.SSLError):
+            self._pools = self._new_pools()  # The operator may be about to add the issuer to the bundle.
+            return exceptions.SSLError(endpoint_url=self._url, error=error)
+        if isinstance(error, ReadTimeoutError):
+            return exceptions.ReadTimeoutError(endpoint_url=self._url)
+        was_connection_closed = isinstance(cause, ConnectionResetError | BadStatusLine) or not isinstance(
+            cause, OSError
+        )
+        if was_connection_closed:
+            return exceptions.ConnectionClosedError(endpoint_url=self._url)
+        return exceptions.EndpointConnectionError(endpoint_url=self._url)
 
     def close(self) -> None:
         self._pools.clear()

@@ -96,46 +96,58 @@ class Credentials(Generic[_Secret]):
         raise rejection or self._timeout_error()
 
     def _candidates(self) -> Iterator[Issued[_Secret]]:
-        """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login."""
+        """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login.
+
+        The caller asks for the next only after a rejection, so the code after each `yield` runs only in that case.
+        """
         newest = self._newest
-        accepted = self._last_accepted
+        last_accepted = self._last_accepted
         if newest is None:
             self._renew(newest, wait_seconds=LOGIN_SECONDS)
         else:
             if time.monotonic() >= self._renew_at:
                 self._renew(newest, wait_seconds=0.0)
             yield newest
-            if accepted is not None and accepted != newest:
-                yield accepted
-            # If new credentials are rejected too, a policy is probably missing, so we space out further logins.
-            not_before = self._may_replace_at if newest == accepted else self._login_started_at + _RETRY_SECONDS
-            is_from_issuer = bool(newest.lifetime or newest.log_out)
-            is_too_soon_to_log_in = is_from_issuer and time.monotonic() < not_before
-            if self._newest is newest and not is_too_soon_to_log_in:
+            if last_accepted is not None and last_accepted != newest:
+                yield last_accepted
+            is_too_soon = self._is_too_soon_to_log_in(newest, has_worked=newest == last_accepted)
+            if self._newest is newest and not is_too_soon:
                 self._is_newest_rejected = True
                 self._renew(newest, wait_seconds=_REPLACEMENT_SECONDS)
         if self._newest is not None and self._newest != newest:
             yield self._newest
 
+    def _is_too_soon_to_log_in(self, rejected: Issued[_Secret], *, has_worked: bool) -> bool:
+        """Return True if a rejection should not cause another login yet.
+
+        If new credentials are rejected too, a policy is probably missing, so further logins are spaced out. A static
+        secret is exempt, since it is merely read again.
+        """
+        not_before = self._may_replace_at if has_worked else self._login_started_at + _RETRY_SECONDS
+        is_from_issuer = bool(rejected.lifetime or rejected.log_out)
+        return is_from_issuer and time.monotonic() < not_before
+
     def _renew(self, current: Issued[_Secret] | None, wait_seconds: float) -> None:
-        """Start a login, unless one is in progress or has just failed, and wait up to `wait_seconds` seconds for it."""
+        """Start a login to replace `current`, unless one is running or has just failed, and wait a while for it."""
         with self._lock:
             if self._newest is not current:
                 return  # Another thread's login has finished in the meantime.
             now = time.monotonic()
-            if self._login_thread is not None and now >= self._login_started_at + LOGIN_SECONDS:
+            is_login_overdue = self._login_thread is not None and now >= self._login_started_at + LOGIN_SECONDS
+            if is_login_overdue:  # Give up on it, so that another can start.
                 self._login_thread = None
                 self.error = self._timeout_error()
             if self._login_thread is None and now >= self._logins_blocked_until:
                 self._login_thread = threading.Thread(target=self._run_login, name="key store login", daemon=True)
                 self._login_started_at = now
                 self._login_thread.start()
-            login = self._login_thread
+            login_thread = self._login_thread
             remaining = self._login_started_at + LOGIN_SECONDS - now
-        if login is not None:
-            login.join(min(wait_seconds, remaining))
+        if login_thread is not None:
+            login_thread.join(min(wait_seconds, remaining))
 
     def _run_login(self) -> None:
+        """Log in on the login thread, record the result, and log out of any sessions that it supersedes."""
         began = time.monotonic()
         try:
             issued = self._log_in()
@@ -144,22 +156,31 @@ class Credentials(Generic[_Secret]):
                 self._record_failure(as_store_error(error))
         else:
             with self._lock:
-                self._newest = issued
-                self._login_thread = None
-                self.error = None
-                self._lockout_pause = 0.0
-                self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
-                self._may_replace_at = began + _RETRY_SECONDS if self._is_newest_rejected else -math.inf
-                self._is_newest_rejected = False
-                # Keep the session that last worked, because the new one may not have reached every server yet.
-                superseded = [session for session in self._open_sessions if session != self._last_accepted]
-                self._open_sessions = [session for session in self._open_sessions if session not in superseded]
-                if issued.log_out and issued not in superseded:
-                    self._open_sessions.append(issued)
+                self._record_success(issued, began)
+                superseded = self._replace_sessions(issued)
             if superseded:
                 threading.Thread(target=_log_out, args=(superseded,), name="key store logout", daemon=True).start()
 
+    def _record_success(self, issued: Issued[_Secret], began: float) -> None:
+        self._newest = issued
+        self._login_thread = None
+        self.error = None
+        self._lockout_pause = 0.0
+        self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
+        self._may_replace_at = began + _RETRY_SECONDS if self._is_newest_rejected else -math.inf
+        self._is_newest_rejected = False
+
+    def _replace_sessions(self, issued: Issued[_Secret]) -> list[Issued[_Secret]]:
+        """Track a new login's session, and return the earlier sessions that should now be logged out."""
+        # Keep the session that last worked, because the new one may not have reached every server yet.
+        superseded = [session for session in self._open_sessions if session != self._last_accepted]
+        self._open_sessions = [session for session in self._open_sessions if session not in superseded]
+        if issued.log_out and issued not in superseded:
+            self._open_sessions.append(issued)
+        return superseded
+
     def _record_failure(self, error: CmkmsError) -> None:
+        """Record a failed login, and delay the next one, with exponential backoff if the account is locked."""
         now = time.monotonic()
         if isinstance(error, LockoutError):
             pause = max(2 * self._lockout_pause, _FIRST_LOCKOUT_SECONDS)
@@ -181,6 +202,6 @@ class Credentials(Generic[_Secret]):
 
 def _log_out(sessions: Iterable[Issued[_Secret]]) -> None:
     for session in sessions:
-        with suppress(CmkmsError):  # It expires by itself.
+        with suppress(CmkmsError):  # A session that cannot be logged out expires by itself.
             if session.log_out:
                 session.log_out()

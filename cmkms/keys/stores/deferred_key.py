@@ -102,10 +102,11 @@ class DeferredKey:
         return self._rejection if is_recent else None
 
     def begin(self) -> None:
+        """Start the worker thread and the probes for the running event loop, unless that has been done."""
         loop = asyncio.get_running_loop()
         if self._loop is loop:
             return
-        # After an in-process restart, nothing is waiting for the previous loop's requests.
+        # After an in-process restart, the previous loop's worker may still be running. Nothing awaits its requests.
         self.end()
         self._loop = loop
         self._pending = {}
@@ -114,7 +115,7 @@ class DeferredKey:
             self.sign_soon(PROBE, lambda _signature: None)
         threading.Thread(target=self._work, args=(self._jobs,), name="consensus key", daemon=True).start()
         # Spread out the probes of a store's keys, so that no vote has to queue behind all of them.
-        jitter = self.pub_key[1] / 256
+        jitter = self.pub_key[1] / 256  # A byte of the key serves as a random fraction.
         loop.call_later(PROBE_SECONDS * (0.5 + jitter), self._probe, self._jobs)
 
     def end(self) -> None:
@@ -124,6 +125,7 @@ class DeferredKey:
         old_jobs.put(_END)
 
     def sign_soon(self, sign_bytes: bytes, done: OnSignature) -> None:
+        """Queue a message for the worker thread. `done` later receives its signature, or a rejection."""
         if self._max_message_bytes is not None and len(sign_bytes) > self._max_message_bytes:
             rejection = _unsignable(sign_bytes, f"it accepts at most {self._max_message_bytes:,} bytes")
             self._record_rejection(rejection)
@@ -131,8 +133,8 @@ class DeferredKey:
             return
         callbacks = self._pending.setdefault(sign_bytes, [])
         callbacks.append(done)
-        if len(callbacks) == 1:
-            # Queue each message only once, because a node repeats a request that goes unanswered.
+        is_first_request = len(callbacks) == 1  # A node repeats an unanswered request, but one signature serves all.
+        if is_first_request:
             self._jobs.put(sign_bytes)
             is_known_slow = SIGN_SECONDS / 2 <= self.durations.high < inf
             timeout = SIGN_SECONDS * _SLOW_TIMEOUTS if is_known_slow else SIGN_SECONDS
@@ -160,6 +162,7 @@ class DeferredKey:
             problem = self._attempt(message)
             if problem is None:
                 return
+            # Report a new problem only once it has lasted a moment, but keep a known one up to date.
             if self.problem or time.monotonic() >= began + _GRACE_SECONDS:
                 self._call_on_loop(self._set_problem, problem)
             time.sleep(pause)
@@ -211,6 +214,7 @@ class DeferredKey:
         asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe, jobs)
 
     def _deliver(self, sign_bytes: bytes, signature: bytes | Unsignable, seconds: float) -> None:
+        """Pass a result from the worker thread to its callbacks, on the event loop, and update the key's health."""
         self._set_problem(None)
         self.durations.record(seconds)
         if sign_bytes != PROBE:
@@ -244,6 +248,7 @@ class DeferredKey:
             self._set_problem(KeyTimesOut(timeout))
 
     def _set_problem(self, problem: Problem | None) -> None:
+        """Set or clear the key's problem, and log any change."""
         if problem and problem != self.problem:
             self._log.warning(
                 "the key store is unavailable, so this replica cannot sign", address=self.address, reason=str(problem)
@@ -265,10 +270,13 @@ class UnloadedKey(DeferredKey):
 
     def _load_and_sign(self, sign_bytes: bytes) -> bytes:
         key = self._load()
-        # Later signatures bypass this method.
-        self._sign, self._credentials = (
-            (key._sign, key._credentials) if isinstance(key, DeferredKey) else (key.sign, None)  # noqa: SLF001 - our base
-        )
+        # Replace the signing function, so that later signatures go straight to the loaded key.
+        if isinstance(key, DeferredKey):
+            self._sign = key._sign  # noqa: SLF001 - our base class
+            self._credentials = key._credentials  # noqa: SLF001 - our base class
+        else:
+            self._sign = key.sign
+            self._credentials = None
         return self._sign(sign_bytes)
 
 

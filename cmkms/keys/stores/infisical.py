@@ -62,6 +62,7 @@ class Infisical(TextStore):
                 f"infisical:{name}: not written yet, because the project requires an approval; approve the change in "
                 "Infisical, then run the same command again"
             )
+        # Status 400 means either that someone else has just created the secret, or that the name is not allowed.
         if status == HTTPStatus.BAD_REQUEST:
             if self._exists(name):
                 raise AlreadyThereError(f"infisical:{name}")
@@ -82,6 +83,7 @@ class Infisical(TextStore):
         return self._client.ask(method, path, name, denied, query=query, body=body)
 
     def _log_in(self, client: StoreClient) -> Login:
+        """Use the configured token, or else log in with the client ID and secret. A rejected secret is recorded."""
         if configured_token := self._table.secret("token"):
             return Issued({"Authorization": f"Bearer {configured_token}"}, lifetime=None)
         client_id = self._table.require("client_id")

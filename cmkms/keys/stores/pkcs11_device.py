@@ -70,6 +70,7 @@ class Device(SigningStore):
                 raise self._token.timeout_error(name) from None
 
     def _load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
+        """Find a key in the token, and return it once its public key is established."""
         with self._token.session(name) as session:
             private_objects, public_objects = _find_key_objects(session, name)
             ids_by_pub_key = {
@@ -83,25 +84,24 @@ class Device(SigningStore):
                 f"pkcs11:{name}: the token has the private key but not its public key. Append the public key, as "
                 f"shown by `cmkms key show` on a replica that has the key: pkcs11:{name}#PUBLIC_KEY"
             )
-        if len(ids_by_pub_key) == 1:
-            [public] = ids_by_pub_key
-        else:
-            public = bytes.fromhex(pub_key)
-        if public not in ids_by_pub_key:
+        is_unambiguous = len(ids_by_pub_key) == 1
+        public_key = next(iter(ids_by_pub_key)) if is_unambiguous else bytes.fromhex(pub_key)
+        if public_key not in ids_by_pub_key:
             raise OperatorError(
                 f"pkcs11:{name}: several keys have this label; select one with pkcs11:{name}#PUBLIC_KEY"
             )
-        if len(public) != SEED_BYTES:
+        if len(public_key) != SEED_BYTES:
             raise OperatorError(
                 f"pkcs11:{name} is not an Ed25519 key, which is the only type that this release supports in a device"
             )
-        sign = self._signer(name, ids_by_pub_key[public])
-        if not public_objects and not signed_by(public, PROBE, sign(PROBE)):
+        sign = self._signer(name, ids_by_pub_key[public_key])
+        # If the public key came from the configuration, only a signature can show that it is the right one.
+        if not public_objects and not signed_by(public_key, PROBE, sign(PROBE)):
             raise OperatorError(
-                f"pkcs11:{name}: the token's private key does not match the public key {public.hex()}; correct one of "
-                "them"
+                f"pkcs11:{name}: the token's private key does not match the public key {public_key.hex()}; correct one "
+                "of them"
             )
-        return DeferredKey(public, sign, log, limit=self._max_message_bytes)
+        return DeferredKey(public_key, sign, log, limit=self._max_message_bytes)
 
     def _signer(self, name: str, object_id: bytes) -> Sign:
         """Return a signing function that looks up the private key once for each session."""
@@ -126,18 +126,28 @@ class Device(SigningStore):
         return sign
 
     def create(self, name: str, key: WholeKey) -> None:
+        """Import a key as a pair of objects: a private key that cannot be extracted, and its public key."""
         seed = seed_of(key, f"pkcs11:{name}")
         if name.startswith(_ID_PREFIX):
             raise OperatorError(
                 f"pkcs11:{name}: an ID can refer only to an existing key; use a label to name a new one"
             )
-        common = {Attribute.KEY_TYPE: KeyType.EC_EDWARDS, Attribute.TOKEN: True, Attribute.LABEL: name}
-        common |= {Attribute.ID: key.pub_key[:8]}
-        private = {Attribute.CLASS: ObjectClass.PRIVATE_KEY, Attribute.VALUE: seed}
-        private |= {Attribute.SIGN: True, Attribute.PRIVATE: True}
-        private |= {Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
+        common = {
+            Attribute.KEY_TYPE: KeyType.EC_EDWARDS,
+            Attribute.TOKEN: True,
+            Attribute.LABEL: name,
+            Attribute.ID: key.pub_key[:8],
+        }
+        private = {
+            Attribute.CLASS: ObjectClass.PRIVATE_KEY,
+            Attribute.VALUE: seed,
+            Attribute.SIGN: True,
+            Attribute.PRIVATE: True,
+            Attribute.SENSITIVE: True,
+            Attribute.EXTRACTABLE: False,
+        }
         public = {Attribute.CLASS: ObjectClass.PUBLIC_KEY, Attribute.VERIFY: True}
-        points = [header + key.pub_key for header in _POINT_PREFIXES]
+        point_encodings = [header + key.pub_key for header in _POINT_PREFIXES]
         # The shared session is read-only, but its login applies to this one too.
         with self._token.session(name) as shared, shared.token.open(rw=True) as session:
             if list(session.get_objects({Attribute.LABEL: name})):
@@ -146,7 +156,8 @@ class Device(SigningStore):
             try:
                 # Some devices create the public key object automatically.
                 if not list(session.get_objects({Attribute.LABEL: name, Attribute.CLASS: ObjectClass.PUBLIC_KEY})):
-                    _create_object(session, common | public | {Attribute.EC_PARAMS: curve}, Attribute.EC_POINT, points)
+                    template = common | public | {Attribute.EC_PARAMS: curve}
+                    _create_object(session, template, Attribute.EC_POINT, point_encodings)
             except pkcs11.PKCS11Error:
                 private_object.destroy()
                 raise
@@ -177,7 +188,8 @@ def _find_key_objects(session: Any, name: str) -> tuple[list[Any], list[Any]]:
 
 def _with_ids_of(key_objects: list[Any], session: Any, kind: ObjectClass) -> list[Any]:
     """Return the objects of class `kind` that share an ID, and thus a key pair, with one of `key_objects`."""
-    ids = {object_id for key_object in key_objects if (object_id := _id_of(key_object))}
+    all_ids = [_id_of(key_object) for key_object in key_objects]
+    ids = {object_id for object_id in all_ids if object_id}
     return [
         key_object
         for object_id in ids
@@ -194,18 +206,22 @@ def _id_of(key: Any) -> bytes:
 
 
 def _public_key(point: bytes) -> bytes:
-    """Extract the public key from a `CKA_EC_POINT`. The length matters, because a key may start like a DER header."""
+    """Extract the public key from a `CKA_EC_POINT`, or return the point unchanged if it is not an Ed25519 key.
+
+    The prefix is taken to be whatever precedes the last 32 bytes, because a bare key may happen to start like a DER
+    header.
+    """
     return point[-SEED_BYTES:] if point[:-SEED_BYTES] in _POINT_PREFIXES else point
 
 
 def _create_object(
-    session: Any, template: dict[Attribute, Any], attribute: Attribute, forms: Sequence[bytes]
+    session: Any, template: dict[Attribute, Any], attribute: Attribute, encodings: Sequence[bytes]
 ) -> tuple[bytes, Any]:
-    """Create an object, setting `attribute` to the first of `forms` that the device accepts.
+    """Create an object with `attribute` set to the first of `encodings` that the device accepts.
 
-    Return that form and the object.
+    Return that encoding and the object. If the device accepts none, the last attempt's error is raised.
     """
-    for form in forms[:-1]:
+    for encoding in encodings[:-1]:
         with suppress(pkcs11.PKCS11Error):
-            return form, session.create_object(template | {attribute: form})
-    return forms[-1], session.create_object(template | {attribute: forms[-1]})
+            return encoding, session.create_object(template | {attribute: encoding})
+    return encodings[-1], session.create_object(template | {attribute: encodings[-1]})

@@ -53,7 +53,10 @@ class _Module:
 
     @contextmanager
     def exclusive_access(self, timeout_error: UnavailableError) -> Generator[None]:
-        """Reserve the module, or raise `timeout_error`. Once a call has missed its deadline, nobody waits for it."""
+        """Reserve the module, or raise `timeout_error`.
+
+        We wait only until the call in progress reaches its deadline, so once a call has hung, later ones fail at once.
+        """
         busy_seconds = max(0.0, time.monotonic() - self._busy_since)  # 0 if the module is idle
         if not self._lock.acquire(timeout=max(0.0, DEADLINE_SECONDS - busy_seconds)):
             raise timeout_error
@@ -130,14 +133,19 @@ class Token:
                 raise InputRejectedError(f"{where}: {type(error).__name__}") from None
             except pkcs11.PKCS11Error as error:
                 reason = f"{type(error).__name__} {error}".rstrip() + self._hint(error)
-                session_works = time.monotonic() <= self._last_success_at + _WORKING_SECONDS
-                only_this_key_fails = session_works and key_name in self._keys_failing_since_reconnect
-                # Counted failures make `_connect` replace the session, which interrupts every key. So we stop counting
-                # those of a key that a new session has not helped.
-                if not only_this_key_fails:
-                    self._consecutive_failures += 1
-                    self._last_failure_reason = reason
+                self._count_failure(key_name, reason)
                 raise self._unavailable_error(key_name, reason) from None
+
+    def _count_failure(self, key_name: str, reason: str) -> None:
+        """Count a failure toward replacing the session, unless the fault seems to lie with this one key.
+
+        A new session interrupts every key. It is pointless if this key has already caused one, while others work.
+        """
+        session_works = time.monotonic() <= self._last_success_at + _WORKING_SECONDS
+        only_this_key_fails = session_works and key_name in self._keys_failing_since_reconnect
+        if not only_this_key_fails:
+            self._consecutive_failures += 1
+            self._last_failure_reason = reason
 
     def timeout_error(self, key_name: str) -> UnavailableError:
         """Return the error for an operation on `key_name` that has missed its deadline."""
@@ -151,27 +159,32 @@ class Token:
     def _connect(self, key_name: str) -> Any:
         """Return the current session, or log in if there is none or it has failed twice in a row."""
         sessions = self._module.sessions
-        token = (self._label, self._serial)
+        token_id = (self._label, self._serial)
         now = time.monotonic()
         may_reconnect = now >= self._reconnected_at + RECONNECT_SECONDS
         should_replace = self._consecutive_failures > 1 and may_reconnect
-        if token in sessions and not should_replace:
-            return sessions[token]
+        if token_id in sessions and not should_replace:
+            return sessions[token_id]
         pin = self._accepted_pin or self._table.secret("pin")
         self._rejections.check(pin)
-        if self._consecutive_failures and not may_reconnect:
-            raise self._unavailable_error(key_name, self._last_failure_reason)
         if self._consecutive_failures:
-            self._reconnected_at = now
-            self._consecutive_failures = 0
-            self._keys_failing_since_reconnect.add(key_name)
-            self._module.log_out()
-            pkcs11.lib(self._module_path).reinitialize()  # Many modules notice only then that a device is back.
+            if not may_reconnect:
+                raise self._unavailable_error(key_name, self._last_failure_reason)
+            self._reset_module(key_name, now)
         self._last_success_at = -math.inf
-        sessions[token] = self._log_in(pin)
-        return sessions[token]
+        sessions[token_id] = self._log_in(pin)
+        return sessions[token_id]
+
+    def _reset_module(self, key_name: str, now: float) -> None:
+        """Log out and reinitialize the module, because many modules notice only then that a device is back."""
+        self._reconnected_at = now
+        self._consecutive_failures = 0
+        self._keys_failing_since_reconnect.add(key_name)
+        self._module.log_out()
+        pkcs11.lib(self._module_path).reinitialize()
 
     def _log_in(self, pin: str) -> Any:
+        """Open a session with this PIN. If the token rejects the PIN, record that so that it is not tried again."""
         token = pkcs11.lib(self._module_path).get_token(
             token_label=self._label, token_serial=self._serial.encode() or None
         )
@@ -185,8 +198,8 @@ class Token:
             code = str(error) or type(error).__name__
             if _USER_TYPE_INVALID in code:
                 code = "CKR_USER_TYPE_INVALID"
-            # This login has left a session open, so we count a failure to make `_connect` reinitialize the module.
             self._accepted_pin = ""
+            # The failed login has left a session open. Counting a failure makes `_connect` reset the module next time.
             self._consecutive_failures = 1
             self._last_failure_reason = code
             reason = f"pkcs11: {self._description}: access denied: the PIN was rejected ({code})"
@@ -239,6 +252,7 @@ def _is_pin_rejection(error: pkcs11.PKCS11Error, token: Any) -> bool:
         return True
     # Vendors use other codes too, so check whether the token has counted a failed attempt.
     with suppress(pkcs11.PKCS11Error):
-        new_flags = token.slot.get_token().flags & ~token.flags
+        current_flags = token.slot.get_token().flags
+        new_flags = current_flags & ~token.flags
         return bool(new_flags & _FAILED_LOGINS)
     return False

@@ -70,21 +70,25 @@ class Rejections:
     def permitted(self, secret: str, servers: Mapping[str, Standby | None]) -> list[str]:
         """Return the addresses to which `secret` may be presented now, or raise the earlier error if there are none.
 
-        `servers` starts with the address that will be tried first. The active server's maps to None.
+        `servers` maps each address to its `Standby`, or to None for the active server. The first will be tried first.
         """
         self.check(secret)
         record = self._current_entries()
-        first_url, standby = next(iter(servers.items()))
-        attempts = self._standby_attempts(record, secret)
-        if not attempts:
-            return [*servers]
-        if standby is None:
+        first_url, first_standby = next(iter(servers.items()))
+        standby_attempts = self._standby_attempts(record, secret)
+        if not standby_attempts:
+            return list(servers)
+        if first_standby is None:  # Only standbys have rejected it, so ask the active server, and no other.
             return [first_url]
-        if not self._may_retry_at(standby, attempts):
-            raise self._rejection_error(record[attempts[-1]])
-        return [*servers]
+        if not self._may_retry_at(first_standby, standby_attempts):
+            raise self._rejection_error(record[standby_attempts[-1]])
+        return list(servers)
 
     def _may_retry_at(self, standby: Standby, attempts: list[str]) -> bool:
+        """Return True if a credential that standbys have rejected may be presented to `standby` again now.
+
+        `attempts` holds the record's keys for those rejections, each of which ends with the standby's log position.
+        """
         if not CONNECTIONS.is_unattended:
             return False  # A command presents a credential only once.
         if standby.position is not None and attempts[-1].endswith(f":{standby.position}"):
@@ -103,6 +107,7 @@ class Rejections:
         self._unsaved_entries = record | {entry: reason}
         self._rejected_at = time.monotonic()
         if CONNECTIONS.is_unattended:
+            # If the write fails, the entries stay in memory instead.
             with suppress(CmkmsError, OSError):
                 write_durably(self._file, json.dumps(self._unsaved_entries).encode())
                 self._file_mtime = self._file.stat().st_mtime
@@ -115,37 +120,43 @@ class Rejections:
             self._file.unlink()
 
     def _current_entries(self) -> dict[str, str]:
-        """Return the entries that are in effect."""
+        """Return the rejections that are in effect: a command's own, or for a replica also those on disk."""
         if not CONNECTIONS.is_unattended:
             return self._unsaved_entries
         saved = read_cache(self._file)
         with suppress(OSError):
-            modified = self._file.stat().st_mtime
-            if modified != self._file_mtime:
-                # Convert the time of the file's latest rejection to the monotonic clock.
-                age = time.time() - modified
-                self._file_mtime = modified
-                self._rejected_at = time.monotonic() - max(age, 0.0)
-                if age < 0:
-                    os.utime(self._file)  # The clock was set back. Otherwise, every restart would begin the wait anew.
+            self._sync_rejection_time()
         has_expired = self._expires and time.monotonic() >= self._rejected_at + _EXPIRY_SECONDS
         return {} if has_expired else saved | self._unsaved_entries
+
+    def _sync_rejection_time(self) -> None:
+        """If the file has changed, take its modification time as that of the latest rejection. Raises `OSError`."""
+        modified = self._file.stat().st_mtime
+        if modified == self._file_mtime:
+            return
+        age = time.time() - modified
+        self._file_mtime = modified
+        self._rejected_at = time.monotonic() - max(age, 0.0)
+        if age < 0:
+            # The clock was set back. Correct the file's time, or every restart would begin the wait anew.
+            os.utime(self._file)
 
     def _standby_attempts(self, record: dict[str, str], secret: str) -> list[str]:
         """Return the record's keys for the times that a standby rejected `secret`, oldest first."""
         return [entry for entry in record if entry.startswith(f"{self._checksum(secret)}:")]
 
     def _rejection_error(self, reason: str) -> CmkmsError:
+        """Return the error for a rejected credential. For a replica, it also says how to allow another attempt."""
         if not CONNECTIONS.is_unattended:
             return self._error_type(reason)
-        wait = f" for up to {_EXPIRY_SECONDS / 60:g} minutes" if self._expires else ""
+        period = f" for up to {_EXPIRY_SECONDS / 60:g} minutes" if self._expires else ""
         retry = (
             "restart the replica"
             if self._unsaved_entries
             else f"run `cmkms key check` or delete {quote(str(self._file))}"
         )
         return LoginSuspendedError(
-            f"{reason}. This replica will not try that credential again{wait}, because the account could be locked. "
+            f"{reason}. This replica will not try that credential again{period}, because the account could be locked. "
             f"Correct it, or fix the account in the store and then {retry}"
         )
 

@@ -142,7 +142,8 @@ class StoreTable:
         return next(setting for setting in KEY_STORES[self.store] if setting.key == key)
 
     def path(self, key: str) -> Path | None:
-        return self.home / value if (value := self.get(key)) else None
+        value = self.get(key)
+        return self.home / value if value else None
 
     def secret(self, key: str) -> str:
         """Return a secret setting, or an empty string if it is unset. A reference to a secret source is resolved."""
@@ -158,7 +159,9 @@ def size_limit(table: StoreTable) -> int | None:
     if table.store == "aws-kms":
         return _AWS_KMS_BYTES
     # Yubico's module gives every device this label.
-    return _YUBIHSM_BYTES if table.store == "pkcs11" and table.get("token") == "YubiHSM" else None
+    if table.store == "pkcs11" and table.get("token") == "YubiHSM":
+        return _YUBIHSM_BYTES
+    return None
 
 
 def seed_of(key: WholeKey, place: str) -> bytes:

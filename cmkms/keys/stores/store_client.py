@@ -81,9 +81,10 @@ class StoreClient:
         log_in: Callable[[StoreClient], Login],
         rejection_type: type[CmkmsError],
     ) -> None:
-        """`root` is the prefix of all API paths, which an address may already include.
+        """Create a client for the addresses in the setting named `addr`, without connecting.
 
-        `rejection_type` is the kind of error with which a command reports a rejected credential.
+        `root` is the prefix of all API paths, which an address may already include. `rejection_type` is the kind of
+        error with which a command reports a rejected credential.
         """
         self.rejections = Rejections(table, rejection_type, expires=True)
         self._table = table
@@ -96,11 +97,10 @@ class StoreClient:
                 check_url(table, addr, url, _OR_SOCKET)
         self._is_local_by_url = {url: is_local_url(url) for url in urls}
         """Maps each address to whether it is on this host. The last working address comes first."""
-        over_tcp = {
-            url: is_local for url, is_local in self._is_local_by_url.items() if not url.startswith(_UNIX_SCHEME)
-        }
-        direct = (url for url, is_local in over_tcp.items() if is_local or not proxy_for(url))
-        self._hosts = [host_named(urlsplit(url).hostname or "") for url in direct]
+        tcp_urls = [url for url in self._is_local_by_url if not url.startswith(_UNIX_SCHEME)]
+        direct_urls = [url for url in tcp_urls if self._is_local_by_url[url] or not proxy_for(url)]
+        self._hosts = [host_named(urlsplit(url).hostname or "") for url in direct_urls]
+        """The hosts that we resolve ourselves, as opposed to those behind a proxy."""
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
         self._pools_lock = threading.Lock()
         self.refusal_hint = "the token has expired"
@@ -144,11 +144,12 @@ class StoreClient:
                 raise RefusedError(f"{self.name}: access to {what} was denied (status {status}): {reason}")
             return status, answer
 
+        # Keep every address resolved, because a standby may first be needed while DNS is down.
         for host in self._hosts:
             host.mark_in_use()
             host.refresh(_STANDBY_LOOKUP_SECONDS)
         if self._hosts:
-            self._hosts[0].wait()  # A login's deadline must not include DNS.
+            self._hosts[0].wait()  # Finish the first lookup now, so that it does not count against a login's deadline.
         return self.credentials.use(request)
 
     def call(
@@ -194,7 +195,7 @@ class StoreClient:
             try:
                 status, location, content = self._send(url, method, target, headers, data, timeout or _TIMEOUT_SECONDS)
                 # A standby may redirect to the active server. Try that one next, provided that it is configured.
-                untried.sort(key=lambda url: not location.startswith(f"{url}/"))
+                untried.sort(key=lambda candidate: not location.startswith(f"{candidate}/"))  # A match sorts first.
                 return Reply(url, status, self._parse_response(url, status, location, content))
             except UnavailableError as error:
                 errors.append(f"{self._table.store} at {url}: {error}")
@@ -208,8 +209,10 @@ class StoreClient:
         """Send a request and return the status, the `Location` header and the body."""
         try:
             with self._pools_lock:
-                if (pool := self._pools.get(url)) is None:
-                    pool = self._pools[url] = self._new_pool(url)
+                pool = self._pools.get(url)
+                if pool is None:
+                    pool = self._new_pool(url)
+                    self._pools[url] = pool
             response = pool.request(
                 method,
                 target if url.startswith(_UNIX_SCHEME) else f"{url}{target}",
@@ -268,6 +271,7 @@ class StoreClient:
         return ConfigError(f"[{self._table.store}] {settings[0]}: cannot load the file: {reason}. Expected {expected}")
 
     def _parse_response(self, url: str, status: int, location: str, content: bytes) -> dict[str, Any]:
+        """Return a response's JSON object, or raise `UnavailableError` if the next address should be tried instead."""
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _TEMPORARY_STATUSES:
             error_type = BusyError if status == HTTPStatus.TOO_MANY_REQUESTS else UnavailableError
             raise error_type(f"temporarily unavailable (status {status})")
@@ -276,9 +280,8 @@ class StoreClient:
                 raise UnavailableError("redirects to another path; check the name and the address")
             parts = urlsplit(location)
             target = f"{parts.scheme}://{parts.netloc}"
-            hint = (
-                "" if target in self._is_local_by_url else f"; if that server is yours, add it to {self._addr_setting}"
-            )
+            is_configured = target in self._is_local_by_url
+            hint = "" if is_configured else f"; if that server is yours, add it to {self._addr_setting}"
             raise UnavailableError(f"redirects to {inert(target)}{hint}")
         try:
             answer = read_json(content or b"{}")
@@ -377,9 +380,9 @@ def proxy_for(url: str) -> str | None:
     parts = urlsplit(url)
     host = parts.hostname or ""
     port = parts.port or _DEFAULT_PORTS[parts.scheme]
-    excepted = re.split(r"[\s,]+", proxies.get("no", ""))
+    no_proxy_entries = re.split(r"[\s,]+", proxies.get("no", ""))
     proxy = proxies.get(parts.scheme, "")
-    if not proxy or any(_matches_no_proxy(entry, host, port) for entry in excepted):
+    if not proxy or any(_matches_no_proxy(entry, host, port) for entry in no_proxy_entries):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 
@@ -396,7 +399,7 @@ def _matches_no_proxy(entry: str, host: str, port: int) -> bool:
             return False
     entry = entry.strip("[]").lower()
     host = host.lower().rstrip(".")
-    with suppress(ValueError):
+    with suppress(ValueError):  # Unless both are IP addresses or networks, compare them as names.
         return ipaddress.ip_address(host) in ipaddress.ip_network(entry, strict=False)
     domain = entry.removeprefix("*").strip(".")
     if not domain:

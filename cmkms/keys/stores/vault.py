@@ -77,7 +77,7 @@ class Vault(TextStore):
         self._create(name, {"passphrase": secret})
 
     def _create(self, name: str, fields: dict[str, Any]) -> None:
-        # Check first, because a policy that allows `create` but not `update` would hide why the write failed.
+        # Check first. If the secret exists and the policy lacks `update`, the write would only report a denial.
         status, answer = self._call("GET", name)
         if status == HTTPStatus.OK:
             raise AlreadyThereError(f"vault:{name}")
@@ -148,15 +148,16 @@ def _refuse_deleted(name: str, answer: Mapping[str, Any]) -> None:
 
 
 def _log_in(table: StoreTable, client: StoreClient) -> Login:
+    """Return the headers for requests, with a configured token, one from a new login, or else none."""
     headers = {"X-Vault-Request": "true"}
     if namespace := table.get("namespace"):
         headers["X-Vault-Namespace"] = namespace
     if configured_token := _given_token(table):
         return Issued(headers | {"X-Vault-Token": configured_token}, lifetime=None)
-    if token := _new_token(table, client, headers):
-        headers["X-Vault-Token"] = token.secret
+    if new_token := _new_token(table, client, headers):
+        headers["X-Vault-Token"] = new_token.secret
         log_out = partial(client.call, "POST", "/auth/token/revoke-self", headers=headers)
-        return Issued(headers, token.lifetime, log_out)
+        return Issued(headers, new_token.lifetime, log_out)
     # Vault Agent and Vault Proxy can add their own token to a request that has none. See `use_auto_auth_token` at
     # https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy.
     client.refusal_hint = "[vault] has no token, role or role_id and no agent at that address provides auto-auth"
@@ -197,7 +198,7 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
     if token := _token_from(answer):
         client.rejections.clear()
         return token
-    client.prefer(url)
+    client.prefer(url)  # This also makes the error name the server that refused.
     if status == HTTPStatus.BAD_REQUEST:
         denial = f"access denied: the AppRole login was rejected (status {status})"
         reason = f"{client.name}: {denial}; check role_id, and whether secret_id is still valid"
@@ -209,7 +210,10 @@ def _log_in_by_approle(table: StoreTable, client: StoreClient, headers: Mapping[
 
 
 def _wait_for_replication(table: StoreTable) -> None:
-    """Wait until a secret ID that has just been saved is known to the standbys, because it gets few attempts."""
+    """If the secret ID's file has only just been written, give the standbys a moment to learn of it.
+
+    A standby might otherwise reject it, and only a few rejections lock the role.
+    """
     form, _, name = table.get("secret_id").partition(":")
     if form != "file":
         return

@@ -37,6 +37,8 @@ class VaultClient(StoreClient):
         body: Any = None,
         timeout: float | None = None,
     ) -> tuple[int, dict[str, Any]]:
+        """Make a request, and repeat it at the active server if a standby returns an error."""
+
         def send(urls: Sequence[str]) -> Reply:
             return self.call_at(urls, method, path, headers=headers, query=query, body=body, timeout=timeout)
 
@@ -51,23 +53,30 @@ class VaultClient(StoreClient):
 
     def _find_active(self) -> str | None:
         """Return the active server's address, or None if it is not among those that respond."""
-        url, standby = next(iter(rank_servers(self).items()))
+        url, standby = next(iter(rank_servers(self).items()))  # The active server, if found, is ranked first.
         return url if standby is None else None
 
     def missing_key(self, reason: str) -> CmkmsError:
-        """Return the error for a key that was not found. A replica does not stop if only a standby has been asked."""
+        """Return the error for a key that was not found.
+
+        If only a standby could be asked, a replica gets a temporary error, because the standby may be lagging.
+        """
         if CONNECTIONS.is_unattended and self._find_active() is None:
-            # This counts as a refusal, so that a fallback copy cannot replace a key that was deleted on purpose.
+            # Unlike an outage, a refusal does not allow the fallback copy, in case the key was deleted on purpose.
             return RefusedError(f"{reason}. {MAY_LAG}")
         return MissingKeyError(reason)
 
 
 def rank_servers(client: StoreClient) -> dict[str, Standby | None]:
-    """Return all addresses, starting with the active server's, which maps to None, or else with those that respond."""
+    """Return all addresses in the order in which to try them, each with its `Standby`, or None if it is active.
+
+    The active server comes first if it is found, then the standbys that responded, and then the rest.
+    """
     ranked: dict[str, Standby | None] = {}
     for url in client.urls:
         with suppress(UnavailableError):
-            if (standby := _probe(client, url)) is None:
+            standby = _probe(client, url)
+            if standby is None:
                 ranked = {url: None, **ranked}
                 break
             ranked[url] = standby
@@ -76,7 +85,10 @@ def rank_servers(client: StoreClient) -> dict[str, Standby | None]:
 
 
 def _probe(client: StoreClient, url: str) -> Standby | None:
-    """Return the standby at `url`, or None if the server is active or not part of a cluster."""
+    """Return the standby at `url`, or None if the server is active or not part of a cluster.
+
+    A load balancer may rotate among servers, so an address counts as active only after several such responses in a row.
+    """
     for _ in range(_PROBES):
         reply = client.call_at([url], "GET", "/sys/leader", headers={"X-Vault-Request": "true"}, timeout=_PROBE_SECONDS)
         if not reply.answer.get("ha_enabled"):

@@ -73,12 +73,13 @@ class Transit(SigningStore):
     def _find_version(self, name: str, pub_key: str) -> tuple[str, int]:
         """Return a public key and its version: that of `pub_key`, or the newest if `pub_key` is empty."""
         metadata = self._read_metadata(name)
+        # This maps each version's public key, in hex, to its number.
         versions = {b64decode(entry["public_key"]).hex(): int(number) for number, entry in metadata["keys"].items()}
         if not pub_key:
             newest = max(versions, key=lambda key: versions[key])
             return newest, versions[newest]
-        # Versions below the first limit are not listed, and those below the second fail to sign with status 500 (see
-        # `SignWithOptions` in Vault's `sdk/helper/keysutil/policy.go`).
+        # Vault does not list versions below `min_decryption_version`, and fails with status 500 when signing with one
+        # below `min_encryption_version` (see `SignWithOptions` in its `sdk/helper/keysutil/policy.go`).
         first_enabled = max(metadata.get("min_decryption_version", 0), metadata.get("min_encryption_version", 0))
         first_stored = max(1, metadata.get("min_available_version", 0))
         has_disabled_versions = first_stored < first_enabled
@@ -98,12 +99,15 @@ class Transit(SigningStore):
         return pub_key, versions[pub_key]
 
     def _signer(self, name: str, pub_key: str, version: int) -> Sign:
-        """Return a signing function. It gives up on a request early, unless the previous one was slow too."""
-        failures = 0
+        """Return a function that signs with the version of the key that has `pub_key`.
+
+        It gives up on a request after `REQUEST_SECONDS`, unless the previous one was slow too.
+        """
+        consecutive_failures = 0
         was_last_slow = False
 
         def sign(sign_bytes: bytes) -> bytes:
-            nonlocal failures, was_last_slow, version
+            nonlocal consecutive_failures, was_last_slow, version
             began = time.monotonic()
             timeout = None if was_last_slow else REQUEST_SECONDS  # None selects the client's longer default.
             try:
@@ -111,14 +115,15 @@ class Transit(SigningStore):
             except RefusedError:
                 raise
             except UnavailableError:
-                failures += 1
-                if failures > 1:
-                    # A disabled version looks like a server error, and a deleted key like bad input. Find out which.
+                consecutive_failures += 1
+                if consecutive_failures > 1:
+                    # Signing reports a disabled version as a server error, and a deleted key as bad input. Looking up
+                    # the key raises a clearer error for either, or finds its new version number.
                     _, version = self._find_version(name, pub_key)
                 raise
             finally:
                 was_last_slow = time.monotonic() - began >= REQUEST_SECONDS
-            failures = 0
+            consecutive_failures = 0
             return signature
 
         return sign
@@ -128,12 +133,13 @@ class Transit(SigningStore):
         status, answer = self._call("POST", name, "sign/*", body, timeout=timeout)
         match answer:
             case {"data": {"signature": str(signature)}}:
-                return b64decode(signature.rpartition(":")[2])
+                return b64decode(signature.rpartition(":")[2])  # Its form is `vault:v1:BASE64`.
             case _:
                 error_type = InputRejectedError if status in _BAD_INPUT else UnavailableError
                 raise error_type(f"vault-transit:{name}: signing failed (status {status})")
 
     def create(self, name: str, key: WholeKey) -> None:
+        """Import a key, encrypted with Vault's wrapping key. Raises `AlreadyThereError` if the name is taken."""
         pkcs8 = pkcs8_of(key, f"vault-transit:{name}")
         status, _ = self._call("GET", name, "keys/*")
         if status == HTTPStatus.OK:

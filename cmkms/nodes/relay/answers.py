@@ -85,9 +85,10 @@ def read_pub_key(message: bytes) -> ValidatorKey | None:
 
 
 def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | ReplicaRefusal:
-    """Return the response for the node, or empty bytes for a ping, which the relay itself sent.
+    """Verify a replica's response, and return its refusal or the message for the node.
 
-    Raises `FalseAnswerError` if the response is incorrect, or `WireFormatError` if it is malformed.
+    The message is empty for a ping, which the relay itself sent. Raises `FalseAnswerError` if the response is
+    incorrect, or `WireFormatError` if it is malformed.
     """
     response = decode_response(KINDS[type(request)], message)
     if response.error is not None:
@@ -103,7 +104,7 @@ def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | 
             if key.verify(raw_sign_bytes(request), response.signature):
                 return encode_signed_raw_bytes_response(response.signature)
         case SignVoteRequest() | SignProposalRequest():
-            requested, signed = _signed(request, response)
+            requested, signed = _requested_and_signed(request, response)
             if is_answer_to(request, requested, signed, key.verify):
                 return encode_answer(request, requested, signed)
     raise FalseAnswerError(
@@ -115,11 +116,12 @@ def encode_refusal(request: Request, refusal: ReplicaRefusal) -> bytes:
     return encode_error_response(KINDS[type(request)], ERROR_CODE, refusal.description)
 
 
-def _signed(request: SignVoteRequest | SignProposalRequest, response: Response) -> tuple[bytes, Signed]:
+def _requested_and_signed(request: SignVoteRequest | SignProposalRequest, response: Response) -> tuple[bytes, Signed]:
     """Return the requested sign-bytes and those the replica claims to have signed. A vote's timestamp may differ."""
     if isinstance(request, SignVoteRequest):
         requested = vote_sign_bytes(request.chain_id, request.vote)
         signed_bytes = vote_sign_bytes(request.chain_id, replace(request.vote, timestamp=response.timestamp))
     else:
-        requested = signed_bytes = proposal_sign_bytes(request.chain_id, request.proposal)
+        requested = proposal_sign_bytes(request.chain_id, request.proposal)
+        signed_bytes = requested
     return requested, Signed(signed_bytes, response.signature, response.extension_signature, replayed=False)

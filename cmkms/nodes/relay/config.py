@@ -73,7 +73,7 @@ class RelayConfig(Struct, frozen=True):
 
 def load_relay_config(flags: RelayFlags, environ: Mapping[str, str]) -> RelayConfig:
     """Load the configuration, or raise a `ConfigError` that lists every problem."""
-    home, reader = _open(flags, environ)
+    home, reader = _open_settings(flags, environ)
     reader.check_keys([setting.key for setting in RELAY_SETTINGS], {})
     replicas = reader.many(REPLICA, _parse_replica)
     config = RelayConfig(
@@ -93,19 +93,19 @@ def load_relay_config(flags: RelayFlags, environ: Mapping[str, str]) -> RelayCon
     if is_unconfigured and is_missing(home.config_file):
         reader.problems.insert(0, f"{home.config_file} does not exist. {IF_EXISTING.format('relay')}")
     raise_problems(reader.problems)
-    raise_problems(_problems(config, replicas))
+    raise_problems(_find_conflicts(config, replicas))
     return replace(config, replicas={key: name for name, key in replicas})
 
 
 def find_identity_file(flags: RelayFlags, environ: Mapping[str, str]) -> Path:
     """Return the path of the identity key, even if the other settings are still missing."""
-    home, reader = _open(flags, environ)
+    home, reader = _open_settings(flags, environ)
     path = _identity_file(home, reader)
     raise_problems(reader.problems)
     return path
 
 
-def _open(flags: RelayFlags, environ: Mapping[str, str]) -> tuple[Home, Reader]:
+def _open_settings(flags: RelayFlags, environ: Mapping[str, str]) -> tuple[Home, Reader]:
     home, _ = find_home(flags, environ, RELAY_HOME)
     return home, Reader(home.config_file, read_config_file(home), flags, environ)
 
@@ -114,15 +114,15 @@ def _identity_file(home: Home, reader: Reader) -> Path:
     return reader.one(IDENTITY, lambda text: home.path / os.path.expanduser(parse_path(text)))  # noqa: PTH111 - never raises
 
 
-def _problems(config: RelayConfig, replicas: tuple[tuple[str, bytes], ...]) -> list[str]:
+def _find_conflicts(config: RelayConfig, replicas: tuple[tuple[str, bytes], ...]) -> list[str]:
+    """Return a message for each duplicate replica, and for a listen address that cannot work."""
     problems: list[str] = []
     names = [name for name, _ in replicas]
     identities = [key.hex() for _, key in replicas]
     for label, values in (("name", names), ("identity", identities)):
+        duplicates = sorted({value for value in values if values.count(value) > 1})
         problems += [
-            f"replica: two replicas have the {label} {value}; list each replica only once"
-            for value in sorted(set(values))
-            if values.count(value) > 1
+            f"replica: two replicas have the {label} {value}; list each replica only once" for value in duplicates
         ]
     if config.listen.port == 0:
         problems.append(

@@ -67,8 +67,8 @@ MAX_RESPONSE_SECONDS: Final = 5.0
 This equals CometBFT's signer timeout, on which replicas rely to detect a vote that is not being signed.
 """
 
-_SILENT: Final = "it did not respond in time"
-_UNCONFIRMED: Final = ReplicaRefusal("too few replicas agree on the validator's key; check `cmkms status` on each")
+_TIMEOUT_REASON: Final = "it did not respond in time"
+_NO_AGREED_KEY: Final = ReplicaRefusal("too few replicas agree on the validator's key; check `cmkms status` on each")
 _PING: Final = PingRequest()
 
 Respond = Callable[[bytes], None]
@@ -121,9 +121,9 @@ class _Call:
     respond: Respond | None
     answer: bytes = b""
     """The valid response, or empty until there is one."""
-    seconds: float = 0.0
+    wait_seconds: float = 0.0
     """How long the node waited for the response."""
-    asked: set[ReplicaConnection] = field(default_factory=set)
+    sent_to: set[ReplicaConnection] = field(default_factory=set)
     refusals: dict[str, ReplicaRefusal] = field(default_factory=dict)
     reports: KeyReports = field(default_factory=dict)
     timers: list[Handle] = field(default_factory=list)
@@ -163,7 +163,7 @@ class Dispatcher:
         """The connections and their pending responses. The replica that responded last comes first."""
         self._round_trips: dict[str, float] = {}
         """How long each replica took to respond to its latest ping."""
-        self._call: _Call | None = None
+        self._current_call: _Call | None = None
         self._chain_state = b""
         self._refresh_chain_state = refresh_chain_state
         """Called when a guard may be looking for a new block: a replica connects, or a request is slow or refused."""
@@ -174,7 +174,7 @@ class Dispatcher:
         return [connection.name for connection in self._connections]
 
     @property
-    def owed(self) -> dict[str, int]:
+    def pending_responses(self) -> dict[str, int]:
         """How many responses each connected replica has yet to send, in the same order."""
         return {connection.name: len(pending) for connection, pending in self._connections.items()}
 
@@ -192,60 +192,67 @@ class Dispatcher:
             self._dispatch(self._key_request(request.chain_id), respond)
         elif not isinstance(request, PingRequest):
             named_address = named_key(request) if isinstance(request, SignVoteRequest) else None
-            if self._node_key.recognize(named_address) or self._is_retry(request):
+            is_key_known = self._node_key.recognize(named_address)
+            if is_key_known or self._is_retry(request):
                 self._forward(request, respond)
             else:
-                self._dispatch(
-                    self._key_request(request.chain_id, named_address), partial(self._resume_with_key, request, respond)
-                )
+                # Without the node's key, the signature could not be verified, so ask the replicas for that first.
+                key_request = self._key_request(request.chain_id, named_address)
+                self._dispatch(key_request, partial(self._resume_with_key, request, respond))
 
     def _key_request(self, chain_id: str, named_address: bytes | None = None) -> PubKeyRequest:
         """Return a request for the key that a vote names or, by default, for the key at the node's height."""
         if named_address is not None:
             return PubKeyRequest(chain_id, named_address, self._progress.height, unvoted=0)
-        # `unvoted` must not be 0 here, because that marks a request for a named key.
-        return PubKeyRequest(chain_id, self._node_key.address, self._progress.height, max(1, self._progress.unvoted))
+        # Replicas take `unvoted=0` to mean "the key with exactly this address", so report at least 1 here.
+        unvoted = max(1, self._progress.unvoted)
+        return PubKeyRequest(chain_id, self._node_key.address, self._progress.height, unvoted)
 
     def _resume_with_key(self, request: _SignRequest, respond: Respond, key_answer: bytes) -> None:
         """Continue with a request that had to wait for the node's key."""
-        if (reason := decode_response(RequestKind.PUB_KEY, key_answer).error) is None:
+        error = decode_response(RequestKind.PUB_KEY, key_answer).error
+        if error is None:
             self._forward(request, respond)
         else:
-            respond(encode_refusal(request, ReplicaRefusal(reason)))
+            respond(encode_refusal(request, ReplicaRefusal(error)))
 
     def _forward(self, request: _SignRequest, respond: Respond) -> None:
-        self._dispatch(self._addressed(request), respond)
+        self._dispatch(self._with_key_address(request), respond)
 
-    def _addressed(self, request: _SignRequest) -> _SignRequest:
+    def _with_key_address(self, request: _SignRequest) -> _SignRequest:
+        """Add the key's address to a proposal, which does not name its key as a vote does."""
         return replace(request, validator=self.key.address) if isinstance(request, SignProposalRequest) else request
 
     def _is_retry(self, request: _SignRequest) -> bool:
-        return self._call is not None and self._call.request == self._addressed(request)
+        return self._current_call is not None and self._current_call.request == self._with_key_address(request)
 
     def _dispatch(self, request: Request, respond: Respond) -> None:
-        call = self._call
-        if call is not None and call.request == request:
+        """Make a request the current call, and send it to the preferred replica now and to the others shortly."""
+        previous = self._current_call
+        if previous is not None and previous.request == request:
             # The node disconnected before the response arrived and is retrying the request.
-            call.respond = respond
-            if call.answer:
-                respond(call.answer)
+            previous.respond = respond
+            if previous.answer:
+                respond(previous.answer)
             return
-        if call is not None:
-            call.cancel_timers()
-        self._call = call = _Call(request, encode_request(request), self._clock(), respond)
+        if previous is not None:
+            previous.cancel_timers()
+        call = _Call(request, encode_request(request), self._clock(), respond)
+        self._current_call = call
         # Ask the first replica that is not stuck.
         for connection in tuple(self._connections):
-            if self._ask(call, connection):
+            if self._send_to(call, connection):
                 call.timers.append(self._timer(HEDGE_SECONDS, lambda: self._hedge(call)))
                 break
+        # If the node has used a key before, it can keep that one should the replicas not agree in time.
         if isinstance(request, PubKeyRequest) and self._node_key.address:
-            call.timers.append(self._timer(KEY_SECONDS, lambda: self._keep_key(call)))
+            call.timers.append(self._timer(KEY_SECONDS, lambda: self._fall_back_to_last_key(call)))
 
-    def _keep_key(self, call: _Call) -> None:
+    def _fall_back_to_last_key(self, call: _Call) -> None:
         """Assume that the key is unchanged because the replicas have not settled on one, if that is plausible."""
         if self._is_open(call) and self._node_key.keep(call.request, call.reports):
             call.answer = self.key.message
-            self._finish(call, call.answer)
+            self._finish_call(call, call.answer)
 
     def export(self) -> NodeState:
         key = self._node_key.current
@@ -262,8 +269,8 @@ class Dispatcher:
         """Record that the node has disconnected. Its request stays open, because the node may reconnect and retry."""
         self._progress = NodeProgress()
         self._node_key.node_disconnected()
-        if self._call is not None:
-            self._call.respond = None
+        if self._current_call is not None:
+            self._current_call.respond = None
 
     # ----------------------------------------------------------------------------------------------------- the replicas
 
@@ -271,24 +278,32 @@ class Dispatcher:
         """Change the number of configured replicas."""
         self._node_key.majority = majority(replicas)
 
-    def connected(self, connection: ReplicaConnection, owed: int = 0) -> None:
+    def connected(self, connection: ReplicaConnection, inherited_pending: int = 0) -> None:
         """Register a replica's new connection, closing any earlier one.
 
-        On an inherited connection, the first `owed` responses are for the previous relay, and are discarded.
+        On a connection that was inherited from the previous relay, the replica still has `inherited_pending` responses
+        to send for that relay's requests. They are discarded.
         """
         for old in [other for other in self._connections if other.name == connection.name]:
             self._hang_up(old, "the replica has reconnected")
-        finished = _Call(_PING, message=b"", since=self._clock(), respond=None, seconds=MAX_RESPONSE_SECONDS)
-        self._connections[connection] = deque(_PendingAnswer(finished, self._clock()) for _ in range(owed))
-        self._ping(connection)  # This tells the replica that it has a relay, whose requests may be late copies.
+        # Attribute those responses to a call that is not the current one, so that `handle_answer` ignores them. Its
+        # long wait gives the replica the maximum time to send them.
+        placeholder = _Call(_PING, message=b"", since=self._clock(), respond=None, wait_seconds=MAX_RESPONSE_SECONDS)
+        self._connections[connection] = deque(
+            _PendingAnswer(placeholder, self._clock()) for _ in range(inherited_pending)
+        )
+        # The ping tells the replica that it is talking to a relay, which may send a request that another replica has
+        # already answered.
+        self._ping(connection)
         self._refresh_chain_state()
-        if self._call is not None and self._is_open(self._call):
-            self._ask(self._call, connection)
+        if self._current_call is not None and self._is_open(self._current_call):
+            self._send_to(self._current_call, connection)
 
     def disconnected(self, connection: ReplicaConnection) -> None:
+        """Forget a replica's connection, and send any open call to the remaining replicas at once."""
         was_connected = self._connections.pop(connection, None) is not None
-        if was_connected and self._call is not None:
-            self._ask_all(self._call)
+        if was_connected and self._current_call is not None:
+            self._send_to_all(self._current_call)
 
     def handle_answer(self, connection: ReplicaConnection, message: bytes) -> None:
         """Match a replica's response to its oldest pending request, and disconnect the replica if it is invalid."""
@@ -312,6 +327,7 @@ class Dispatcher:
             self._hang_up(connection, str(error))
 
     def _handle_call_answer(self, call: _Call, connection: ReplicaConnection, message: bytes) -> None:
+        """Verify a replica's response to the open call and act on it. A false response disconnects the replica."""
         try:
             needs_more_reports = self._count_key_report(call, connection, message)
             if needs_more_reports:
@@ -321,30 +337,35 @@ class Dispatcher:
             self._hang_up(connection, str(error))
             return
         if isinstance(answer, ReplicaRefusal):
-            self._refused(call, connection, answer)
+            self._count_refusal(call, connection, answer)
         else:
-            self._answered(call, connection, answer)
+            self._accept_answer(call, connection, answer)
 
     def _count_key_report(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
         """Count the key in a replica's response, if any, and return True if more replicas must report it."""
-        if not isinstance(call.request, PubKeyRequest) or (key := read_pub_key(message)) is None:
+        if not isinstance(call.request, PubKeyRequest):
             return False
-        is_first = not call.reports
+        key = read_pub_key(message)
+        if key is None:
+            return False
+        is_first_report = not call.reports
         call.reports.setdefault(key.address, set()).add(connection.name)
-        if self._node_key.accept(key, call.request, call.reports, self.order, is_voting=not self._progress.skipped):
+        is_voting = not self._progress.skipped
+        is_accepted = self._node_key.accept(key, call.request, call.reports, self.order, is_voting=is_voting)
+        if is_accepted:
             return False
-        if is_first:
-            call.timers.append(self._timer(KEY_SECONDS, lambda: self._keep_key(call)))
-            # Holding the request indefinitely would stall the node, whose next vote will reveal its key.
-            call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse(call)))
-        self._ask_all(call)
+        if is_first_report:
+            call.timers.append(self._timer(KEY_SECONDS, lambda: self._fall_back_to_last_key(call)))
+            # If no key is settled on, refuse rather than stall the node. Its next vote will name its key anyway.
+            call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse_to_node(call)))
+        self._send_to_all(call)
         return True
 
     def ping(self) -> None:
         """Ping idle replicas and disconnect stuck ones. Call this every second."""
         for connection, pending in tuple(self._connections.items()):
             if self._is_stuck(connection):
-                self._hang_up(connection, _SILENT)
+                self._hang_up(connection, _TIMEOUT_REASON)
             elif not pending:
                 self._ping(connection)
 
@@ -360,72 +381,85 @@ class Dispatcher:
 
     # --------------------------------------------------------------------------------------------------------- one call
 
-    def _ask_all(self, call: _Call) -> None:
+    def _send_to_all(self, call: _Call) -> None:
         if self._is_open(call):
             for connection in tuple(self._connections):
-                self._ask(call, connection)
+                self._send_to(call, connection)
 
     def _hedge(self, call: _Call) -> None:
+        """Send a call to all replicas, because the first one has not responded promptly."""
         if self._is_open(call):
-            self._ask_all(call)
+            self._send_to_all(call)
             self._refresh_chain_state()
 
-    def _ask(self, call: _Call, connection: ReplicaConnection) -> bool:
+    def _send_to(self, call: _Call, connection: ReplicaConnection) -> bool:
         """Send a call to a replica unless already sent. Return False if the replica is stuck or disconnected."""
-        if connection in call.asked:
+        if connection in call.sent_to:
             return True
         if self._is_stuck(connection):
-            self._hang_up(connection, _SILENT)
+            self._hang_up(connection, _TIMEOUT_REASON)
         if connection not in self._connections:
             return False
-        call.asked.add(connection)
+        call.sent_to.add(connection)
         self._connections[connection].append(_PendingAnswer(call, self._clock()))
         connection.send(call.message)
         return True
 
-    def _answered(self, call: _Call, connection: ReplicaConnection, answer: bytes) -> None:
-        if next(iter(self._connections)) is not connection:  # Move it to the front, to be asked first next time.
+    def _accept_answer(self, call: _Call, connection: ReplicaConnection, answer: bytes) -> None:
+        """Pass a verified response to the node, and prefer its replica for the next request."""
+        is_preferred = next(iter(self._connections)) is connection
+        if not is_preferred:  # Move it to the front.
             self._connections = {connection: self._connections.pop(connection)} | self._connections
         self._observer.answered(connection.name, self._clock() - call.since)
         call.answer = answer
-        self._finish(call, answer)
+        self._finish_call(call, answer)
 
-    def _refused(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
+    def _count_refusal(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
+        """Refuse the node's request once a majority has. Until then, give the other replicas some time to sign it."""
         call.refusals[connection.name] = refusal
         self._observer.refused(connection.name, refusal)
         if len(call.refusals) >= self._node_key.majority:
-            self._refuse(call)
+            self._refuse_to_node(call)
             return
         if len(call.refusals) == 1:
-            call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse(call)))
-        self._ask_all(call)
+            call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse_to_node(call)))
+        self._send_to_all(call)
 
-    def _refuse(self, call: _Call) -> None:
+    def _refuse_to_node(self, call: _Call) -> None:
+        """End an open call by sending the node the first refusal."""
         if self._is_open(call):
             # Forget the request, because a retry may succeed.
-            self._call = None
+            self._current_call = None
             # If no replica has refused, the call has timed out while they disagreed about the key.
-            refusal = next(iter(call.refusals.values()), _UNCONFIRMED)
+            refusal = next(iter(call.refusals.values()), _NO_AGREED_KEY)
             self._observer.refusal_sent(refusal)
             if not refusal.is_routine:
                 self._refresh_chain_state()
-            self._finish(call, encode_refusal(call.request, refusal))
+            self._finish_call(call, encode_refusal(call.request, refusal))
 
     def _is_open(self, call: _Call) -> bool:
-        return call is self._call and not call.answer
+        """Return True if this is the node's current request and it has not been answered."""
+        return call is self._current_call and not call.answer
 
-    def _finish(self, call: _Call, answer: bytes) -> None:
+    def _finish_call(self, call: _Call, answer: bytes) -> None:
+        """Send the node its response, if it is still connected, and stop the call's timers."""
         call.cancel_timers()
-        call.seconds = self._clock() - call.since
-        if len(call.asked) > 1 and not isinstance(call.request, PubKeyRequest):
+        call.wait_seconds = self._clock() - call.since
+        was_hedged = len(call.sent_to) > 1
+        if was_hedged and not isinstance(call.request, PubKeyRequest):
             self._restart_timeouts(call)
         if call.respond is not None:
             call.respond(answer)
 
     def _restart_timeouts(self, call: _Call) -> None:
-        """Give the other replicas time to answer a held vote too. Disconnecting them would interrupt their guards."""
+        """Restart the timeouts of the replicas that have yet to answer a call that has just finished.
+
+        If the guards held the vote, every replica waited for it and will respond about now. Counting that wait against
+        them would disconnect them, which interrupts their guards.
+        """
         for queue in self._connections.values():
-            if queue and queue[0].since >= call.since:  # A replica that owes an older response gets no more time.
+            # A replica that still has not answered an earlier request gets no more time.
+            if queue and queue[0].since >= call.since:
                 for pending in queue:
                     pending.since = self._clock()
 
@@ -433,19 +467,23 @@ class Dispatcher:
 
     def _ping(self, connection: ReplicaConnection) -> None:
         if connection in self._connections:
-            self._connections[connection].append(_PendingAnswer(None, self._clock()))
-            connection.send(encode_request(PingRequest(self.order[0], self._chain_state, self._node_key.majority)))
+            self._connections[connection].append(_PendingAnswer(call=None, since=self._clock()))
+            preferred_replica = self.order[0]
+            ping = PingRequest(preferred_replica, self._chain_state, self._node_key.majority)
+            connection.send(encode_request(ping))
 
     def _is_stuck(self, connection: ReplicaConnection) -> bool:
+        """Return True if a replica's oldest pending response is overdue."""
         pending = self._connections.get(connection)
         if not pending:
             return False
         oldest = pending[0]
-        limit = MAX_RESPONSE_SECONDS
+        timeout = MAX_RESPONSE_SECONDS
         if oldest.call is not None and not self._is_open(oldest.call):
-            delay = max(oldest.call.seconds, self._round_trips.get(connection.name, 0.0))
-            limit = min(limit, STUCK_SECONDS + _DELAY_FACTOR * delay)
-        return self._clock() - oldest.since >= limit
+            # The node no longer needs this response, which only blocks the replica's next one, so allow less time.
+            normal_delay = max(oldest.call.wait_seconds, self._round_trips.get(connection.name, 0.0))
+            timeout = min(timeout, STUCK_SECONDS + _DELAY_FACTOR * normal_delay)
+        return self._clock() - oldest.since >= timeout
 
     def _hang_up(self, connection: ReplicaConnection, reason: str) -> None:
         connection.hang_up(reason)

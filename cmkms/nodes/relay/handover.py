@@ -74,9 +74,13 @@ class Handover:
         return self._predecessor is not None
 
     def _join(self) -> None:
-        """Queue behind the running relay, or else let others queue here. Without either, a restart reconnects."""
+        """Connect to the running relay to wait for it or, if there is none, listen for a successor.
+
+        If both fail, there is no handover, and the node and the replicas reconnect after a restart.
+        """
         with suppress(OSError), _new_socket() as sock:
-            if sock.connect_ex(self._name):
+            is_relay_running = sock.connect_ex(self._name) == 0
+            if not is_relay_running:
                 sock.bind(self._name)
                 sock.listen()
                 self._listening = sock.dup()
@@ -91,12 +95,14 @@ class Handover:
             with suppress(OSError), predecessor:
                 message, descriptors, _, _ = socket.recv_fds(predecessor, _MAX_BYTES, _MAX_DESCRIPTORS)
                 if message:
-                    with suppress(OSError):  # It has given up on us, and has shut these connections down.
+                    # Confirm receipt. If that fails, the old relay has timed out and shut these connections down.
+                    with suppress(OSError):
                         predecessor.send(b"\1")
+                    # The first descriptor is the handover socket itself, and the rest are the connections.
                     self._listening = socket.socket(fileno=descriptors[0])
                     states = msgpack.decode(message, type=list[ConnectionState])
                     return [*map(OpenConnection, descriptors[1:], states)]
-            self._join()  # It has crashed, and another relay may have taken its place.
+            self._join()  # The old relay has crashed, and another may have taken its place.
         return []
 
     def next_successor(self) -> socket.socket | None:
@@ -125,15 +131,18 @@ class Handover:
             socket.send_fds(successor, [msgpack.encode([connection.state for connection in connections])], descriptors)
             if successor.recv(1):
                 return True
-        # A hung successor would keep them open, hiding the loss of the node and making the next relay wait for it.
+        # The successor did not confirm, but may hold copies of the descriptors. If it has hung, those would keep the
+        # connections open, so the replicas would not notice that the node is lost, and the next relay would wait for
+        # it. A shutdown affects all copies.
         for descriptor in descriptors:
             with suppress(OSError), socket.socket(fileno=os.dup(descriptor)) as sock:
                 sock.shutdown(socket.SHUT_RDWR)
         return False
 
     def close(self) -> None:
-        for sock in filter(None, (self._predecessor, self._listening)):
-            sock.close()
+        for sock in (self._predecessor, self._listening):
+            if sock is not None:
+                sock.close()
 
 
 def _new_socket() -> socket.socket:
@@ -147,7 +156,10 @@ def _is_same_user(sock: socket.socket) -> bool:
 
 
 def _is_open(successor: socket.socket) -> bool:
-    """Return True unless the successor has exited. It sends nothing while it waits."""
+    """Return True unless the successor has exited.
+
+    It sends nothing while it waits, so a read would block if it is alive, and returns end-of-file if it is not.
+    """
     try:
         successor.recv(1, socket.MSG_DONTWAIT)
     except OSError as error:

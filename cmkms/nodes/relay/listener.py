@@ -93,9 +93,13 @@ class ReplicaListener:
 
     def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
         """Switch to another list. A replica stays connected if its key is still listed, under whatever name."""
-        connections = {key: self.by_name.pop(name) for key, name in self.replicas.items() if name in self.by_name}
+        # Names may change, so take each connection out of `by_name` and identify it by its key instead.
+        connections_by_key = {}
+        for key, name in self.replicas.items():
+            if name in self.by_name:
+                connections_by_key[key] = self.by_name.pop(name)
         self.replicas = replicas
-        for key, connection in connections.items():
+        for key, connection in connections_by_key.items():
             if key in replicas:
                 connection.name = replicas[key]
                 self.by_name[connection.name] = connection
@@ -104,6 +108,7 @@ class ReplicaListener:
                 self.dispatcher.disconnected(connection)
 
     def accepted(self, connection: ListenerConnection) -> None:
+        """Register a new caller, evicting the oldest unauthenticated one if there are too many."""
         if len(self._unauthenticated) >= MAX_UNKNOWN_CALLERS:
             oldest = next(iter(self._unauthenticated))
             oldest.hang_up(f"more than {MAX_UNKNOWN_CALLERS} unauthenticated connections")
@@ -111,11 +116,11 @@ class ReplicaListener:
         if self.is_serving:
             connection.start_handshake()
 
-    def authenticated(self, connection: ListenerConnection, owed: int) -> None:
+    def authenticated(self, connection: ListenerConnection, inherited_pending: int) -> None:
         self._unauthenticated.pop(connection, None)
         self.by_name[connection.name] = connection
         self.monitor.replica_connected(connection.name)
-        self.dispatcher.connected(connection, owed)
+        self.dispatcher.connected(connection, inherited_pending)
 
     def disconnected(self, connection: ListenerConnection) -> None:
         self._unauthenticated.pop(connection, None)
@@ -133,7 +138,7 @@ class ListenerConnection(asyncio.Protocol):
         self._secret_connection = SecretConnection(listener.identity_seed)
         self._reader = MessageReader(MAX_ANSWER_BYTES)
         self._transport: asyncio.Transport | None = None
-        self._timeout: asyncio.TimerHandle | None = None
+        self._handshake_timer: asyncio.TimerHandle | None = None
         """The handshake timeout, set when the handshake starts."""
 
     # ----------------------------------------------------------------------------------------------- called by the loop
@@ -141,7 +146,8 @@ class ListenerConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection. The handshake is deferred until the node sends requests."""
         # uvloop's transports do not subclass `asyncio.Transport`.
-        self._transport = stream = cast("asyncio.Transport", transport)
+        stream = cast("asyncio.Transport", transport)
+        self._transport = stream
         set_options(stream)
         stream.set_write_buffer_limits(high=UNREAD_BYTES)
         run_callback(self._listener.fatal, self._start)
@@ -154,18 +160,18 @@ class ListenerConnection(asyncio.Protocol):
         self.hang_up("it has stopped reading requests")
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the replica reconnects in any case
-        self._cancel_timeout()
+        self._cancel_handshake_timer()
         run_callback(self._listener.fatal, self._listener.disconnected, self)
 
     # ----------------------------------------------------------------------------------------- called by the dispatcher
 
     def start_handshake(self) -> None:
-        has_started = self._timeout is not None
+        has_started = self._handshake_timer is not None
         if has_started or self._transport is None:
             return
         self._transport.write(self._secret_connection.start() + self._secret_connection.take_outgoing())
         reason = f"no handshake within {HANDSHAKE_SECONDS:.0f} s"
-        self._timeout = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, self.hang_up, reason)
+        self._handshake_timer = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, self.hang_up, reason)
 
     def send(self, message: bytes) -> None:
         if self._transport is not None and not self._transport.is_closing():
@@ -178,11 +184,12 @@ class ListenerConnection(asyncio.Protocol):
 
     # ---------------------------------------------------------------------------------------------- called by the relay
 
-    def export(self, owed: int) -> OpenConnection | None:
+    def export(self, pending_responses: int) -> OpenConnection | None:
         """Describe this connection for a successor, or return None unless it is between two messages."""
-        if (keys := self._secret_connection.export()) is None or not self._reader.is_empty:
+        keys = self._secret_connection.export()
+        if keys is None or not self._reader.is_empty:
             return None
-        return export(self._transport, ConnectionState(SessionState(keys), owed))
+        return export(self._transport, ConnectionState(SessionState(keys), pending_responses))
 
     def close_descriptor(self) -> None:
         """Close our descriptor, which leaves the connection open if a successor has one too."""
@@ -197,16 +204,18 @@ class ListenerConnection(asyncio.Protocol):
             self._listener.accepted(self)
         elif self._listener.is_serving:
             self._secret_connection.resume(keys)
-            self._identified(keys.remote_public_key, self._inherited.owed)
+            self._accept_if_listed(keys.remote_public_key, self._inherited.owed)
         else:
             self.hang_up("the node has disconnected")
 
     def _receive(self, data: bytes) -> None:
+        """Decrypt received bytes, advance the handshake, and pass a replica's responses to the dispatcher."""
         try:
             plaintext = self._secret_connection.receive(data)
             self._flush_handshake()
-            if not self.name and self._secret_connection.remote_public_key is not None:
-                self._identified(self._secret_connection.remote_public_key)
+            remote_key = self._secret_connection.remote_public_key
+            if not self.name and remote_key is not None:  # The handshake has just completed.
+                self._accept_if_listed(remote_key)
             self._reader.feed(plaintext)
             while self.name and (message := self._reader.next_message()) is not None:
                 self._listener.dispatcher.handle_answer(self, message)
@@ -215,16 +224,17 @@ class ListenerConnection(asyncio.Protocol):
 
     def _flush_handshake(self) -> None:
         """Send any handshake bytes that are due, but none before `start_handshake`."""
-        if self._timeout is None or self._transport is None:
+        has_started = self._handshake_timer is not None
+        if not has_started or self._transport is None:
             return
         if outgoing := self._secret_connection.take_outgoing():
             self._transport.write(outgoing)
 
-    def _identified(self, public_key: bytes, owed: int = 0) -> None:
-        self._cancel_timeout()
+    def _accept_if_listed(self, public_key: bytes, inherited_pending: int = 0) -> None:
+        self._cancel_handshake_timer()
         self.name = self._listener.replicas.get(public_key, "")
         if self.name:
-            self._listener.authenticated(self, owed)
+            self._listener.authenticated(self, inherited_pending)
         else:
             self._reject(public_key)
 
@@ -232,16 +242,17 @@ class ListenerConnection(asyncio.Protocol):
         """Tell an unlisted caller why it is being disconnected."""
         if self._transport is None or self._transport.is_closing():
             return
-        # The usual reset would discard the message if it had to be retransmitted, or if a proxy had buffered it.
+        # Close gracefully for once. Our sockets normally close with a reset, which would discard the message if it had
+        # to be retransmitted, or if a proxy had buffered it.
         self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
         self.send(NOT_LISTED_MESSAGE)
         self._transport.close()
         reason = f"its fingerprint is not in the relay's `replica` setting: {public_key.hex()}"
         self._listener.monitor.hung_up(_host_of(self._transport), reason)
 
-    def _cancel_timeout(self) -> None:
-        if self._timeout is not None:
-            self._timeout.cancel()
+    def _cancel_handshake_timer(self) -> None:
+        if self._handshake_timer is not None:
+            self._handshake_timer.cancel()
 
 
 def _host_of(transport: asyncio.Transport) -> str:

@@ -42,7 +42,7 @@ class RelayMonitor:
         self._order = order
         self._name_problems = name_problems
         self.node_state = "dialling"
-        self._detail = ""
+        self._node_detail = ""
         self._last_responder = ""
         self.trouble = ""
         """The reason replicas cannot connect to this host, or empty if there is none."""
@@ -59,13 +59,13 @@ class RelayMonitor:
         self._refusals = Counter(
             "cmkms_relay_refusals", "Refused requests, by replica.", ["replica"], registry=registry
         )
-        self._seconds = Histogram(
+        self._duration = Histogram(
             "cmkms_relay_duration_seconds",
             "Time from a node's request to its signature.",
             buckets=_BUCKETS,
             registry=registry,
         )
-        self._connected = Gauge(
+        self._replica_connected = Gauge(
             "cmkms_relay_replica_connected", "1 if this replica is connected.", ["replica"], registry=registry
         )
         self._node_connected = Gauge("cmkms_relay_node_connected", "1 if the node is connected.", registry=registry)
@@ -75,9 +75,10 @@ class RelayMonitor:
 
     def use_replicas(self, replicas: Iterable[str]) -> None:
         self._replicas = sorted(replicas)
-        self._connected.clear()  # A removed replica must not be reported as disconnected.
+        self._replica_connected.clear()  # A removed replica must not be reported as disconnected.
         for replica in self._replicas:
             self._repeats.setdefault(replica, RepeatFilter())
+            # Create the series now, so that they are exported as 0 before their first event.
             self._answers.labels(replica)
             self._refusals.labels(replica)
 
@@ -86,11 +87,10 @@ class RelayMonitor:
     def answered(self, replica: str, seconds: float) -> None:
         self._requests.labels("signed").inc()
         self._answers.labels(replica).inc()
-        self._seconds.observe(seconds)
-        if replica != self._last_responder:
-            if self._last_responder:
-                self._log.info("switched to another replica", replica=replica, before=self._last_responder)
-            self._last_responder = replica
+        self._duration.observe(seconds)
+        if self._last_responder and replica != self._last_responder:
+            self._log.info("switched to another replica", replica=replica, before=self._last_responder)
+        self._last_responder = replica
         if seconds >= LATE_SECONDS:
             self._log.warning("a replica responded late", replica=replica, seconds=round(seconds, 3))
 
@@ -110,8 +110,9 @@ class RelayMonitor:
         write("no replica signed the node's request", reason=inert(refusal.description[:_MAX_SHOWN]))
 
     def connection(self, event: ConnectionEvent) -> None:
+        """Record the state of the node connection, and log a failure or a new connection."""
         self.node_state = event.state
-        self._detail = event.detail
+        self._node_detail = event.detail
         repeats = self._repeats["node"]
         if event.reason:
             if times := repeats.should_log(event.reason, time.monotonic()):
@@ -135,7 +136,7 @@ class RelayMonitor:
     def problems(self) -> list[str]:
         problems: list[str] = []
         if self.node_state != "connected":
-            problems.append(f"the node at {self._node}: {self._detail or 'no request yet'}")
+            problems.append(f"the node at {self._node}: {self._node_detail or 'no request yet'}")
         if not self._order():
             reason = self.trouble or "check the replicas' validator_addr and the firewall"
             problems.append(f"no replica is connected: {reason}")
@@ -143,10 +144,12 @@ class RelayMonitor:
 
     def status(self) -> str:
         """Return the body of `GET /status`."""
-        order = self._order()
-        responder = order[0] if order else None
-        replicas = [{"id": name, "connected": name in order, "answers": name == responder} for name in self._replicas]
-        node = {"address": self._node, "state": self.node_state, "detail": self._detail}
+        connected = self._order()
+        responder = connected[0] if connected else None
+        replicas = [
+            {"id": name, "connected": name in connected, "answers": name == responder} for name in self._replicas
+        ]
+        node = {"address": self._node, "state": self.node_state, "detail": self._node_detail}
         body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
         if problems := self._name_problems():
             body["troubles"] = [*map(str, problems)]
@@ -156,8 +159,8 @@ class RelayMonitor:
 
     def expose(self) -> bytes:
         """Return the body of `GET /metrics`."""
-        order = self._order()
+        connected = self._order()
         self._node_connected.set(self.node_state == "connected")
         for replica in self._replicas:
-            self._connected.labels(replica).set(replica in order)
+            self._replica_connected.labels(replica).set(replica in connected)
         return generate_latest(self._registry)

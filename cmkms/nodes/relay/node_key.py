@@ -34,24 +34,29 @@ class NodeKey:
         self.address = b""
         self.majority = majority
         self._by_address = {configured.address: configured}
-        self._is_current = False
+        self._is_confirmed_on_connection = False
 
     @property
     def current(self) -> ValidatorKey | None:
         """The key that the node is known to be using on its present connection."""
-        return self.latest if self._is_current else None
+        return self.latest if self._is_confirmed_on_connection else None
 
     def node_disconnected(self) -> None:
         """Record that the node has disconnected. Another signer may give it a different key before it returns."""
-        self._is_current = False
+        self._is_confirmed_on_connection = False
 
     def recognize(self, named_address: bytes | None) -> bool:
-        """Switch to the key that a request names, if any. Return False if the replicas must be asked for the key."""
+        """Switch to the key that a request names, and return True if the node's key is now known.
+
+        If the request names none, the key is known only if the node has already used one on its present connection.
+        """
         if named_address is None:
-            return self._is_current
-        if named_address in self._by_address:
-            self.use(self._by_address[named_address])
-        return named_address in self._by_address
+            return self._is_confirmed_on_connection
+        key = self._by_address.get(named_address)
+        if key is None:
+            return False
+        self.use(key)
+        return True
 
     def accept(
         self,
@@ -64,24 +69,27 @@ class NodeKey:
     ) -> bool:
         """Switch to a key that a replica has just reported, or return False if that needs more evidence."""
         reporters = reports[key.address]
-        if _is_for_vote(request):
-            is_evident = key.address == request.validator
+        if _asks_for_named_key(request):
+            # An address is the hash of its key, so one replica's word is enough if they match.
+            needs_no_majority = key.address == request.validator
         else:
-            # Waiting for absent replicas at every height would stop a lagging node from catching up.
-            is_in_use = self._is_current and is_voting
+            # An unchanged key needs no majority either, provided that the node is voting with it or that all connected
+            # replicas report it. Waiting for absent replicas at every height would stop a lagging node from catching
+            # up.
+            is_in_use = self._is_confirmed_on_connection and is_voting
             is_unanimous = reporters.issuperset(connected)
-            is_evident = key.address == self.address and (is_in_use or is_unanimous)
-        is_accepted = is_evident or len(reporters) >= self.majority
+            needs_no_majority = key.address == self.address and (is_in_use or is_unanimous)
+        is_accepted = needs_no_majority or len(reporters) >= self.majority
         if is_accepted:
             self.use(key)
         return is_accepted
 
     def keep(self, request: Request, reports: KeyReports) -> bool:
         """Stay with the latest key after a timeout, or return False if nothing suggests that the node is using it."""
-        if _is_for_vote(request):
+        if _asks_for_named_key(request):
             return False
-        was_used = bool(self.address)
-        is_plausible = was_used or self.latest.address in reports
+        has_node_used_key = bool(self.address)
+        is_plausible = has_node_used_key or self.latest.address in reports
         if is_plausible:
             self.use(self.latest)
         return is_plausible
@@ -89,10 +97,10 @@ class NodeKey:
     def use(self, key: ValidatorKey) -> None:
         self.latest = key
         self.address = key.address
-        self._is_current = True
+        self._is_confirmed_on_connection = True
         self._by_address[self.address] = key
 
 
-def _is_for_vote(request: Request) -> bool:
+def _asks_for_named_key(request: Request) -> bool:
     """Return True if this is a request for the key that a vote names, which the relay does not know yet."""
     return isinstance(request, PubKeyRequest) and not request.unvoted

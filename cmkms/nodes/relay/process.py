@@ -59,6 +59,7 @@ def run_relay(config: RelayConfig, read_config: Callable[[], RelayConfig]) -> in
 
 
 async def _serve(config: RelayConfig, read_config: Callable[[], RelayConfig], identity: Identity, log: Log) -> int:
+    """Run the relay and its background jobs until a signal or a bug, and return the exit status."""
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     bugs = list[BaseException]()
@@ -69,12 +70,12 @@ async def _serve(config: RelayConfig, read_config: Callable[[], RelayConfig], id
         stop.set()
 
     loop.set_exception_handler(loop_exception_handler(log, fatal))
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1):
-        loop.add_signal_handler(number, stop.set)
+    for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1):
+        loop.add_signal_handler(signal_number, stop.set)
     relay = Relay(config, identity, Handover(config, identity.node_id), log, fatal)
-    relaying = begin_job(relay.run(), fatal)
-    http = begin_job(_serve_http(config.http_addr, relay.monitor, log), fatal)
-    reloading = begin_job(keep_reloading(relay, config, read_config, log), fatal)
+    relay_job = begin_job(relay.run(), fatal)
+    http_job = begin_job(_serve_http(config.http_addr, relay.monitor, log), fatal)
+    reload_job = begin_job(keep_reloading(relay, config, read_config, log), fatal)
     log.info("cmkms relay is up", version=__version__, id=identity.node_id)
     notify("READY=1")
     start_watchdog(loop.call_later)
@@ -82,22 +83,23 @@ async def _serve(config: RelayConfig, read_config: Callable[[], RelayConfig], id
     notify("STOPPING=1")
     if not bugs:
         await relay.hand_over()
-    await end_jobs((relaying, http, reloading))
+    await end_jobs((relay_job, http_job, reload_job))
     log.info("stopped")
     return 1 if bugs else 0
 
 
 async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> None:
     """Serve health checks, status and metrics, after giving the node connection a head start."""
-    await wait_until(lambda: not monitor.problems(), NODE_FIRST_SECONDS, NODE_FIRST_SECONDS / 20)
+    poll_seconds = NODE_FIRST_SECONDS / 20
+    await wait_until(lambda: not monitor.problems(), NODE_FIRST_SECONDS, poll_seconds)
 
-    def failed(reason: str, times: int) -> None:
+    def log_failure(reason: str, times: int) -> None:
         if times:  # It is 0 for a repeat that should not be logged.
             message = "cannot serve the relay's status and metrics; retrying"
             log.warning(message, reason=f"http_addr {reason}", times=times)
 
     server = await asyncio.to_thread(_make_http, address, monitor)
-    sock = await retry(partial(listen, address), failed, RETRY_SECONDS)
+    sock = await retry(partial(listen, address), log_failure, RETRY_SECONDS)
     await server.start(sock)
     try:
         await NameFollower(address, server.start).run(sock)

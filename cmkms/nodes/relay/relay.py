@@ -62,11 +62,11 @@ class Relay:
     ) -> None:
         loop = asyncio.get_running_loop()
         self._listen_at = config.listen
-        self._follower = NameFollower(config.listen, self._accept_on)
+        self._address_follower = NameFollower(config.listen, self._accept_on)
         hosts = {config.listen.host, config.http_addr.host, config.node.host, urlsplit(config.node_rpc).hostname or ""}
         self._lookups = FailedLookups(lambda: hosts)
         self._log = log
-        self._changed = asyncio.Event()
+        self._node_state_changed = asyncio.Event()
         """Set whenever the node connection changes state."""
         self._chain_state_wanted = asyncio.Event()
         self.monitor: Final = RelayMonitor(
@@ -82,8 +82,9 @@ class Relay:
         )
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
         self._node_rpc = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
-        self._caller = RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher)
-        self._link = NodeLink(config.node, self._caller, set())
+        # The chain ID only labels events, and a relay does not know it.
+        self._connector = RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher)
+        self._link = NodeLink(config.node, self._connector, down=set())
         self._handover = handover
 
     async def run(self) -> None:
@@ -106,27 +107,33 @@ class Relay:
         self._listener.use_replicas(replicas)
 
     async def _take_over(self) -> None:
+        """Wait for any running relay to stop, and resume the connections that it hands over."""
         if self._handover.is_waiting:
             self._log.info("waiting to take over from the relay that is running")
-        if not (inherited := await self._handover.inherit()):
+        inherited = await self._handover.inherit()
+        if not inherited:
             return
         node, *replicas = inherited
-        self._link.connection = await _adopt(node, partial(RelayedConnection, self._link.address, self._caller))
+        self._link.connection = await _adopt(node, partial(RelayedConnection, self._link.address, self._connector))
         for replica in replicas:
             await _adopt(replica, partial(ListenerConnection, self._listener))
 
     async def hand_over(self) -> None:
         """Leave the connections to a relay that is waiting, if there is one. `run` must be canceled next."""
-        if (successor := self._handover.next_successor()) is None:
+        successor = self._handover.next_successor()
+        if successor is None:
             return
-        if isinstance(node := self._link.connection, RelayedConnection) and await node.drain():
-            # Wait until the export includes every replica in addition to the node.
+        node = self._link.connection
+        if isinstance(node, RelayedConnection) and await node.drain():
+            # A replica that is partway through a message cannot be exported. Wait briefly until all of them can be,
+            # which makes the export one longer than the list of replicas, since it includes the node.
             await wait_until(lambda: len(self._export()) > len(self._dispatcher.order), FLUSH_SECONDS, _POLL_SECONDS)
         connections = self._export()
         if self._handover.hand_over(successor, connections):
             self._log.info("handed over to another relay", connections=len(connections))
         else:
             self._log.warning("the other relay did not take over, so the node and the replicas must reconnect")
+        # Close our own descriptors. A successor that took over has its own, which keep the connections open.
         for replica in self._listener.by_name.values():
             replica.close_descriptor()
         if self._link.connection is not None:
@@ -135,10 +142,12 @@ class Relay:
     def _export(self) -> list[OpenConnection]:
         """Return the connections that are between two messages. Without the node's, the replicas must reconnect."""
         node = self._link.connection
-        if not isinstance(node, RelayedConnection) or (exported := node.export()) is None:
+        exported_node = node.export() if isinstance(node, RelayedConnection) else None
+        if exported_node is None:
             return []
-        replicas = (self._listener.by_name[name].export(owed) for name, owed in self._dispatcher.owed.items())
-        return [exported, *filter(None, replicas)]
+        pending_responses = self._dispatcher.pending_responses
+        replicas = [self._listener.by_name[name].export(count) for name, count in pending_responses.items()]
+        return [exported_node, *filter(None, replicas)]  # A replica that is partway through a message is left out.
 
     def connection(self, event: ConnectionEvent) -> None:
         self.monitor.connection(event)
@@ -147,7 +156,7 @@ class Relay:
         else:
             # The node may use another signer from now on, so the guards must know at once.
             self._listener.disconnect_all("the node has disconnected")
-        self._changed.set()
+        self._node_state_changed.set()
 
     async def _keep_listening(self) -> None:
         """Listen for replicas for as long as the node is listening."""
@@ -156,18 +165,19 @@ class Relay:
             sock = await self._listen()
             await self._accept_on(sock)
             async with asyncio.TaskGroup() as tasks:
-                following = tasks.create_task(self._follower.run(sock))
+                following = tasks.create_task(self._address_follower.run(sock))
                 await self._wait_for_node(is_listening=False)
                 following.cancel()
                 self._listener.close()
 
     async def _wait_for_node(self, *, is_listening: bool) -> None:
+        """Wait until the node is listening, or until it is not. It counts as listening once a dial has succeeded."""
         while True:
             has_reached_node = self.monitor.node_state != "dialling"
             if has_reached_node == is_listening:
                 return
-            self._changed.clear()
-            await self._changed.wait()
+            self._node_state_changed.clear()
+            await self._node_state_changed.wait()
 
     async def _accept_on(self, sock: socket.socket) -> None:
         problem = loopback_problem(self._listen_at, sock)
@@ -175,10 +185,13 @@ class Relay:
         await self._listener.open(sock)
 
     def _name_problems(self) -> list[Problem]:
-        return [*filter(None, [self._follower.problem]), *self._lookups.problems]
+        """Return the DNS problems of the host names in the relay's settings."""
+        return [*filter(None, [self._address_follower.problem]), *self._lookups.problems]
 
     async def _listen(self) -> socket.socket:
-        def failed(reason: str, times: int) -> None:
+        """Open the listening socket for the replicas, retrying until that succeeds."""
+
+        def report_failure(reason: str, times: int) -> None:
             self.monitor.trouble = f"listen {reason}"
             if times:  # It is 0 for a failure that should not be logged.
                 message = "cannot listen for replicas; retrying"
@@ -188,14 +201,14 @@ class Relay:
         # Retry quietly at first, because a relay that is handing over may still have the address.
         with suppress(TimeoutError):
             async with asyncio.timeout(TAKEOVER_SECONDS):
-                return await retry(attempt, lambda reason, _: failed(reason, times=0), TAKEOVER_RETRY_SECONDS)
-        return await retry(attempt, failed, RETRY_SECONDS)
+                return await retry(attempt, lambda reason, _: report_failure(reason, times=0), TAKEOVER_RETRY_SECONDS)
+        return await retry(attempt, report_failure, RETRY_SECONDS)
 
     async def _keep_observing_chain(self) -> None:
         """Send the chain state to the replicas periodically, and whenever a vote needs it."""
         observers: dict[str, RpcObserver] = {}  # Only the current key's observer is kept.
         while self._node_rpc is not None:
-            # The state includes whether the chain can advance without the key, so it must follow a rotation.
+            # The state says whether the chain can advance without the key, so a rotated key needs a new observer.
             if (address := address_of(self._dispatcher.key.pub_key)) not in observers:
                 observers = {address: RpcObserver(self._node_rpc, KeyId(""), address)}
             if observed := await run_detached(observers[address].show_own_node):
@@ -213,6 +226,7 @@ class Relay:
 
 
 async def _adopt(connection: OpenConnection, resume: Callable[[ConnectionState], _Protocol]) -> _Protocol:
+    """Attach an inherited socket to the event loop, with the protocol that `resume` creates from its state."""
     loop = asyncio.get_running_loop()
     sock = socket.socket(fileno=connection.descriptor)
     sock.settimeout(0)
@@ -241,10 +255,10 @@ class RelayedConnection(NodeConnection):
         self._is_draining = False
 
     async def drain(self) -> bool:
-        """Answer any pending request, and leave the next one unread for a successor.
+        """Finish any pending request, and stop reading so that the next one is left for a successor.
 
-        Reading continues until then, so that a lost node is noticed at once. Return False if the node is not
-        connected, or gives up first.
+        Until the pending request is answered, reading continues, so that a lost node is noticed at once. Return False
+        if the node is not connected, or does not become idle in time.
         """
         if self.state == "connected":
             self._is_draining = True
@@ -252,6 +266,7 @@ class RelayedConnection(NodeConnection):
         return self._pause_if_idle()
 
     def _pause_if_idle(self) -> bool:
+        """Stop reading and return True if the node is between two requests."""
         if self._transport is None or self.export() is None:
             return False
         self._transport.pause_reading()
@@ -277,9 +292,9 @@ class RelayedConnection(NodeConnection):
 
     def _serve(self, request: Request) -> None:
         self._pending = request
-        self._dispatcher.ask(request, self._answered)
+        self._dispatcher.ask(request, self._send_answer)
 
-    def _answered(self, answer: bytes) -> None:
+    def _send_answer(self, answer: bytes) -> None:
         self._answer_pending(answer)
         self._handle_queued()
         if self._is_draining:

@@ -22,7 +22,7 @@ POLL_SECONDS: Final = 1.0
 
 async def keep_reloading(relay: Relay, initial: RelayConfig, read: Callable[[], RelayConfig], log: Log) -> None:
     """Apply each change to the list of replicas. `read` loads the configuration, and may raise `CmkmsError`."""
-    replicas = initial.replicas
+    applied_replicas = initial.replicas
     applied_version: object = None
     while True:
         await asyncio.sleep(POLL_SECONDS)
@@ -40,10 +40,11 @@ async def keep_reloading(relay: Relay, initial: RelayConfig, read: Callable[[], 
             continue
         applied_version = version
         relay.monitor.config_error = None
-        if config.replicas != replicas:
-            replicas = config.replicas
-            relay.use_replicas(replicas)
-            log.info("reloaded the list of replicas", replicas=", ".join(sorted(replicas.values())))
+        if config.replicas != applied_replicas:
+            applied_replicas = config.replicas
+            relay.use_replicas(applied_replicas)
+            log.info("reloaded the list of replicas", replicas=", ".join(sorted(applied_replicas.values())))
+        # Only the list of replicas can be reloaded, so check whether anything else differs from the initial settings.
         other_settings = replace(config, replicas=initial.replicas, values=initial.values)
         if other_settings != initial:
             log.warning("config.toml has changes that require a restart of the relay")

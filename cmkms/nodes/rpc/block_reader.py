@@ -42,7 +42,7 @@ class Precommit(NamedTuple):
     signature: bytes
 
 
-class _Entry(NamedTuple):
+class _CommitEntry(NamedTuple):
     """One commit.
 
     Attributes:
@@ -57,13 +57,17 @@ class _Entry(NamedTuple):
     set_hash: str = ""
     proposer: str = ""
 
+    @property
+    def is_evaluated(self) -> bool:
+        return self.voters is None
+
 
 class _ValidatorSet(NamedTuple):
     height: int
     hash: str
     addresses: frozenset[str]
 
-    def applies_to(self, height: int, entry: _Entry) -> bool:
+    def applies_to(self, height: int, entry: _CommitEntry) -> bool:
         """Return True if this set can stand in for the one that signed `entry`, the commit at `height`."""
         if height == self.height:
             return True
@@ -76,7 +80,7 @@ class _ValidatorSet(NamedTuple):
         return has_same_size and self.addresses.issuperset(entry.voters or ())
 
 
-_HEARSAY: Final = _Entry(Block(Presence.SIGNED, 0, None, is_hearsay=True), is_final=True)
+_READ_BY_PEER: Final = _CommitEntry(Block(Presence.SIGNED, 0, None, is_hearsay=True), is_final=True)
 """Stands in for a commit that was skipped because a peer found our precommit in it."""
 
 
@@ -93,10 +97,10 @@ class BlockReader:
     def __init__(self, node: NodeRpc, address: str) -> None:
         self._node = node
         self._address = address
-        self._entries: dict[int, _Entry] = {}
+        self._commits: dict[int, _CommitEntry] = {}
         self._chain_id = ""
         self._tip = Tip()
-        self._set: _ValidatorSet | None = None
+        self._validator_set: _ValidatorSet | None = None
         self.read_by_peers: Final = deque[int](maxlen=HEIGHTS)
         """The heights that may be skipped. Another thread appends to it."""
 
@@ -106,77 +110,90 @@ class BlockReader:
         Raises:
             RpcError: If a commit cannot be read.
         """
-        if is_reset(self._tip, tip):
-            self._entries = {}
-            self._set = None
-            self.read_by_peers.clear()
-        self._chain_id = chain_id
-        self._tip = tip
-        self._entries = {
-            height: entry for height, entry in self._entries.items() if 0 <= tip.height - height <= HEIGHTS
-        }
-        # The tip's commit is not final, so it would have to be read again.
+        self._move_to_tip(chain_id, tip)
+        # The tip's commit is not final and would have to be read again, so only a thorough poll includes it.
         newest = tip.height if Poll.THOROUGH in poll else tip.height - 1
         heights = range(newest, max(newest - SEARCHED_COMMITS, 0), -1)
         for height in heights:
             is_our_turn = Poll.TURN in poll and height == newest
             must_read = is_our_turn or Poll.THOROUGH in poll
             self._read(height, may_skip=not must_read)
-        precommits = [self._entries[height].precommit for height in heights]
-        return self._last_signed_height(), tuple(filter(None, precommits))
+        precommits = [self._commits[height].precommit for height in heights]
+        found = tuple(precommit for precommit in precommits if precommit is not None)
+        return self._last_signed_height(), found
+
+    def _move_to_tip(self, chain_id: str, tip: Tip) -> None:
+        """Adopt a new tip and drop the commits that are too old, or everything if the chain has been reset."""
+        if is_reset(self._tip, tip):
+            self._commits = {}
+            self._validator_set = None
+            self.read_by_peers.clear()
+        self._chain_id = chain_id
+        self._tip = tip
+        self._commits = {
+            height: entry for height, entry in self._commits.items() if 0 <= tip.height - height <= HEIGHTS
+        }
 
     def _last_signed_height(self) -> int:
         """Return the latest height with our precommit, or 0 if the last few commits have none."""
-        signed = [height for height, entry in self._entries.items() if entry.block.presence is Presence.SIGNED]
-        if max(signed, default=0) <= self._tip.height - SEARCHED_COMMITS:
+        signed_heights = [height for height, entry in self._commits.items() if entry.block.presence is Presence.SIGNED]
+        if max(signed_heights, default=0) <= self._tip.height - SEARCHED_COMMITS:
             return 0
-        # Key rotation relies on this height, so it is always one that this replica has read.
-        return max((height for height in signed if self._entries[height] is not _HEARSAY), default=0)
+        # Key rotation relies on this height, so do not take a peer's word for it.
+        read_here = [height for height in signed_heights if self._commits[height] is not _READ_BY_PEER]
+        return max(read_here, default=0)
 
     def was_member(self, height: int) -> bool | None:
         """Return whether the key was in the validator set for a commit that has been read, or None if unknown."""
-        if (entry := self._entries.get(height)) is None:
+        entry = self._commits.get(height)
+        if entry is None:
             return None
-        if self._set is None or not self._set.applies_to(height, entry):
+        if self._validator_set is None or not self._validator_set.applies_to(height, entry):
             try:
-                self._set = _ValidatorSet(height, entry.set_hash, self._node.validators(height))
+                self._validator_set = _ValidatorSet(height, entry.set_hash, self._node.validators(height))
             except RpcError:  # A proxy may not allow this call.
                 return None
-        return self._address in self._set.addresses
+        return self._address in self._validator_set.addresses
 
     def find_misses(self, *, is_outside: bool) -> Blocks:
         """Read back through the blocks since the last poll, and decide which absences are misses.
 
         `is_outside` is whether the key is now known to be outside the validator set.
         """
-        was_inside = self._last_known_presence().is_due
-        tip = self._tip.height
+        was_in_set = self._last_known_presence().is_due
+        tip_height = self._tip.height
         deadline = time.monotonic() + _BACKFILL_SECONDS
         blocks_without_miss = 0
         included = dict[int, bytes]()
         with suppress(RpcError):  # The node may have pruned older blocks.
-            for height in range(tip - 1, max(tip - HEIGHTS, 0), -1):
-                is_older = height <= tip - SEARCHED_COMMITS
-                if is_older and (blocks_without_miss >= _QUIET_BLOCKS or time.monotonic() > deadline):
+            for height in range(tip_height - 1, max(tip_height - HEIGHTS, 0), -1):
+                needs_backfill = height <= tip_height - SEARCHED_COMMITS  # `read_latest` has read the newer ones.
+                if needs_backfill and (blocks_without_miss >= _QUIET_BLOCKS or time.monotonic() > deadline):
                     break
-                entry = self._read(height, may_skip=True) if is_older else self._entries[height]
-                if entry.is_final and entry.voters is not None:
-                    block = self._evaluate(height, entry.block, was_inside=was_inside, is_outside=is_outside)
-                    entry = self._entries[height] = entry._replace(block=block, voters=None)
-                    if entry.precommit is not None and not block.round:
+                entry = self._read(height, may_skip=True) if needs_backfill else self._commits[height]
+                if entry.is_final and not entry.is_evaluated:
+                    block = self._evaluate(height, entry.block, was_inside=was_in_set, is_outside=is_outside)
+                    entry = entry._replace(block=block, voters=None)
+                    self._commits[height] = entry
+                    # Peers may skip this commit, unless it took several rounds and may show a lost proposal.
+                    if entry.precommit is not None and block.round == 0:
                         included[height] = entry.precommit.sign_bytes
                 blocks_without_miss = 0 if entry.block.presence is Presence.MISSED else blocks_without_miss + 1
-        evaluated = {height: entry.block for height, entry in self._entries.items() if entry.voters is None}
+        evaluated = {height: entry.block for height, entry in self._commits.items() if entry.is_evaluated}
         return Blocks(evaluated, included)
 
     def _last_known_presence(self) -> Presence:
-        for _, entry in sorted(self._entries.items(), reverse=True):
+        for _, entry in sorted(self._commits.items(), reverse=True):
             if entry.block.presence is not Presence.UNKNOWN:
                 return entry.block.presence
         return Presence.UNKNOWN
 
     def _evaluate(self, height: int, block: Block, *, was_inside: bool, is_outside: bool) -> Block:
-        """Add whether the key was due to vote or to propose. A commit names neither the absent nor the proposers."""
+        """Complete a block with what its commit does not show.
+
+        If our precommit is absent, that is whether the key was in the validator set. If the block took several rounds,
+        it is whether this validator was the proposer of one that failed.
+        """
         if block.presence is Presence.UNKNOWN:
             presence = self._classify_absence(height, was_inside=was_inside, is_outside=is_outside)
             return block._replace(presence=presence)
@@ -187,6 +204,11 @@ class BlockReader:
         return block
 
     def _classify_absence(self, height: int, *, was_inside: bool, is_outside: bool) -> Presence:
+        """Decide whether a commit lacks our precommit because of a miss, or because the key was not in the set.
+
+        `was_inside` is whether the key was in the set at the latest block for which that is known, and `is_outside` is
+        whether it is known to be outside it now.
+        """
         if is_outside and not was_inside:
             return Presence.OUTSIDE
         is_member = self.was_member(height)
@@ -202,58 +224,67 @@ class BlockReader:
         """
         nearby = {
             other_height: entry
-            for other_height, entry in self._entries.items()
+            for other_height, entry in self._commits.items()
             if entry.proposer and abs(other_height - height) <= _ORDER_BLOCKS
         }
         if height not in nearby:
             return []
-        first = min(min(nearby) + 1, height)
-        # Each failed round passes the turn to the next height's proposer, who may propose an earlier block again.
-        turns: dict[int, slice] = {}  # For each height, the part of `order` in which its proposer must be.
+        first_predicted = min(min(nearby) + 1, height)
+        # The proposer of round r at one height is the validator that would propose round 0 at r heights later. A block
+        # that was committed in round r may have been proposed in any round up to r, so each height has a range of
+        # candidates in the predicted order.
+        candidates: dict[int, slice] = {}
         for other_height, entry in nearby.items():
-            if other_height >= first:
-                start = other_height - first
-                turns[other_height] = slice(start, start + min(entry.block.round, _MAX_ROUNDS) + 1)
-        order = self._node.proposers(first - 1, max(turn.stop for turn in turns.values()))
-        is_confirmed = all(nearby[other_height].proposer in order[turn] for other_height, turn in turns.items())
-        return order[turns[height]][:rounds] if is_confirmed else []
+            if other_height >= first_predicted:
+                start = other_height - first_predicted
+                round_count = min(entry.block.round, _MAX_ROUNDS) + 1
+                candidates[other_height] = slice(start, start + round_count)
+        order = self._node.proposers(first_predicted - 1, max(span.stop for span in candidates.values()))
 
-    def _read(self, height: int, *, may_skip: bool) -> _Entry:
-        cached = self._entries.get(height)
-        if cached is _HEARSAY:
+        is_confirmed = all(nearby[other_height].proposer in order[span] for other_height, span in candidates.items())
+        if not is_confirmed:
+            return []
+        proposers_by_round = order[candidates[height]]
+        return proposers_by_round[:rounds]
+
+    def _read(self, height: int, *, may_skip: bool) -> _CommitEntry:
+        """Return a commit from the cache if it is final, and otherwise fetch it.
+
+        If `may_skip` is set and a peer has already found our precommit in it, a placeholder is stored instead.
+        """
+        cached = self._commits.get(height)
+        if cached is _READ_BY_PEER:
             is_read_by_peer = True
         elif cached is not None and cached.is_final:
             return cached
         else:
             is_read_by_peer = height in self.read_by_peers
-        self._entries[height] = _HEARSAY if may_skip and is_read_by_peer else self._fetch(height)
-        return self._entries[height]
+        self._commits[height] = _READ_BY_PEER if may_skip and is_read_by_peer else self._fetch(height)
+        return self._commits[height]
 
-    def _fetch(self, height: int) -> _Entry:
+    def _fetch(self, height: int) -> _CommitEntry:
+        """Request one commit, and summarize it with regard to our key."""
         result = self._node.commit(height)
         commit = result.signed_header.commit
         header = result.signed_header.header
         present = [signature for signature in commit.signatures if not signature.is_absent]
         ours = next((signature for signature in present if signature.validator_address == self._address), None)
-        absent_bits = "".join("1" if signature.is_absent else "0" for signature in commit.signatures)
-        absent_mask = int(absent_bits or "0", 2)
+        absent_mask = _absent_mask(commit)
         if ours:
             presence = Presence.SIGNED
         elif absent_mask:
             presence = Presence.UNKNOWN  # A commit does not name the absent validators.
         else:
             presence = Presence.OUTSIDE
-        # RFC 3339 timestamps sort chronologically to within a second, so only the median needs parsing.
-        times = sorted(signature.timestamp for signature in present if signature is not ours or len(present) == 1)
         block = Block(
-            presence,
-            commit.round,
-            unix(times[len(times) // 2]) if times else None,
-            commit.block_id.hash if commit.block_id else "",
-            absent_mask,
-            len(commit.signatures),
+            presence=presence,
+            round=commit.round,
+            time=_median_time(present, ours),
+            hash=commit.block_id.hash if commit.block_id else "",
+            absent=absent_mask,
+            validators=len(commit.signatures),
         )
-        return _Entry(
+        return _CommitEntry(
             block,
             # A proxy that drops the query string, or caches without it, returns some other commit.
             is_final=result.canonical and commit.height in {0, height},
@@ -264,6 +295,19 @@ class BlockReader:
         )
 
 
+def _absent_mask(commit: Commit) -> int:
+    """Return one bit per validator, which is set if it is absent. The first validator has the highest bit."""
+    bits = "".join("1" if signature.is_absent else "0" for signature in commit.signatures)
+    return int(bits or "0", 2)
+
+
+def _median_time(present: list[CommitSignature], ours: CommitSignature | None) -> float | None:
+    """Return the median time of the other validators' precommits, or the time of ours if it is the only one."""
+    # RFC 3339 timestamps sort chronologically to within a second, so only the median needs parsing.
+    times = sorted(signature.timestamp for signature in present if signature is not ours or len(present) == 1)
+    return unix(times[len(times) // 2]) if times else None
+
+
 def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
     """Rebuild the precommit that a commit's signature covers, or return None if a field is missing or malformed."""
     if commit.block_id is None or signature.signature is None:
@@ -272,15 +316,16 @@ def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Pre
     parts = block.parts
     try:
         block_id = BlockID(bytes.fromhex(block.hash), PartSetHeader(parts.total, bytes.fromhex(parts.hash)))
-        second, _, fraction = signature.timestamp.removesuffix("Z").partition(".")
-        seconds = int(datetime.fromisoformat(second).replace(tzinfo=UTC).timestamp())
+        whole_seconds, _, fraction = signature.timestamp.removesuffix("Z").partition(".")
+        seconds = int(datetime.fromisoformat(whole_seconds).replace(tzinfo=UTC).timestamp())
+        nanos = int(fraction.ljust(9, "0"))
         vote = CanonicalMessage(
             SignedMsgType.PRECOMMIT,
             commit.height,
             commit.round,
             pol_round=0,
             block_id=block_id if signature.is_for_block else NIL_BLOCK,
-            timestamp=Timestamp(seconds, int(fraction.ljust(9, "0"))),
+            timestamp=Timestamp(seconds, nanos),
             chain_id=chain_id,
         )
         return Precommit(encode_sign_bytes(vote), b64decode(signature.signature))

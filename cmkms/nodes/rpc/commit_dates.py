@@ -24,7 +24,7 @@ class CommitDates:
         self._powers: dict[str | int, Mapping[str, int]] = {}
 
     def estimate(self, signed: SignedHeader) -> float | None:
-        """Return the date without a request. It is too early unless the commit's validator set is already known."""
+        """Date a commit without a request. If its validator set is not cached, the result is only a lower bound."""
         return _date(signed.commit, self._powers.get(_set_of(signed), {}))
 
     def read(self, signed: SignedHeader) -> float | None:
@@ -43,7 +43,11 @@ def _set_of(signed: SignedHeader) -> str | int:
 
 
 def _date(commit: Commit, powers: Mapping[str, int]) -> float | None:
-    """Return the weighted median or, if a signer's power is unknown, the earliest time, which no median precedes."""
+    """Return the median time of a commit's precommits, weighted by voting power, or None if it has no valid time.
+
+    If any signer's power is unknown, this returns the earliest time instead, which cannot be later than the median.
+    """
+    # Each vote is a pair of its time and its voting power, with 0 for whichever is unknown.
     votes = sorted(
         (unix(signature.timestamp) or 0.0, powers.get((signature.validator_address or "").upper(), 0))
         for signature in commit.signatures
@@ -51,6 +55,7 @@ def _date(commit: Commit, powers: Mapping[str, int]) -> float | None:
     )
     weights = [power for _, power in votes]
     total = sum(weights) if all(weights) else 0  # With a total of 0, the earliest vote already reaches half.
-    dates = (time for (time, _), reached in zip(votes, accumulate(weights), strict=True) if 2 * reached >= total)
+    # The median is the first vote at which the cumulative power reaches half of the total.
+    dates = (time for (time, _), cumulative in zip(votes, accumulate(weights), strict=True) if 2 * cumulative >= total)
     date = next(dates, 0.0)
     return date if date > 0 else None

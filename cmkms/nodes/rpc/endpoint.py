@@ -131,22 +131,29 @@ class Endpoint:
     """
 
     def __init__(self, url: str, patience: float, *, keep_alive: bool = False) -> None:
-        self._url = parts = urlsplit(url)
+        parts = urlsplit(url)
+        self._url = parts
         self.name: Final = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
         self.host: Final = host_named(parts.hostname or "")
-        self._turns = defaultdict[str, Iterator[int]](count)
-        """Kept per call, or two calls that alternate would each always reach the same one of two addresses."""
-        self._patience = patience
+        self._address_rotation = defaultdict[str, Iterator[int]](count)
+        """A counter for each RPC method, which selects the host's next address.
+
+        With a single counter, two methods that alternate would each always reach the same one of two addresses.
+        """
+        self._rate_limit_patience = patience
         self._keep_alive = keep_alive
-        self._idle: http.Connection | None = None
+        self._idle_connection: http.Connection | None = None
         self._throttle = _throttle_of(url)
         self._headers = {"User-Agent": f"cmkms/{__version__}", "Accept": "application/json", "Accept-Encoding": "gzip"}
         password = unquote(parts.password or "")
         if parts.username is not None:
             login = f"{unquote(parts.username)}:{password}"
+            # urllib3 encodes the login as Latin-1, so this round trip makes it send the UTF-8 bytes.
             self._headers |= urllib3.make_headers(basic_auth=login.encode().decode("latin-1"))
-        private = [password, parts.query, *parts.path.split("/"), *(value for _, value in parse_qsl(parts.query))]
-        self._secrets = [text for text in private if len(text) >= _MIN_SECRET_CHARS]
+        query_values = [value for _, value in parse_qsl(parts.query)]
+        possible_secrets = [password, parts.query, *parts.path.split("/"), *query_values]
+        self._secrets = [text for text in possible_secrets if len(text) >= _MIN_SECRET_CHARS]
+        """The parts of the URL that may be credentials, which are redacted from the node's messages."""
 
     @property
     def throttled(self) -> Problem | None:
@@ -174,8 +181,8 @@ class Endpoint:
         Retrying here rather than in the caller lets a sequence of calls resume at the failed call.
         """
         self.host.wait()
-        give_up_at = time.monotonic() + self._patience
-        pauses = iter(_RETRY_PAUSES if self._patience else ())
+        give_up_at = time.monotonic() + self._rate_limit_patience
+        retry_pauses = iter(_RETRY_PAUSES if self._rate_limit_patience else ())
         while True:
             self._wait_out_rate_limit(give_up_at)
             try:
@@ -184,7 +191,7 @@ class Endpoint:
                 if not retry:
                     raise
             except _TransientError:
-                pause = next(pauses, None)
+                pause = next(retry_pauses, None)
                 if not retry or pause is None:
                     raise
                 time.sleep(pause)
@@ -202,21 +209,22 @@ class Endpoint:
             time.sleep(pause)
 
     def disconnect(self) -> None:
-        if self._idle is not None:
-            self._idle.close()
-        self._idle = None
+        if self._idle_connection is not None:
+            self._idle_connection.close()
+        self._idle_connection = None
 
     def _attempt(self, target: str, limits: Limits) -> HttpResponse:
+        """Send one request and read its response within `limits`. Raises `RpcError` on failure."""
         call = target.partition("?")[0]
         deadline = time.monotonic() + limits.seconds
         try:
             with ExitStack() as cleanup:
-                connection = self._idle or self._connection(call)
-                self._idle = None
+                connection = self._idle_connection or self._new_connection(call)
+                self._idle_connection = None
                 connection.timeout = limits.idle_seconds or limits.seconds
                 cleanup.callback(connection.close)
                 if not connection.is_connected:
-                    connection.close()
+                    connection.close()  # This resets a kept connection that the server has closed in the meantime.
                     connection.connect()
                 with _cut_off_at(deadline, connection.sock):
                     connection.request("GET", self._full_target(target), headers=self._headers, preload_content=False)
@@ -224,8 +232,8 @@ class Endpoint:
                         self._check_status(call, response)
                         body = _read_body(response, limits, deadline)
                 if self._keep_alive:
-                    self._idle = connection
-                    cleanup.pop_all()
+                    self._idle_connection = connection
+                    cleanup.pop_all()  # Leave the connection open for the next call.
                 return HttpResponse(response.status, body)
         except http.LimitError as error:
             raise RpcError(
@@ -234,10 +242,10 @@ class Endpoint:
         except (HTTPError, HTTPException, OSError, ValueError) as error:
             raise self._connection_error(call, http.cause_of(error), deadline) from None
 
-    def _connection(self, call: str) -> http.Connection:
+    def _new_connection(self, call: str) -> http.Connection:
         host = self.host.name
         port = self._url.port
-        turn = next(self._turns[call])
+        turn = next(self._address_rotation[call])
         if self._url.scheme == "https":
             return http.TlsConnection(host, port or 443, turn=turn, ssl_context=_tls_context())
         return http.Connection(host, port or 80, turn=turn)
@@ -250,8 +258,9 @@ class Endpoint:
         return quote(full, safe=punctuation)
 
     def _connection_error(self, call: str, cause: Exception, deadline: float) -> RpcError:
+        """Convert a low-level failure into the `RpcError` that explains it."""
         if reason := explain_tls(cause, _TO_TRUST, _TO_IDENTIFY):
-            _tls_context.cache_clear()  # the operator may be about to add the issuer
+            _tls_context.cache_clear()  # Reload the trust store next time, since the operator may add the issuer.
             return RpcError(EndpointFails(self.name, reason))
         if isinstance(cause, ResolveError):
             return RpcError(EndpointFails(self.name, cause.problem))
@@ -266,7 +275,7 @@ class Endpoint:
         """Raise `RpcError` unless the response, whether a result or an error, came from the node itself."""
         status = response.status
         retry_after = response.headers.get("Retry-After")
-        if status in {HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR}:
+        if status in {HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR}:  # A node reports JSON-RPC errors as 500.
             return
         summary = f"{call} failed with HTTP {status}"
         asks_to_wait = status == HTTPStatus.SERVICE_UNAVAILABLE and bool(retry_after)
@@ -286,11 +295,7 @@ class Endpoint:
 
     def _explain_status(self, summary: str, status: int, location: str) -> Problem:
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-            # Show only the origin, because the rest of the URL may contain an API key.
-            scheme, separator, rest = location.partition("://")
-            authority = rest.partition("/")[0].partition("?")[0]
-            host = authority.rpartition("@")[2]
-            target = self.quote(f"{scheme}://{host}") if separator else "another path"
+            target = self._describe_redirect(location)
             return Hinted(f"{summary}: it redirects to {target}", "use the final URL instead")
         match status:
             case HTTPStatus.UNAUTHORIZED:
@@ -307,6 +312,13 @@ class Endpoint:
         hint = http.suggest_https(self.name, status)
         checks = f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}"
         return Hinted(summary, checks + hint)
+
+    def _describe_redirect(self, location: str) -> str:
+        """Return only the scheme and host of a redirect's target, because the rest may contain an API key."""
+        scheme, separator, rest = location.partition("://")
+        authority = rest.partition("/")[0].partition("?")[0]
+        host = authority.rpartition("@")[2]
+        return self.quote(f"{scheme}://{host}") if separator else "another path"
 
 
 def _read_body(response: urllib3.BaseHTTPResponse, limits: Limits, deadline: float) -> bytearray:

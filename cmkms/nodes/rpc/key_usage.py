@@ -62,6 +62,7 @@ def read_key_usage(node: NodeRpc, key_id: KeyId, pub_key: bytes, last_vote: int)
             return Needed(node.name, height, "belongs to a jailed validator")
     except RpcError as error:
         return Unknown(str(error))
+    # Absence from the set proves something only if the node is up to date.
     if reason := lag_of(sync):
         return Unknown(f"{node.name} is not up to date: {reason}")
     if height < last_vote - MAX_LAG_BLOCKS:
@@ -71,7 +72,9 @@ def read_key_usage(node: NodeRpc, key_id: KeyId, pub_key: bytes, last_vote: int)
 
 def _is_jailed(node: NodeRpc, address: bytes) -> bool:
     """Return True if a key that is outside the validator set belongs to a jailed validator."""
-    if (flag := slashing.read_jailed_flag(node, address)) is not None:
-        return flag
+    jailed_flag = slashing.read_jailed_flag(node, address)
+    if jailed_flag is not None:
+        return jailed_flag
+    # The chain has no staking record for this key, so infer it from the slashing module.
     info = slashing.read_signing_info(node, address)
     return info is not None and info.is_idle_since_jailing

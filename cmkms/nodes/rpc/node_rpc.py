@@ -92,7 +92,7 @@ class NodeRpc:
     def __init__(self, url: str, patience: float = TIMEOUT_SECONDS, *, keep_alive: bool = False) -> None:
         self.endpoint: Final = Endpoint(url, patience, keep_alive=keep_alive)
         self.name: Final = self.endpoint.name
-        self._known_paths: set[str] = set()
+        self._working_paths: set[str] = set()
         self._hex_prefix = "0x"
 
     def status(self, seconds: float = TIMEOUT_SECONDS, *, retry: bool = True) -> replies.Status:
@@ -106,7 +106,7 @@ class NodeRpc:
 
         The timeout `seconds` applies to each page.
         """
-        validators, _ = self._pages(seconds, height)
+        validators, _ = self._read_validator_pages(seconds, height)
         return {address: validator.voting_power for address, validator in validators.items()}
 
     def validators(self, height: int) -> frozenset[str]:
@@ -141,7 +141,7 @@ class NodeRpc:
         return proposers
 
     def _complete_set(self, height: int) -> dict[str, replies.Validator]:
-        validators, total = self._pages(TIMEOUT_SECONDS, height)
+        validators, total = self._read_validator_pages(TIMEOUT_SECONDS, height)
         if not validators or len(validators) < total:
             raise RpcError(
                 EndpointFails.of(
@@ -150,19 +150,21 @@ class NodeRpc:
             )
         return validators
 
-    def _pages(self, seconds: float, height: int) -> tuple[dict[str, replies.Validator], int]:
+    def _read_validator_pages(self, seconds: float, height: int) -> tuple[dict[str, replies.Validator], int]:
         """Return the validators from up to `_MAX_PAGES` pages, and the number that the node reports."""
         height_parameter = f"&height={height}" if height else ""
         validators = dict[str, replies.Validator]()
         total = 0
-        for number in range(1, _MAX_PAGES + 1):
-            target = f"/validators?page={number}&per_page={_PER_PAGE}{height_parameter}"
+        for page_number in range(1, _MAX_PAGES + 1):
+            target = f"/validators?page={page_number}&per_page={_PER_PAGE}{height_parameter}"
             try:
                 page = self._call(target, replies.ValidatorsPage, Limits(_LIST_BYTES, seconds))
             except _CallFailedError:
-                if not (initial := self._initial_validators(seconds)):
+                # The call may have failed because the chain has no block yet.
+                initial = self._initial_validators(seconds)
+                if not initial:
                     raise
-                page = replies.ValidatorsPage(initial, len(initial))
+                page = replies.ValidatorsPage(initial, total=len(initial))
             validators |= {validator.address.upper(): validator for validator in page.validators}
             total = max(total, page.total)
             if not page.validators or len(validators) >= min(page.total, _MAX_PAGES * _PER_PAGE):
@@ -170,12 +172,16 @@ class NodeRpc:
         return validators, total
 
     def _initial_validators(self, seconds: float) -> list[replies.Validator]:
-        """Return the validator set if the chain has no block yet. `/validators` fails then, unless it starts at 1."""
+        """Return the validator set from the consensus state if the chain has no block yet, or else an empty list.
+
+        Before the first block, `/validators` fails on any chain whose initial height is not 1.
+        """
         with suppress(RpcError, ValueError):
             status = self.status(seconds)
             if status.sync_info.latest_block_height or status.node_info.version in HANGING_VERSIONS:
                 return []
-            if (validators := self.consensus_state(_GENESIS_SECONDS).round_state.validators) is not None:
+            validators = self.consensus_state(_GENESIS_SECONDS).round_state.validators
+            if validators is not None:
                 return decode(validators.validators, type=list[replies.Validator], strict=False)
         return []
 
@@ -197,22 +203,24 @@ class NodeRpc:
     def query(self, path: str, data: bytes = b"") -> bytes | None:
         """Send an ABCI query. The result is empty if the key does not exist, and None if the path does not.
 
-        The SDK also uses "unknown request" for errors that have no code of their own, so for a path that has worked
-        before, it counts as a failure.
+        The SDK reports a missing path as "unknown request", but also uses that code for errors that have none of their
+        own. For a path that has worked before, it therefore counts as a failure.
         """
         try:
             response = self._query(path, data)
-        except _InvalidParamsError:  # CometBFT requires the prefix, and Sei rejects it.
+        except _InvalidParamsError:
+            # CometBFT requires `0x` before hex data, and Sei rejects it, so switch to the other form.
             self._hex_prefix = "" if self._hex_prefix else "0x"
             response = self._query(path, data)
-        if (response.codespace, response.code) in _UNKNOWN_REQUEST and path not in self._known_paths:
+        is_unknown_request = (response.codespace, response.code) in _UNKNOWN_REQUEST
+        if is_unknown_request and path not in self._working_paths:
             return None
         if response.code or _MISSING_VERSION in response.log:
             reason = self.endpoint.quote(response.log or f"code {response.code}")
             raise RpcError(
                 EndpointFails.of(self.name, f"/abci_query for {path} failed with {reason}", "see the node's log")
             )
-        self._known_paths.add(path)
+        self._working_paths.add(path)
         return response.value or b""
 
     def _query(self, path: str, data: bytes) -> replies.QueryResponse:
@@ -228,12 +236,16 @@ class NodeRpc:
         )
 
     def _call(self, target: str, result_type: type[_Result], limits: Limits, *, retry: bool = True) -> _Result:
+        """Request `target` and decode its result. Raises `RpcError` for a JSON-RPC error or a malformed response."""
         call = target.partition("?")[0]
         status, body = self.endpoint.get(target, limits, retry=retry)
-        if body.count(b"{") <= _MAX_OBJECTS:
+        is_safe_to_decode = body.count(b"{") <= _MAX_OBJECTS
+        if is_safe_to_decode:
             with suppress(ValueError, RecursionError):  # A body that cannot be decoded is reported below.
                 envelope = decode(body, type=_Envelope)
-                if envelope.message or envelope.error not in (Raw(), Raw(b"null")):
+                # Sei sends an error without the envelope, so its `message` is at the top level.
+                has_error = envelope.error not in (Raw(), Raw(b"null"))
+                if envelope.message or has_error:
                     raise self._call_failed(call, _decode_error(envelope.error or Raw(body)))
                 if status == HTTPStatus.OK:
                     return _decode_result(envelope, body, result_type)
@@ -249,11 +261,12 @@ class NodeRpc:
 
 def _decode_result(envelope: _Envelope, body: bytearray, result_type: type[_Result]) -> _Result:
     """Decode a call's result, which may use Go's field names. Raises `ValueError` if its format is unknown."""
-    encoded = envelope.result or body
+    encoded = envelope.result or body  # Sei sends the result without the envelope.
     try:
         return decode(encoded, type=result_type, strict=False)
     except ValidationError:
-        if b'"Height"' not in body:
+        has_go_field_names = b'"Height"' in body
+        if not has_go_field_names:
             raise
         return decode(replies.with_cometbft_names(bytes(encoded)), type=result_type, strict=False)
 

@@ -188,7 +188,8 @@ class ValidatorUpdate(Struct):
     pub_key_bytes: Raw = Raw()
 
     def has_key(self, pub_key: bytes) -> bool:
-        return b'"%b"' % b64encode(pub_key) in bytes(self.pub_key) + bytes(self.pub_key_bytes)
+        quoted_key = b'"%b"' % b64encode(pub_key)
+        return quoted_key in bytes(self.pub_key) + bytes(self.pub_key_bytes)
 
 
 class BlockResults(Struct):
@@ -296,19 +297,20 @@ def without_transactions(chunks: Iterable[bytes]) -> Iterator[bytes]:
     are base64, which never contains `]`, and JSON escapes quotes inside strings, so the pattern can only match a key.
     """
     pending = b""
-    is_skipping = False
+    is_inside_array = False
     for chunk in chunks:
         pending += chunk
         while True:
-            if is_skipping:  # Discard everything before the array's closing bracket.
+            if is_inside_array:  # Discard everything before the array's closing bracket.
                 _, bracket, rest = pending.partition(b"]")
                 pending = bracket + rest
-                is_skipping = not bracket
-            if not (array_start := _TRANSACTIONS.search(pending)):
+                is_inside_array = not bracket
+            array_start = _TRANSACTIONS.search(pending)
+            if not array_start:
                 break
             yield pending[: array_start.end()]
             pending = pending[array_start.end() :]
-            is_skipping = True
+            is_inside_array = True
         # Keep the tail, which may be the start of a match that the next chunk completes.
         yield pending[:-_OVERLAP]
         pending = pending[-_OVERLAP:]

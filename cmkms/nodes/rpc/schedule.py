@@ -94,69 +94,96 @@ class RefreshSchedule:
     """The polling schedule for one chain. All times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._polled_at = self._turn_at = self._probed_at = self._changed_at = self._voted_at = -math.inf
+        self._statistics_polled_at = -math.inf
+        self._turn_polled_at = -math.inf
+        self._standstill_polled_at = -math.inf
+        self._changed_at = -math.inf
+        self._voted_at = -math.inf
         self._failing_since = math.inf
         self.quiet_until = -math.inf
         """Callers can skip their turns until this time, unless there is a new signature or report."""
-        self._state: object = None
+        self._event_state: object = None
         self._was_served: bool | None = None
-        self._voted_height = self._turn_height = 0
+        self._voted_height = 0
+        self._turn_height = 0
         self._tip_height = -1
         self._tip_seen_at = 0.0
 
     def take_poll(self, now: float, activity: Activity, report: OnChain, pace: Pace) -> Poll:
         """Record the current state, and return the poll that is due. It is empty if there is none."""
         self._note_activity(now, activity, report, pace.block_seconds)
-        due_at = {Poll.STATISTICS: self._polled_at + self._interval(now, activity, report, pace.block_seconds)}
-        has_responded = not report.trouble or report.is_behind
-        if has_responded:
-            if report.height != self._tip_height:
-                self._tip_height = report.height
-                self._tip_seen_at = now
-            if self._is_our_turn(activity, report, pace):
-                due_at[Poll.TURN] = self._turn_at + max(_ROUTINE_SECONDS, pace.chains * _SECONDS_PER_CHAIN)
-            should_vote = activity.is_active and not report.is_outside
-            if should_vote and self._voted_at <= self._polled_at:
-                due_at[Poll.STANDSTILL | Poll.THOROUGH] = self._next_probe(report, pace)
-        # Each poll runs at the tick that is nearest to its due time.
-        poll = Poll(sum(kind.value for kind, time in due_at.items() if now >= time - TICK_SECONDS / 2))
-        if Poll.STATISTICS in poll:
-            # Another signer may have the node, or may just have had it.
-            if not activity.is_active or activity.is_served != self._was_served:
-                poll |= Poll.THOROUGH
-            self._polled_at = now
-            self._was_served = activity.is_served
-        if Poll.TURN in poll:
-            self._turn_height = activity.height
-            self._turn_at = now
-        if Poll.STANDSTILL in poll:
-            self._probed_at = now
+        due_at = self._schedule_polls(now, activity, report, pace)
+        poll = Poll(0)
+        for kind, due_time in due_at.items():
+            if now >= due_time - TICK_SECONDS / 2:  # Each poll runs at the tick that is nearest to its due time.
+                poll |= kind
+        # Before activation, or if a node has just come or gone, another signer may be or have been signing. Only a
+        # thorough poll would show that.
+        may_have_other_signer = not activity.is_active or activity.is_served != self._was_served
+        if Poll.STATISTICS in poll and may_have_other_signer:
+            poll |= Poll.THOROUGH
+        self._record_poll(poll, now, activity)
         self.quiet_until = min(self.quiet_until, min(due_at.values()) - TICK_SECONDS / 2)
         return poll
 
+    def _schedule_polls(self, now: float, activity: Activity, report: OnChain, pace: Pace) -> dict[Poll, float]:
+        """Note any new tip, and return when each kind of poll that currently applies is due."""
+        interval = self._statistics_interval(now, activity, report, pace.block_seconds)
+        due_at = {Poll.STATISTICS: self._statistics_polled_at + interval}
+        has_responded = not report.trouble or report.is_behind
+        if not has_responded:
+            return due_at
+        if report.height != self._tip_height:
+            self._tip_height = report.height
+            self._tip_seen_at = now
+        if self._is_our_turn(activity, report, pace):
+            due_at[Poll.TURN] = self._turn_polled_at + max(_ROUTINE_SECONDS, pace.chains * _SECONDS_PER_CHAIN)
+        should_vote = activity.is_active and not report.is_outside
+        has_voted_since_poll = self._voted_at > self._statistics_polled_at
+        if should_vote and not has_voted_since_poll:
+            due_at[Poll.STANDSTILL | Poll.THOROUGH] = self._next_standstill_poll(report, pace)
+        return due_at
+
+    def _record_poll(self, poll: Poll, now: float, activity: Activity) -> None:
+        if Poll.STATISTICS in poll:
+            self._statistics_polled_at = now
+            self._was_served = activity.is_served
+        if Poll.TURN in poll:
+            self._turn_height = activity.height
+            self._turn_polled_at = now
+        if Poll.STANDSTILL in poll:
+            self._standstill_polled_at = now
+
     def _is_our_turn(self, activity: Activity, report: OnChain, pace: Pace) -> bool:
-        last_turn = self._turn_height
-        # A turn reads the commit two heights back. A peer that reported nothing in its turn may have found a miss.
+        """Return True if this replica should read the latest final commit, which the replicas take turns to do."""
+        our_last_turn = self._turn_height
+        # A turn at height h reads the commit of h - 2, so this is the height of the last turn that a peer reported.
         last_peer_turn = activity.read_by_peer + 2
-        if activity.height > max(last_turn, last_peer_turn) + 1:
+        # A peer reports only commits that have our precommit, so a turn without a report may mean a missed block.
+        is_turn_unreported = activity.height > max(our_last_turn, last_peer_turn) + 1
+        if is_turn_unreported:
             return True
         has_report_to_check = activity.is_unconfirmed and activity.read_by_peer > report.signed
-        if has_report_to_check and activity.height > last_turn:
+        if has_report_to_check and activity.height > our_last_turn:
             return True
         # Otherwise, a turn comes every `period` heights, staggered by the replica's rank.
         period = min(pace.replicas, _MAX_TURNS)
-        return (activity.height + pace.rank) // period != (last_turn + pace.rank) // period
+        return (activity.height + pace.rank) // period != (our_last_turn + pace.rank) // period
 
-    def _next_probe(self, report: OnChain, pace: Pace) -> float:
-        """Return when to ask why there is no new block: before the last one stops counting, and then less often."""
-        is_first_probe = self._probed_at < self._tip_seen_at
-        if is_first_probe:
-            start = self._probed_at if report.is_behind else self._tip_seen_at
+    def _next_standstill_poll(self, report: OnChain, pace: Pace) -> float:
+        """Return when to ask the node why there is no new block.
+
+        The first such poll comes halfway through the time for which the last block counts as recent. Later ones become
+        less frequent as the standstill goes on.
+        """
+        is_first_poll = self._standstill_polled_at < self._tip_seen_at
+        if is_first_poll:
+            start = self._standstill_polled_at if report.is_behind else self._tip_seen_at
             return start + pace.max_age / 2
-        standstill_seconds = max(self._probed_at - self._tip_seen_at, _RECENT_SECONDS)
-        return self._probed_at + min(standstill_seconds / 2, _MAX_STANDSTILL_SECONDS)
+        standstill_seconds = max(self._standstill_polled_at - self._tip_seen_at, _RECENT_SECONDS)
+        return self._standstill_polled_at + min(standstill_seconds / 2, _MAX_STANDSTILL_SECONDS)
 
-    def _stalls_at(self, block_seconds: float) -> float:
+    def _vote_overdue_at(self, block_seconds: float) -> float:
         """Return when the next vote is overdue. We may see an on-time vote one tick late."""
         return self._voted_at + max(_STALLED_BLOCKS * block_seconds, block_seconds + TICK_SECONDS)
 
@@ -165,43 +192,45 @@ class RefreshSchedule:
         if activity.height != self._voted_height:
             self._voted_height = activity.height
             self._voted_at = now
-        stalls_at = self._stalls_at(block_seconds)
-        self.quiet_until = stalls_at
-        has_returned = now <= stalls_at and not report.signed
+        overdue_at = self._vote_overdue_at(block_seconds)
+        self.quiet_until = overdue_at
+        is_voting_but_not_in_blocks = now <= overdue_at and not report.signed
         # The fields that change from block to block are blanked, so that only events count as changes.
         state = (
             activity._replace(height=0, is_urgent=False, read_by_peer=0, is_unconfirmed=False),
-            has_returned,
+            is_voting_but_not_in_blocks,
             report.missed,
             report.is_outside,
             report.is_jailed,
         )
-        if state != self._state:
-            self._state = state
+        if state != self._event_state:
+            self._event_state = state
             self._changed_at = now
         self._failing_since = min(self._failing_since, now) if report.trouble else math.inf
 
-    def _interval(self, now: float, activity: Activity, report: OnChain, block_seconds: float) -> float:
+    def _statistics_interval(self, now: float, activity: Activity, report: OnChain, block_seconds: float) -> float:
         """Return the interval at which to poll the statistics: the shortest of those that apply."""
-        is_voting = now <= self._stalls_at(block_seconds)
+        is_voting = now <= self._vote_overdue_at(block_seconds)
         each_block = max(block_seconds, _ROUTINE_SECONDS)
-        intervals = [IDLE_SECONDS if activity.is_active else INACTIVE_SECONDS]
+        candidates = [IDLE_SECONDS if activity.is_active else INACTIVE_SECONDS]
         if now <= self._changed_at + _SETTLING_BLOCKS * each_block:
-            intervals.append(each_block)
+            candidates.append(each_block)
         if report.trouble:
             # Exponential backoff: waiting as long as the failure has lasted doubles the interval each time.
-            intervals.append(min(max(self._polled_at - self._failing_since, 1.0), _MAX_RETRY_SECONDS))
+            failing_seconds = self._statistics_polled_at - self._failing_since
+            candidates.append(min(max(failing_seconds, 1.0), _MAX_RETRY_SECONDS))
         elif activity.is_urgent:
-            intervals.append(block_seconds / 4)
+            candidates.append(block_seconds / 4)
         elif _may_change(report, has_stalled=activity.is_active and not is_voting):
-            intervals.append(each_block)
-        return max(min(intervals), _MIN_SECONDS)
+            candidates.append(each_block)
+        return max(min(candidates), _MIN_SECONDS)
 
 
 def _may_change(report: OnChain, *, has_stalled: bool) -> bool:
-    """Return True if the next block may change the statistics without any event that the replica would see."""
-    if report.is_tombstoned or (report.is_outside and not report.is_jailed):
+    """Return True if the next block may change the statistics, although the replica would notice nothing locally."""
+    is_inactive_validator = report.is_outside and not report.is_jailed
+    if report.is_tombstoned or is_inactive_validator:
         return False
-    # With a short slashing window, misses expire while the operator is still watching.
+    # With a short slashing window, old misses soon drop out of it, so the count keeps falling.
     is_recovering = report.missed > 0 and report.window <= HEIGHTS
     return report.is_jailed or has_stalled or not report.signed or is_recovering

@@ -81,28 +81,31 @@ def read_signing_info(node: NodeRpc, address: bytes) -> SigningInfo | None:
     if not info:
         return None
     timestamp = _decode(node, _bytes(info, _JAILED_UNTIL))
-    # Round up so that the displayed time is never too early. A negative time decodes as a huge number.
-    until = _number(timestamp, _SECONDS)
+    # Round up so that the displayed time is never too early.
+    jailed_until = _number(timestamp, _SECONDS)
     if _number(timestamp, _NANOS):
-        until += 1
+        jailed_until += 1
+    if jailed_until > MAX_SECONDS:  # A time before 1970 decodes as a huge number.
+        jailed_until = 0
     return SigningInfo(
         missed=_number(info, _MISSED),
-        jailed_until=until if until <= MAX_SECONDS else 0,
+        jailed_until=jailed_until,
         is_tombstoned=bool(_number(info, _TOMBSTONED)),
         counted=_number(info, _INDEX_OFFSET),
     )
 
 
 def read_params(node: NodeRpc) -> Params:
+    """Return the slashing window, and how many blocks in it a validator may miss."""
     response = _decode(node, node.query(_PARAMS))
     params = _decode(node, _bytes(response, _RESPONSE_PARAMS))
     window = _number(params, _WINDOW)
-    min_signed = _bytes(params, _MIN_SIGNED) or b"0"
+    min_signed = _bytes(params, _MIN_SIGNED) or b"0"  # This fraction is sent as digits, scaled by 10**18.
     if not min_signed.isdigit() or len(min_signed) > _DECIMAL_PLACES + 1:
         raise node.malformed("/abci_query")
     # `round` rounds half to even, as the SDK does.
-    required = round(Fraction(window * int(min_signed), 10**_DECIMAL_PLACES))
-    return Params(window, max(window - required, 0))
+    required_blocks = round(Fraction(window * int(min_signed), 10**_DECIMAL_PLACES))
+    return Params(window, max(window - required_blocks, 0))
 
 
 def read_jailed_flag(node: NodeRpc, address: bytes) -> bool | None:

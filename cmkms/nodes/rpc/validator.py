@@ -48,21 +48,23 @@ class _ClockCheck:
         self._lead_seconds = 0.0
 
     def measure(self, sync: SyncInfo, asked_at: float) -> int:
-        """Return a lower bound on the clock's lead in seconds if only that makes the node look behind, or else 0.
+        """Return by how many seconds this host's clock is at least ahead, if that alone makes the node look behind.
 
-        `asked_at` is the monotonic time at which `sync` was requested.
+        Otherwise, return 0. `asked_at` is the monotonic time at which `sync` was requested.
         """
         age = _age(sync)
         if sync.latest_block_height > self._height:
-            # The node did not have this block at the previous poll, which bounds its real age.
-            self._lead_seconds = age - (time.monotonic() - self._asked_at)
+            # The node did not have this block at the previous poll, so the block cannot be much older than that poll.
+            # Any age beyond that is due to our clock.
+            since_previous_poll = time.monotonic() - self._asked_at
+            self._lead_seconds = age - since_previous_poll
         self._height = sync.latest_block_height
         self._asked_at = asked_at
         if sync.catching_up or self._lead_seconds < _MIN_CLOCK_ERROR_SECONDS:
             return 0
         looks_behind = age > _BEHIND_SECONDS
-        is_behind = age - self._lead_seconds > _BEHIND_SECONDS
-        return int(self._lead_seconds) if looks_behind and not is_behind else 0
+        is_really_behind = age - self._lead_seconds > _BEHIND_SECONDS
+        return int(self._lead_seconds) if looks_behind and not is_really_behind else 0
 
 
 class ValidatorReader:
@@ -77,12 +79,12 @@ class ValidatorReader:
         """The validator address that the node last reported as its own."""
         self.failure: Problem | None = None
         """Why the last poll got no usable response. Its report has the same as text."""
-        self._last = OnChain()
-        self._statistics_at = -math.inf
+        self._last_report = OnChain()
+        self._statistics_read_at = -math.inf
         self._params = slashing.Params(0, 0)
         self._params_expire_at = -math.inf
         self._clock_check = _ClockCheck()
-        self._ended_jail_term = 0
+        self._last_finished_jail_time = 0
         """The end of the last jail time after which the validator was seen in the set."""
 
     def read(self, poll: Poll = Poll.THOROUGH, voted: int = 0) -> Reading:
@@ -94,9 +96,10 @@ class ValidatorReader:
             self.failure = problem_of(error)
         else:
             self.failure = None
-        if reading.report.trouble or reading.report.height <= self._last.height:
-            self._node.endpoint.disconnect()  # A load balancer may have a better backend.
-        self._last = reading.report
+        has_advanced = reading.report.height > self._last_report.height
+        if reading.report.trouble or not has_advanced:
+            self._node.endpoint.disconnect()  # A new connection may reach a better backend of a load balancer.
+        self._last_report = reading.report
         return reading
 
     def read_blocks(self, report: OnChain) -> Blocks:
@@ -104,6 +107,7 @@ class ValidatorReader:
         return Blocks({}, {}) if report.trouble else self.blocks.find_misses(is_outside=report.is_outside)
 
     def _read(self, poll: Poll, voted: int) -> Reading:
+        """Read the node's status and latest commits and, unless the last ones can be reused, the statistics."""
         node = self._node
         asked_at = time.monotonic()
         status = node.status()
@@ -111,27 +115,32 @@ class ValidatorReader:
         sync = status.sync_info
         observed_at = rfc3339(time.time())
         if not signs_for(self._key_id, network):
-            other = node.endpoint.quote(network)
-            raise RpcError(Hinted(f"{node.name} is on chain {other}, not {chain_of(self._key_id)}", "correct `rpc`"))
+            other_chain = node.endpoint.quote(network)
+            raise RpcError(
+                Hinted(f"{node.name} is on chain {other_chain}, not {chain_of(self._key_id)}", "correct `rpc`")
+            )
         self.node_address = status.validator_address
         height = sync.latest_block_height
         clock_ahead = self._clock_check.measure(sync, asked_at)
         block_time = unix(sync.latest_block_time)
         block_time_text = "" if block_time is None else rfc3339(block_time)
+
         has_started = height > 0 or sync.catching_up
-        reason = lag_of(sync) if has_started and not clock_ahead else None
-        if reason:
-            trouble = f"{node.name} is not up to date: {reason}"
+        lag = lag_of(sync) if has_started and not clock_ahead else None
+        if lag:
+            trouble = f"{node.name} is not up to date: {lag}"
             return Reading(OnChain(height, trouble=trouble, is_behind=True, block_time=block_time_text))
-        # A block that was committed after our turn began is left to the next replica, which reads it in any case.
+
+        # If the block of our last vote is already committed, the chain has advanced since our turn began. Stay one
+        # block back, because the next replica reads the newer commit in any case.
         is_vote_committed = height > 0 and height == voted
         tip = height - 1 if poll is Poll.TURN and is_vote_committed else height
         signed_height, precommits = self.blocks.read_latest(network, Tip(tip, block_time), poll)
-        is_steady = self._last.signed > 0 and signed_height >= tip - 1
-        are_statistics_fresh = asked_at < self._statistics_at + _STATISTICS_SECONDS
-        reuses_statistics = poll is Poll.TURN and is_steady and are_statistics_fresh
+        is_signing_steadily = self._last_report.signed > 0 and signed_height >= tip - 1
+        are_statistics_fresh = asked_at < self._statistics_read_at + _STATISTICS_SECONDS
+        reuses_statistics = poll is Poll.TURN and is_signing_steadily and are_statistics_fresh
         report = replace(
-            self._last if reuses_statistics else OnChain(),
+            self._last_report if reuses_statistics else OnChain(),
             height=height,
             signed=signed_height,
             observed_at=observed_at,
@@ -140,27 +149,34 @@ class ValidatorReader:
         )
         if reuses_statistics:
             return Reading(report, precommits)
-        self._statistics_at = asked_at
-        # A proxy may allow only some calls, and the blocks are worth reporting even if these fail.
-        try:
-            report = replace(report, is_outside=not signed_height and self._is_outside(tip, poll))
-        except RpcError as error:
-            report = replace(report, incomplete=str(error), is_set_unknown=True)
+        self._statistics_read_at = asked_at
+        report = self._with_set_membership(report, tip, poll)
         report = self._with_slashing(report, block_time or time.time())
         return Reading(report, precommits)
 
+    def _with_set_membership(self, report: OnChain, tip: int, poll: Poll) -> OnChain:
+        """Add whether the key is outside the validator set. A recent precommit shows that it is not."""
+        try:
+            return replace(report, is_outside=not report.signed and self._is_outside(tip, poll))
+        except RpcError as error:  # A proxy may not allow this call, but the blocks are still worth reporting.
+            return replace(report, incomplete=str(error), is_set_unknown=True)
+
     def _is_outside(self, tip: int, poll: Poll) -> bool:
-        """Return True if the key is outside the validator set. During an outage or in jail, a cached set will do."""
+        """Return True if the key is outside the validator set.
+
+        Except in a thorough poll, the cached set of the previous block is enough if it agrees with the last jail
+        status. That saves a request per block while the validator is down or jailed.
+        """
         if Poll.THOROUGH not in poll:
             was_member = self.blocks.was_member(tip - 1)
-            if was_member is True and not self._last.is_jailed:
+            if was_member is True and not self._last_report.is_jailed:
                 return False
-            if was_member is False and self._last.is_jailed:
+            if was_member is False and self._last_report.is_jailed:
                 return True
         return self._address not in self._node.powers()
 
     def _with_slashing(self, report: OnChain, block_time: float) -> OnChain:
-        """Add what the application knows. Each query that fails leaves only its own part of the report unknown."""
+        """Add the jail status and missed blocks. A query that fails leaves only its own part of the report unknown."""
         try:
             info = slashing.read_signing_info(self._node, bytes.fromhex(self._address))
         except RpcError as error:
@@ -174,20 +190,24 @@ class ValidatorReader:
         if info is None:
             return report
         try:
-            if time.monotonic() >= self._params_expire_at:
-                self._params = slashing.read_params(self._node)
-                self._params_expire_at = time.monotonic() + _PARAMS_SECONDS
+            self._refresh_params()
         except RpcError as error:
             report = replace(report, incomplete=str(error))
-        can_unjail = is_jailed and info.jailed_until and not info.is_tombstoned
+        shows_unjail_time = is_jailed and info.jailed_until and not info.is_tombstoned
         return replace(
             report,
             missed=info.missed,
             window=self._params.window,
             may_miss=self._params.may_miss,
-            jailed_until=rfc3339(info.jailed_until) if can_unjail else "",
+            jailed_until=rfc3339(info.jailed_until) if shows_unjail_time else "",
             is_tombstoned=info.is_tombstoned,
         )
+
+    def _refresh_params(self) -> None:
+        """Read the slashing parameters if the cached ones have expired. Raises `RpcError`."""
+        if time.monotonic() >= self._params_expire_at:
+            self._params = slashing.read_params(self._node)
+            self._params_expire_at = time.monotonic() + _PARAMS_SECONDS
 
     def _is_jailed(self, report: OnChain, info: slashing.SigningInfo | None, block_time: float) -> bool | None:
         """Return whether the validator is jailed, or None if the chain does not tell.
@@ -202,15 +222,18 @@ class ValidatorReader:
         was_ever_jailed = info is not None and info.jailed_until > 0
         if is_in_set and not was_ever_jailed:
             return False
-        if (flag := slashing.read_jailed_flag(self._node, bytes.fromhex(self._address))) is not None:
-            return flag
+        staking_flag = slashing.read_jailed_flag(self._node, bytes.fromhex(self._address))
+        if staking_flag is not None:
+            return staking_flag
+
+        # The staking module has no record of this validator, so go by whether it has returned to the set.
         if info is None:
             return False
         if is_in_set:
-            self._ended_jail_term = info.jailed_until
+            self._last_finished_jail_time = info.jailed_until
             return False
         has_not_returned = (
-            report.is_outside and info.is_idle_since_jailing and info.jailed_until != self._ended_jail_term
+            report.is_outside and info.is_idle_since_jailing and info.jailed_until != self._last_finished_jail_time
         )
         return True if has_not_returned else None
 

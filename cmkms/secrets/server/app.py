@@ -128,9 +128,10 @@ class _RateLimit:
         now = time.monotonic()
         if self._requests.take(address, now):
             return
-        waiting = self._backlog.spent(address, now)
+        requests_ahead = self._backlog.spent(address, now)
         self._backlog.spend(address, now)
-        raise _BusyError(min(_MAX_WAIT_SECONDS, 1 + int(waiting / self._rate)))
+        seconds = 1 + int(requests_ahead / self._rate)
+        raise _BusyError(min(_MAX_WAIT_SECONDS, seconds))
 
 
 def create_app(server: Server, rate: float = RATE, burst: int = BURST) -> ASGIApp:
@@ -141,11 +142,13 @@ def create_app(server: Server, rate: float = RATE, burst: int = BURST) -> ASGIAp
     )
 
     @lru_cache(maxsize=1)
-    def behind(proxies: tuple[str, ...]) -> Any:
-        return ProxyHeadersMiddleware(cast("Any", app), [*proxies])
+    def app_behind(proxies: tuple[str, ...]) -> Any:
+        return ProxyHeadersMiddleware(cast("Any", app), list(proxies))
 
     async def serve(scope: Scope, receive: Receive, send: Send) -> None:
-        await behind(server.service.trusted_proxies)(scope, receive, send)
+        # A reload can change the trusted proxies, so look them up for every request.
+        current_app = app_behind(server.service.trusted_proxies)
+        await current_app(scope, receive, send)
 
     return serve
 
@@ -158,7 +161,7 @@ class _Routes:
         self._rate = rate
         self._burst = burst
         self._metrics = KeyServerMetrics(server.master, lambda: server.trouble)
-        self._refusals = RepeatFilter()
+        self._refusal_log_filter = RepeatFilter()
         self._template, self._headers = load_template(Path(__file__).with_name("page.html"))
         self._lock = asyncio.Lock()
         self._overload = _RateLimit(RATE, burst=0)
@@ -169,31 +172,35 @@ class _Routes:
         everybody = _RateLimit(self._rate, self._burst)
         key_servers = _RateLimit(rate=500, burst=1000)
         return [
-            Route("/secrets", self._limited(applications, self.secrets), methods=["POST"]),
-            Route("/app/sign", self._limited(applications, self.app_sign), methods=["POST"]),
-            Route("/releases", self._limited(everybody, self.publish), methods=["POST"]),
-            Route("/publications", self._limited(key_servers, self.inventory), methods=["POST"]),
-            Route("/history/{app_id:path}", self._limited(everybody, self.history)),
-            Route("/access", self._limited(everybody, self.access), methods=["POST"]),
-            Route("/", self._limited(everybody, self.page)),
-            Route("/pubkey", self._limited(everybody, self.pubkey)),
-            Route("/status", self._limited(everybody, self.status)),
-            Route("/metrics", self._limited(everybody, self.metrics)),
+            Route("/secrets", self._rate_limited(applications, self.secrets), methods=["POST"]),
+            Route("/app/sign", self._rate_limited(applications, self.app_sign), methods=["POST"]),
+            Route("/releases", self._rate_limited(everybody, self.publish), methods=["POST"]),
+            Route("/publications", self._rate_limited(key_servers, self.inventory), methods=["POST"]),
+            Route("/history/{app_id:path}", self._rate_limited(everybody, self.history)),
+            Route("/access", self._rate_limited(everybody, self.access), methods=["POST"]),
+            Route("/", self._rate_limited(everybody, self.page)),
+            Route("/pubkey", self._rate_limited(everybody, self.pubkey)),
+            Route("/status", self._rate_limited(everybody, self.status)),
+            Route("/metrics", self._rate_limited(everybody, self.metrics)),
             Route("/readyz", self.readyz),
             Route("/healthz", self.healthz),
             # One handler serves every step of a DKG or resharing. The separate paths exist only for the benefit of
             # proxies.
             *(
-                Route(f"/{kind}/{step}", self._limited(key_servers, self.operators), methods=["POST"])
+                Route(f"/{kind}/{step}", self._rate_limited(key_servers, self.operators), methods=["POST"])
                 for kind in ("dkg", "reshare")
                 for step in ("share", "commitment", "ack", "complete")
             ),
         ]
 
     @asynccontextmanager
-    async def _turn(self, request: Request, app_id: str) -> AsyncGenerator[None]:
-        """Serve applications one at a time. Interleaving would make every request wait as long as the last."""
+    async def _serve_in_turn(self, request: Request, app_id: str) -> AsyncGenerator[None]:
+        """Let applications' requests run one at a time, and shed one that has queued for too long.
+
+        If they were interleaved, every request in a burst would take as long as the last one.
+        """
         if app_id in self._server.service.developers:
+            # Its developer may have published or revoked releases while this server was down.
             await self._server.catch_up.ready.wait()
         async with self._lock:
             await asyncio.sleep(0)  # Let the event loop send the previous response.
@@ -214,13 +221,15 @@ class _Routes:
                     raise ProofError(error.status, f"{error}: {access.describe()}") from None
             raise
 
-    def _limited(self, limiter: _RateLimit, handler: Callable[[Request], Awaitable[Response]]) -> Callable[..., Any]:
+    def _rate_limited(
+        self, limiter: _RateLimit, handler: Callable[[Request], Awaitable[Response]]
+    ) -> Callable[..., Any]:
         async def limited(request: Request) -> Response:
             try:
                 limiter.take(_address(request))
             except _BusyError:
                 # Drain the body, because a client that cannot finish sending its request may never see our response.
-                await _body(request, _MAX_BODY_BYTES)
+                await _read_body(request, _MAX_BODY_BYTES)
                 raise
             try:
                 response = await handler(request)
@@ -234,16 +243,19 @@ class _Routes:
     # ------------------------------------------------------------------------------------------------- for applications
 
     async def secrets(self, request: Request) -> Response:
-        query = _read(_SecretsRequest, await _body(request, _MAX_BODY_BYTES))
-        async with self._turn(request, query.app_id):
+        """Handle `POST /secrets`: verify the attestation, and return a partial key with the release's environment."""
+        query = _parse_json(_SecretsRequest, await _read_body(request, _MAX_BODY_BYTES))
+        async with self._serve_in_turn(request, query.app_id):
             sealing = SealingKey(query.rsa_pubkey_tmp)
-            releases = self._releases(query.app_id)
-            release, method = await _attested(self._server, query, releases, sealing)
+            releases = self._require_releases(query.app_id)
+            release, method = await _verify_attestation(self._server, query, releases, sealing)
         if query.attestation_method in eigenx.METHODS:
-            answer = self._part(release, sealing, partial(eigenx.readable_part, method=query.attestation_method))
-            answer["public_env"] = eigenx.readable_env(release.public_env)
+            answer = self._partial_key_response(
+                release, sealing, partial(eigenx.encode_partial_key, method=query.attestation_method)
+            )
+            answer["public_env"] = eigenx.encode_public_env(release.public_env)
         else:
-            answer = self._part(release, sealing) | {"public_env": release.public_env}
+            answer = self._partial_key_response(release, sealing) | {"public_env": release.public_env}
         answer |= {"encrypted_env": release.encrypted_env, "image_digest": release.image_digest}
         _log.info(
             "issued a partial key",
@@ -252,21 +264,22 @@ class _Routes:
             proof=method,
             address=_address(request),
         )
-        return self._reply(answer, sealing.digest)
+        return self._signed_reply(answer, sealing.digest)
 
     async def app_sign(self, request: Request) -> Response:
-        body = await _body(request, _MAX_BODY_BYTES)
+        """Handle `POST /app/sign`: verify the signed request, and return a partial key without any environment."""
+        body = await _read_body(request, _MAX_BODY_BYTES)
         eigenx.check_signed(body)
-        query = _read(_SignRequest, body)
-        async with self._turn(request, query.app_id):
+        query = _parse_json(_SignRequest, body)
+        async with self._serve_in_turn(request, query.app_id):
             sealing = SealingKey(query.rsa_pubkey_tmp)
-            releases = self._releases(query.app_id)
+            releases = self._require_releases(query.app_id)
             release = check_challenge(releases, digest="", at=query.attest_time, sealing=sealing, signed=query)
-        part = self._part(release, sealing)
+        part = self._partial_key_response(release, sealing)
         _log.info("issued a partial key", app=release.app_id, proof=query.public_key, address=_address(request))
-        return self._reply(part, sealing.digest)
+        return self._signed_reply(part, sealing.digest)
 
-    def _releases(self, app_id: str) -> Sequence[Release]:
+    def _require_releases(self, app_id: str) -> Sequence[Release]:
         releases = self._server.published.releases(app_id, self._server.service)
         if not releases:
             # In development mode, the application should keep retrying until its secrets have been encrypted.
@@ -285,12 +298,15 @@ class _Routes:
             )
         return answers
 
-    def _part(self, release: Release, sealing: SealingKey, encode: Callable[[bytes], bytes] = bytes) -> dict[str, Any]:
+    def _partial_key_response(
+        self, release: Release, sealing: SealingKey, encode: Callable[[bytes], bytes] = bytes
+    ) -> dict[str, Any]:
+        """Return the response fields with this server's partial key for the application, encrypted to the client."""
         answers = self._require_share(sealing.digest)
         partial_key = encode(answers.part(release.app_id))
         return {"encrypted_partial_sig": sealing.seal(partial_key)} | answers.common
 
-    def _reply(self, body: object, rsa_digest: str = "", status: int = 200) -> Response:
+    def _signed_reply(self, body: object, rsa_digest: str = "", status: int = 200) -> Response:
         data = msgspec.json.encode(body)
         signature = self._server.key.sign(signed_reply(data, rsa_digest)).signature
         headers = {SIGNATURE_HEADER: to_base64(signature)}
@@ -299,7 +315,7 @@ class _Routes:
     # --------------------------------------------------------------------------------------------------- for developers
 
     async def publish(self, request: Request) -> Response:
-        publication = _read(Publication, await _body(request, MAX_PUBLICATION_BYTES))
+        publication = _parse_json(Publication, await _read_body(request, MAX_PUBLICATION_BYTES))
         try:
             if self._server.published.accept(publication, self._server.service):
                 _log.info("a developer has changed the releases", app=publication.app_id, number=publication.number)
@@ -307,16 +323,17 @@ class _Routes:
             raise ProofError(403, str(error)) from None
         except CmkmsError as error:
             raise ProofError(503, str(error)) from None
-        return self._reply({"operator": self._server.id, "number": publication.number})
+        return self._signed_reply({"operator": self._server.id, "number": publication.number})
 
     async def inventory(self, request: Request) -> Response:
-        query = _read(InventoryRequest, await _body(request, _MAX_BODY_BYTES))
+        """Handle `POST /publications`: return what this server has stored, encrypted to the key that asked."""
+        query = _parse_json(InventoryRequest, await _read_body(request, _MAX_BODY_BYTES))
         service = self._server.service_with_peers()
         published = self._server.published
         app_id = query.app_id
-        allowed = {service.developers.get(app_id), *(server.public_key for server in service.operators.values())}
-        if query.public_key not in allowed or not query.is_authentic():
-            if not app_id:
+        allowed_keys = {service.developers.get(app_id), *(server.public_key for server in service.operators.values())}
+        if query.public_key not in allowed_keys or not query.is_authentic():
+            if not app_id:  # Only key servers ask about all applications at once.
                 raise ProofError(403, "the sender is not one of the key servers that this one lists")
             raise ProofError(
                 403,
@@ -324,33 +341,35 @@ class _Routes:
                 "the operators to check [developers]",
             )
         log = published.logs.get(app_id)
-        revoked = log if log and log.revocation else None
+        revoked_log = log if log and log.revocation else None
         methods = {"challenge": True, "jwt": service.tokens is not None, "none": self._server.chain_id == DEV_CHAIN}
         inventory = Inventory(
             digests={} if app_id else {app: app_log.digest for app, app_log in published.logs.items()},
-            log=None if revoked else log,
+            log=None if revoked_log else log,
             served=tuple(map(ReleaseOutline.of, published.releases(app_id, service))),
             methods=frozenset(method for method, is_accepted in methods.items() if is_accepted),
-            revoked=revoked,
+            revoked=revoked_log,
         )
-        return self._reply({"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce)
+        return self._signed_reply(
+            {"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce
+        )
 
     async def history(self, request: Request) -> Response:
         published = self._server.published
         app_id = request.path_params["app_id"]
         access = published.access(app_id, self._server.service)
-        return self._reply({"operator": self._server.id, "access": access, "changes": published.changes(app_id)})
+        return self._signed_reply({"operator": self._server.id, "access": access, "changes": published.changes(app_id)})
 
     # ---------------------------------------------------------------------------------------------------- public routes
 
     async def access(self, request: Request) -> Response:
-        query = _read(AccessRequest, await _body(request, _MAX_BODY_BYTES))
+        query = _parse_json(AccessRequest, await _read_body(request, _MAX_BODY_BYTES))
         service = self._server.service
         published = self._server.published
         apps = {app: published.access(app, service) for app in dict.fromkeys(query.apps)}
         revoked = [log for log in published.logs.values() if log.revocation]
         report = AccessReport(self._server.id, apps, configured=len(service.applications), revoked=len(revoked))
-        return self._reply(report, query.nonce)
+        return self._signed_reply(report, query.nonce)
 
     async def pubkey(self, _request: Request) -> Response:
         answers = self._require_share()
@@ -361,7 +380,7 @@ class _Routes:
             if server in operators
         }
         body = answers.common | {"chain_id": self._server.chain_id, "is_active": True, "servers": servers}
-        return self._reply(body | eigenx.readable_key(self._server.id, answers.epoch.group_key))
+        return self._signed_reply(body | eigenx.pubkey_fields(self._server.id, answers.epoch.group_key))
 
     def _status(self) -> dict[str, Any]:
         server = self._server
@@ -380,16 +399,16 @@ class _Routes:
         }
 
     async def status(self, _request: Request) -> Response:
-        return self._reply(self._status())
+        return self._signed_reply(self._status())
 
     async def page(self, _request: Request) -> Response:
-        counts = {f"requests {result}": count for result, count in self._metrics.counts().items()}
+        request_counts = {f"requests {result}": count for result, count in self._metrics.counts().items()}
         service = self._server.service
         published = self._server.published
-        releases = sum(len(published.releases(app, service)) for app in service.applications)
-        context = _page(self._status(), self._server.catch_up.differing())
+        release_count = sum(len(published.releases(app, service)) for app in service.applications)
+        context = _page_context(self._status(), self._server.catch_up.differing())
         return HTMLResponse(
-            self._template.render(context, counts={"releases": releases} | counts), headers=self._headers
+            self._template.render(context, counts={"releases": release_count} | request_counts), headers=self._headers
         )
 
     async def metrics(self, _request: Request) -> Response:
@@ -401,7 +420,8 @@ class _Routes:
         self._require_share()
         if not self._server.catch_up.ready.is_set():
             raise ProofError(503, str(CatchingUp()))
-        return PlainTextResponse(str(self._server.trouble or "ok"))  # Not 503, because we can still serve some.
+        # Any other problem is reported with status 200, because the server can still serve some applications.
+        return PlainTextResponse(str(self._server.trouble or "ok"))
 
     async def healthz(self, _request: Request) -> Response:
         return PlainTextResponse("ok")
@@ -409,8 +429,9 @@ class _Routes:
     # -------------------------------------------------------------------------------------------------- for key servers
 
     async def operators(self, request: Request) -> Response:
+        """Handle another key server's poll for DKG and resharing messages."""
         server = self._server
-        data = await _body(request, MAX_QUESTION_BYTES)
+        data = await _read_body(request, MAX_QUESTION_BYTES)
         try:
             question = open_question(server.known_operators, data)
         except PeerError as error:
@@ -424,16 +445,18 @@ class _Routes:
     # ----------------------------------------------------------------------------------------------------------- errors
 
     async def refuse(self, request: Request, error: Exception) -> Response:
+        """Turn a `ProofError` into a JSON error response, and count and log it."""
         path = request.scope["path"]
         address = _address(request)
         status = error.status if isinstance(error, ProofError) else 500
         self._metrics.count(path, status)
         # The message may quote a token, whose JSON can hold text that is not valid Unicode.
         reason = shorten(str(error).encode(errors="backslashreplace").decode())
-        if self._refusals.should_log((path, address, reason), time.monotonic()):
+        if self._refusal_log_filter.should_log((path, address, reason), time.monotonic()):
             _log.info("refused", path=path, address=address, reason=inert(reason))
         if isinstance(error, _NoShareError) and error.rsa_digest:
-            return self._reply({"operator": self._server.id, "error": reason}, error.rsa_digest, status)
+            # Clients lower their threshold for a server that has no share, so they need this to be signed.
+            return self._signed_reply({"operator": self._server.id, "error": reason}, error.rsa_digest, status)
         headers = {"retry-after": str(error.seconds)} if isinstance(error, _BusyError) else None
         return JSONResponse({"error": reason}, status, headers)
 
@@ -448,11 +471,11 @@ def _address(request: Request) -> str:
     return request.client.host if request.client else ""
 
 
-def _page(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
+def _page_context(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
     """Build the status page's template context from `/status`. The page is public, so it names no application."""
-    holders = [*status["holders"].values()].count(ShareState.PRESENT)
-    tolerance = holders - status["needed"]
-    can_serve = bool(status["epoch"]) and tolerance >= 0
+    share_count = list(status["holders"].values()).count(ShareState.PRESENT)
+    spare_servers = share_count - status["needed"]
+    can_serve = bool(status["epoch"]) and spare_servers >= 0
     is_good = False
     if status["loss"] or not can_serve:
         title = "Applications cannot retrieve their secrets"
@@ -472,19 +495,23 @@ def _page(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
             "lasts more than a few seconds, run `cmkms kms-server doctor`."
         )
     if is_good:
-        more = f"{tolerance} more can fail" if tolerance else "no more can fail"
-        lines.insert(0, f"{holders} key servers have a share and an application needs {status['needed']}, so {more}.")
+        tolerance_text = f"{spare_servers} more can fail" if spare_servers else "no more can fail"
+        lines.insert(
+            0,
+            f"{share_count} key servers have a share and an application needs {status['needed']}, so {tolerance_text}.",
+        )
         age = duration(max(0, time.time() - status["since"]))
         lines.append(
             f"The shares (set {status['epoch']}) are {age} old and are renewed every {status['renew_seconds']} s."
         )
-    return {**status, "title": title, "is_good": is_good, "lines": [*filter(None, lines)], "ShareState": ShareState}
+    shown_lines = [line for line in lines if line]
+    return {**status, "title": title, "is_good": is_good, "lines": shown_lines, "ShareState": ShareState}
 
 
 # ------------------------------------------------------------------------------------------------------------- requests
 
 
-async def _body(request: Request, limit: int) -> bytes:
+async def _read_body(request: Request, limit: int) -> bytes:
     data = b""
     try:
         async for chunk in request.stream():
@@ -499,7 +526,7 @@ async def _body(request: Request, limit: int) -> bytes:
 _T = TypeVar("_T", bound=Struct)
 
 
-def _read(form: type[_T], data: bytes) -> _T:
+def _parse_json(form: type[_T], data: bytes) -> _T:
     """Parse a client's JSON, or raise `ProofError`."""
     try:
         return msgspec.json.decode(data, type=form)
@@ -510,12 +537,12 @@ def _read(form: type[_T], data: bytes) -> _T:
         raise ProofError(400, f"{subject}: {reason}") from None
 
 
-async def _attested(
+async def _verify_attestation(
     server: Server, query: _SecretsRequest, releases: Sequence[Release], sealing: SealingKey
 ) -> tuple[Release, str]:
     """Verify an application's attestation, and return its release and the method used. May raise `ProofError`."""
     is_trial = server.chain_id == DEV_CHAIN
-    method = eigenx.METHODS.get(query.attestation_method, query.attestation_method)
+    method = eigenx.METHODS.get(query.attestation_method, query.attestation_method)  # Translate EigenX's names.
     if not method:
         method = "none" if is_trial else "jwt"
     try:
@@ -526,7 +553,7 @@ async def _attested(
         case "jwt":
             release = await check_token(server.service.tokens, server.token_keys, releases, attestation, sealing)
         case "challenge":
-            signed = _read(_Challenge, attestation)
+            signed = _parse_json(_Challenge, attestation)
             if not isinstance(query.attest_time, int):
                 raise ProofError(400, "attest_time: expected the integer Unix time that was signed")
             release = check_challenge(releases, signed.image_digest, query.attest_time, sealing, signed)

@@ -81,7 +81,7 @@ class SealingKey:
 
 
 _log: Final = Log()
-_unsupported: Final = RepeatFilter()
+_unstable_image_log_filter: Final = RepeatFilter()
 
 
 class RequestSignature(Struct):
@@ -94,7 +94,11 @@ class RequestSignature(Struct):
 def check_challenge(
     releases: Sequence[Release], digest: str, at: int, sealing: SealingKey, signed: RequestSignature
 ) -> Release:
-    """Verify a signed request and return its release (the latest, if `digest` is empty). May raise `ProofError`."""
+    """Verify a signed request and return its release. May raise `ProofError`.
+
+    `digest` is the image digest that the application signed, and `at` the Unix time. Without a digest, the result is
+    the latest release that lists the signing key.
+    """
     app_id = releases[-1].app_id
     if not any(release.keys for release in releases):
         raise ProofError(403, f"the release for {app_id} lists no keys, so signed requests are not accepted")
@@ -104,10 +108,10 @@ def check_challenge(
     signature = decoded(from_base64, signed.signature)
     if not verify(key, statement(app_id, digest, at, sealing.digest), signature):
         raise ProofError(401, "the signature does not match public_key, app_id, attest_time and rsa_pubkey_tmp")
-    with_key = [release for release in releases if key in release.keys]
-    if not with_key:
+    releases_with_key = [release for release in releases if key in release.keys]
+    if not releases_with_key:
         raise ProofError(403, f"the release for {app_id} does not list this public_key")
-    return _release_for(with_key, digest) if digest else with_key[-1]
+    return _release_for(releases_with_key, digest) if digest else releases_with_key[-1]
 
 
 def check_unproven(releases: Sequence[Release], attestation: bytes) -> Release:
@@ -124,18 +128,19 @@ def check_unproven(releases: Sequence[Release], attestation: bytes) -> Release:
 
 
 def _release_for(releases: Sequence[Release], digest: Any) -> Release:
-    wanted = image_digest(digest) if isinstance(digest, str) else ""
+    """Return the release for an image digest, which comes from untrusted JSON, or raise `ProofError`."""
+    normalized_digest = image_digest(digest) if isinstance(digest, str) else ""
     for release in releases:
-        if release.image_digest == wanted:
+        if release.image_digest == normalized_digest:
             return release
-    shown = wanted or "(none in the attestation)"
+    shown = normalized_digest or "(none in the attestation)"
     raise ProofError(403, f"attestation: {releases[-1].app_id} has no release for image digest {shown}")
 
 
 # --------------------------------------------------------------------------------------------------------------- tokens
 
 
-def _header(token: bytes) -> dict[str, Any]:
+def _token_header(token: bytes) -> dict[str, Any]:
     encoded = token.partition(b".")[0]
     padding = b"=" * (-len(encoded) % 4)
     header = read_json(base64.urlsafe_b64decode(encoded + padding))
@@ -144,10 +149,10 @@ def _header(token: bytes) -> dict[str, Any]:
     return header
 
 
-async def _claims(rules: TokenRules, keys: TokenKeys, attestation: bytes) -> dict[str, Any]:
+async def _verified_claims(rules: TokenRules, keys: TokenKeys, attestation: bytes) -> dict[str, Any]:
     """Verify a token and return its claims, or raise `ProofError`."""
     try:
-        header = _header(attestation)
+        header = _token_header(attestation)
         key = await keys.get(rules, header.get("kid"), header.get("alg"))
         if key is None:
             raise ProofError(401, f"attestation: signed by a key that is not in {rules.jwks}")
@@ -186,37 +191,50 @@ async def check_token(
         raise ProofError(
             400, "attestation_method jwt: this key server has no [jwt] section configured, so it accepts no tokens"
         )
-    claims = await _claims(rules, keys, attestation)
-    if sealing.digest not in _as_set(claims.get("eat_nonce", claims.get("nonce", ()))):
+    claims = await _verified_claims(rules, keys, attestation)
+    nonces = _as_set(claims.get("eat_nonce", claims.get("nonce", ())))
+    if sealing.digest not in nonces:
         raise ProofError(401, "attestation: the nonce (eat_nonce) is not the SHA-256 of rsa_pubkey_tmp")
     if "dbgstat" in claims and claims["dbgstat"] not in _NO_DEBUGGER:
         raise ProofError(403, "attestation: debugging is not disabled on this machine (dbgstat)")
     app_id = releases[-1].app_id
     if claims.get("app_id", app_id) != app_id:
         raise ProofError(403, f"attestation: issued for application {claims['app_id']}, not {app_id}")
-    release = _release_for(releases, claims.get("image_digest") or _claim(claims, "submods.container.image_digest"))
-    is_supported = claims.get("swname") != _SPACE or _SUPPORTED in _as_set(_claim(claims, _SUPPORT))
-    is_unintended = not is_supported and _SUPPORT not in release.claims
-    if is_unintended and _unsupported.should_log(app_id, time.monotonic()):
+    attested_image = claims.get("image_digest") or _claim_at(claims, "submods.container.image_digest")
+    release = _release_for(releases, attested_image)
+    _warn_if_unstable(claims, release, app_id)
+    _check_required_claims(claims, release, app_id)
+    return release
+
+
+def _warn_if_unstable(claims: dict[str, Any], release: Release, app_id: str) -> None:
+    """Warn about a Confidential Space image that gets no updates, unless the release has its own rule for that."""
+    is_supported = claims.get("swname") != _SPACE or _SUPPORTED in _as_set(_claim_at(claims, _SUPPORT))
+    if is_supported or _SUPPORT in release.claims:
+        return
+    if _unstable_image_log_filter.should_log(app_id, time.monotonic()):
         _log.warning(
             "accepted an enclave image that is not STABLE; to reject such images, add "
             "submods.confidential_space.support_attributes to the release's claims",
             app=app_id,
         )
+
+
+def _check_required_claims(claims: dict[str, Any], release: Release, app_id: str) -> None:
+    """Raise `ProofError` unless a token's claims satisfy all of those that the release requires."""
     for name, value in release.claims.items():
-        wanted = _as_set(value)
-        if wanted and not _satisfies(_claim(claims, name), wanted):
+        required = _as_set(value)
+        if required and not _satisfies(_claim_at(claims, name), required):
             raise ProofError(
-                403, f"attestation: claim {name} does not match {', '.join(sorted(wanted))}, which {app_id} requires"
+                403, f"attestation: claim {name} does not match {', '.join(sorted(required))}, which {app_id} requires"
             )
-    return release
 
 
-def _satisfies(claim: Any, wanted: set[str]) -> bool:
-    """Return True if a list contains all of the wanted values, or if a string is one of them."""
+def _satisfies(claim: Any, required: set[str]) -> bool:
+    """Return True if a list contains all of the required values, or if a string is one of them."""
     if isinstance(claim, list):
-        return wanted <= _as_set(claim)
-    return bool(wanted & _as_set(claim))
+        return required <= _as_set(claim)
+    return bool(required & _as_set(claim))
 
 
 def _as_set(value: Any) -> set[str]:
@@ -225,7 +243,8 @@ def _as_set(value: Any) -> set[str]:
     return {item for item in items if isinstance(item, str)}
 
 
-def _claim(claims: Any, path: str) -> Any:
+def _claim_at(claims: Any, path: str) -> Any:
+    """Return the claim at a dotted path, or None if there is none."""
     for name in path.split("."):
         claims = claims.get(name) if isinstance(claims, dict) else None
     return claims

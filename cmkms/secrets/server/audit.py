@@ -22,68 +22,85 @@ _APPROVE: Final = "have every operator run `cmkms kms-server accept-developer`"
 
 
 def predict_access(reports: Reports, old: Service | None, new: Service) -> Iterator[Finding]:
-    """Report who would gain or lose access under `new`. If no server reports, assume that they all have `old`."""
+    """Report who would gain or lose access once the key servers load the file `new`.
+
+    The prediction starts from what each server reports. If none responds, it assumes that they all have `old`.
+    """
     files = [old, new] if old else [new]
     old_tokens = old.tokens if old else None
 
     def predict(report: AccessReport) -> Iterator[Finding]:
         for app, access in report.apps.items():
-            yield from _predict(app, access, new, _image_names(app, access, files))
+            yield from _predict_for_app(app, access, new, _image_names(app, access, files))
         if count := report.other_configured:
-            text = f"this file removes {_applications(count)}, and permanently revokes any published releases"
+            text = f"this file removes {_count_applications(count)}, and permanently revokes any published releases"
             yield Finding("doubt", "access", f"{text}; to see the names, pass the installed file with --against")
-        if old_tokens and new.tokens and _key_source(old_tokens) != _key_source(new.tokens):
+        if old_tokens and new.tokens and _jwks_source(old_tokens) != _jwks_source(new.tokens):
             yield Finding("doubt", "access", "whoever controls the new jwks can obtain any release's secrets")
 
-    errors = "; ".join(_explain(url, error) for url, error in reports.items() if isinstance(error, CmkmsError))
+    errors = "; ".join(_explain_error(url, error) for url, error in reports.items() if isinstance(error, CmkmsError))
     if any(isinstance(report, AccessReport) for report in reports.values()):
         if errors:
             yield Finding("doubt", "access", f"some key servers are not included: {errors}")
-        findings = list(_merged(reports, predict))
+        findings = list(_merge_findings(reports, predict))
         yield from findings or [Finding("good", "access", "nobody gains or loses access")]
-    elif apps := sorted({app for file in files for app in file.applications}):
-        effect = "only the files are compared" if old else "the effect of this file is unknown"
-        reason = errors or "the file lists none, so pass --rpc-url and --registry"
-        yield Finding("doubt", "access", f"{effect}, because no key server reported what it serves: {reason}")
-        if old is not None:
-            for app in apps:
-                access = Access.from_file(app, old)
-                yield from _predict_without_report(app, access, new, _image_names(app, access, files))
+    else:
+        yield from _predict_from_files(old, new, errors)
 
 
-def _key_source(tokens: TokenRules) -> str:
+def _predict_from_files(old: Service | None, new: Service, errors: str) -> Iterator[Finding]:
+    """Compare the files alone, because no key server has reported. `errors` says why, if any were asked."""
+    files = [old, new] if old else [new]
+    apps = sorted({app for file in files for app in file.applications})
+    if not apps:
+        return
+    effect = "only the files are compared" if old else "the effect of this file is unknown"
+    reason = errors or "the file lists none, so pass --rpc-url and --registry"
+    yield Finding("doubt", "access", f"{effect}, because no key server reported what it serves: {reason}")
+    if old is not None:
+        for app in apps:
+            access = Access.from_file(app, old)
+            yield from _predict_without_report(app, access, new, _image_names(app, access, files))
+
+
+def _jwks_source(tokens: TokenRules) -> str:
     """Return the URL or the file's name. Its directory depends on where this copy of the configuration is."""
     return tokens.jwks if "://" in tokens.jwks else PurePath(tokens.jwks).name
 
 
-def _predict(app: str, before: Access, new: Service, images: Mapping[str, str]) -> Iterator[Finding]:
-    after = before.once_installed(app, new)
-    approved = before.as_written(app, new)
-    stays_locked_out = before.is_revoked and _is_locked_out(after)
-    if after.is_revoked and not before.is_revoked:
-        yield Finding("doubt", app, f"this file permanently revokes the publication, {_explain_revocation(after)}")
-    yield from _changes(app, before, after, images)
-    if after.developer != approved.developer:
-        yield Finding("doubt", app, _describe_unapproved(after))
-        if approved.is_revoked and not after.is_revoked:
-            yield Finding("doubt", app, f"that approval would end the publication, {_explain_revocation(approved)}")
-        yield from _changes(f"{app}, only if approved", after, approved, images)
-    elif stays_locked_out and after.developer:
-        yield Finding("doubt", app, after.describe())
+def _predict_for_app(app: str, before: Access, new: Service, images: Mapping[str, str]) -> Iterator[Finding]:
+    """Report how the file `new` changes one application's access, both at once and if operators approve a new key."""
+    installed = before.once_installed(app, new)
+    if_approved = before.as_written(app, new)
+    stays_locked_out = before.is_revoked and _is_locked_out(installed)
+    if installed.is_revoked and not before.is_revoked:
+        yield Finding("doubt", app, f"this file permanently revokes the publication, {_explain_revocation(installed)}")
+    yield from _describe_grant_changes(app, before, installed, images)
+    needs_approval = installed.developer != if_approved.developer
+    if needs_approval:
+        yield Finding("doubt", app, _describe_unapproved(installed))
+        if if_approved.is_revoked and not installed.is_revoked:
+            yield Finding("doubt", app, f"that approval would end the publication, {_explain_revocation(if_approved)}")
+        yield from _describe_grant_changes(f"{app}, only if approved", installed, if_approved, images)
+    elif stays_locked_out and installed.developer:
+        yield Finding("doubt", app, installed.describe())
     else:
-        yield from _warn_if_overridden(app, after)
+        yield from _warn_if_overridden(app, installed)
 
 
 def _predict_without_report(app: str, before: Access, new: Service, images: Mapping[str, str]) -> Iterator[Finding]:
-    """Cover both cases: that the developer has published, and that they have not."""
-    assumed = replace(before, published=Published(number=0, signer=before.developer, releases=()))
-    published = assumed.once_installed(app, new)
-    if before.developer and published.is_revoked:
-        successor = ", and its own releases take effect" if published.releases else ""
-        yield Finding("doubt", app, f"this file permanently revokes any publication{successor}")
-    elif before.developer and published.in_file != before.in_file:
+    """Predict an application's access without knowing whether its developer has published.
+
+    Warn about what would happen to a publication if there is one, and then report the changes if there is none.
+    """
+    with_placeholder_publication = replace(before, published=Published(number=0, signer=before.developer, releases=()))
+    if_published = with_placeholder_publication.once_installed(app, new)
+    if before.developer and if_published.is_revoked:
+        file_effect = ", and its own releases take effect" if if_published.releases else ""
+        yield Finding("doubt", app, f"this file permanently revokes any publication{file_effect}")
+    elif before.developer and if_published.in_file != before.in_file:
         yield Finding("doubt", app, "if the developer has ever published, the releases in this file have no effect")
-    yield from _predict(app, before, new, images)
+    yield from _predict_for_app(app, before, new, images)
 
 
 def _explain_revocation(access: Access) -> str:
@@ -92,22 +109,24 @@ def _explain_revocation(access: Access) -> str:
     return "because [developers] no longer lists the application"
 
 
-def _changes(about: str, before: Access, after: Access, images: Mapping[str, str]) -> Iterator[Finding]:
-    # Editing a release is meant to change access. Anything else does so as a side effect, which may be a surprise.
+def _describe_grant_changes(about: str, before: Access, after: Access, images: Mapping[str, str]) -> Iterator[Finding]:
+    """Yield a finding for each way of obtaining the secrets that is added, is removed or gets different secrets."""
+    # Editing a release in the file is meant to change access. If it changes because a publication ends or the developer
+    # changes, the operator may not expect that, so it gets a warning.
     changes_developer = bool(before.developer) and before.developer != after.developer
     is_side_effect = before.is_published or changes_developer
-    old = before.grants
-    new = after.grants
-    for grant in old | new:
-        if grant not in old:
+    old_grants = before.grants
+    new_grants = after.grants
+    for grant in old_grants | new_grants:
+        if grant not in old_grants:
             effect = "gains access"
-        elif grant not in new:
+        elif grant not in new_grants:
             effect = "loses access"
-        elif old[grant] != new[grant]:
+        elif old_grants[grant] != new_grants[grant]:
             effect = "gets new secrets"
         else:
             continue
-        yield Finding("doubt" if is_side_effect else "good", about, f"{_name(grant, images)} {effect}")
+        yield Finding("doubt" if is_side_effect else "good", about, f"{_describe_grant(grant, images)} {effect}")
 
 
 def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
@@ -115,13 +134,13 @@ def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
 
     def verify(report: AccessReport) -> Iterator[Finding]:
         for app, access in report.apps.items():
-            yield from _verify(app, access, service)
+            yield from _verify_app(app, access, service)
         if count := report.other_configured:
-            text = f"still granted to {_applications(count)} that this file does not list. {_INSTALL}"
+            text = f"still granted to {_count_applications(count)} that this file does not list. {_INSTALL}"
             yield Finding("bad", "access", text)
         if count := report.other_revoked:
             text = (
-                f"revoked for {_applications(count)} that this file does not list. To restore one, list it in "
+                f"revoked for {_count_applications(count)} that this file does not list. To restore one, list it in "
                 "[developers], and have its developer publish again"
             )
             yield Finding("good", "access", text)
@@ -129,15 +148,16 @@ def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
     for url, error in reports.items():
         if isinstance(error, CmkmsError):
             # An upgrade begins by waiting for the servers of the earlier release.
-            text = f"cannot be verified: {_explain(url, error)}"
+            text = f"cannot be verified: {_explain_error(url, error)}"
             yield Finding("doubt" if isinstance(error, NotFoundError) else "bad", "access", text)
     if service.unread_file:
         text = f"cannot read {service.unread_file}, so the signed releases in the servers' files are not verified"
         yield Finding("doubt", "access", text)
-    yield from _merged(reports, verify)
+    yield from _merge_findings(reports, verify)
 
 
-def _verify(app: str, access: Access, service: Service) -> Iterator[Finding]:
+def _verify_app(app: str, access: Access, service: Service) -> Iterator[Finding]:
+    """Compare what a key server grants an application with what the operator's file allows."""
     allowed = access.as_written(app, service)
     is_unapproved = access.listed != access.developer
     has_same_developer = bool(allowed.developer) and allowed.developer == access.developer
@@ -145,21 +165,28 @@ def _verify(app: str, access: Access, service: Service) -> Iterator[Finding]:
         # We cannot read the signed releases, so assume that they are the ones that the server has.
         allowed = replace(allowed, in_file=access.in_file)
     images = _image_names(app, access, [service])
-    grants = allowed.grants
-    excess = [_name(grant, images) for grant, secrets in access.grants.items() if grants.get(grant) != secrets]
-    is_installed = access.listed == allowed.listed
-    if excess:
-        remedy = f"; {_describe_unapproved(access)}" if is_unapproved and is_installed else f". {_INSTALL}"
-        yield Finding("bad", app, f"secrets that this file does not allow still go to {', '.join(excess)}{remedy}")
-    elif access.developer not in {b"", allowed.developer} and not is_installed:
+    allowed_grants = allowed.grants
+    excess_grants = [
+        _describe_grant(grant, images)
+        for grant, secrets in access.grants.items()
+        if allowed_grants.get(grant) != secrets
+    ]
+    has_same_entry = access.listed == allowed.listed
+    has_unlisted_developer = bool(access.developer) and access.developer != allowed.developer
+    if excess_grants:
+        remedy = f"; {_describe_unapproved(access)}" if is_unapproved and has_same_entry else f". {_INSTALL}"
+        yield Finding(
+            "bad", app, f"secrets that this file does not allow still go to {', '.join(excess_grants)}{remedy}"
+        )
+    elif has_unlisted_developer and not has_same_entry:
         yield Finding("bad", app, f"a developer key that this file does not list can still publish. {_INSTALL}")
-    elif not is_installed:
+    elif not has_same_entry:
         yield Finding("doubt", app, f"its entry in [developers] differs from the installed one. {_INSTALL}")
     elif is_unapproved:
         yield Finding("doubt", app, _describe_unapproved(access))
     else:
         yield from _warn_if_overridden(app, allowed)
-    if not excess and (access.developer or access.published):
+    if not excess_grants and (access.developer or access.published):
         yield Finding("doubt" if _is_locked_out(access) else "good", app, access.describe())
 
 
@@ -183,6 +210,7 @@ def _warn_if_overridden(app: str, access: Access) -> Iterator[Finding]:
 
 
 def _describe_unapproved(access: Access) -> str:
+    """Explain why the key servers ignore a change of developer, and how to make it take effect."""
     effect = "so the servers keep the current developer key"
     if access.is_published:
         effect += " and still serve the publication"
@@ -199,7 +227,7 @@ def _describe_unapproved(access: Access) -> str:
     )
 
 
-def _merged(reports: Reports, examine: Callable[[AccessReport], Iterable[Finding]]) -> Iterator[Finding]:
+def _merge_findings(reports: Reports, examine: Callable[[AccessReport], Iterable[Finding]]) -> Iterator[Finding]:
     findings = {report.operator: examine(report) for report in reports.values() if isinstance(report, AccessReport)}
     return (replace(finding, about=finding.about + suffix) for finding, suffix in merge_by_server(findings))
 
@@ -212,16 +240,16 @@ def _image_names(app: str, access: Access, files: Iterable[Service]) -> dict[str
     return names
 
 
-def _name(grant: Grant, images: Mapping[str, str]) -> str:
+def _describe_grant(grant: Grant, images: Mapping[str, str]) -> str:
     image = f"image {images[grant.image_id]}" if grant.image_id in images else "an image in the installed file"
     return f"{image} with {grant.credential}"
 
 
-def _explain(url: str, error: CmkmsError) -> str:
+def _explain_error(url: str, error: CmkmsError) -> str:
     if isinstance(error, NotFoundError):
         return f"{url} does not report what it serves; upgrade cmkms there"
     return str(error)
 
 
-def _applications(count: int) -> str:
+def _count_applications(count: int) -> str:
     return "1 application" if count == 1 else f"{count} applications"

@@ -62,7 +62,7 @@ class CatchUp:
         self._can_vouch = can_vouch
         self._http = http
         self._log = log
-        self._peers: dict[Operator, Mapping[str, PublicationLog]] = {}
+        self._peer_logs: dict[Operator, Mapping[str, PublicationLog]] = {}
         """The logs of each key server that responded to its last request, by application."""
         self._up_to_date_at = time.monotonic()
         self._repeats = RepeatFilter()
@@ -73,93 +73,106 @@ class CatchUp:
     async def run(self, current_service: Callable[[], Service]) -> None:
         """Compare and fetch until canceled. A key server that hangs does not delay the others."""
         running = dict[Operator, asyncio.Task[None]]()
-        compared = set[Operator]()
-        deadline = time.monotonic() + _START_SECONDS
+        ever_compared = set[Operator]()
+        startup_deadline = time.monotonic() + _START_SECONDS
         async with asyncio.TaskGroup() as tasks:
             while True:
                 service = current_service()
                 next_round = time.monotonic() + _ROUND_SECONDS
-                peers = set[Operator]()
-                if service.developers:  # Only developers can publish.
-                    peers = {peer for peer in service.operators.values() if peer.id != self._me}
+                peers = self._peers_to_compare(service)
+                # Start a comparison with each peer, unless its previous one is still running.
                 running = {peer: task for peer, task in running.items() if not task.done()}
-                running |= {peer: tasks.create_task(self._compare(peer, service)) for peer in peers - {*running}}
+                for peer in peers - set(running):
+                    running[peer] = tasks.create_task(self._sync_with(peer, service))
                 if running:
                     await asyncio.wait(running.values(), timeout=_ROUND_SECONDS)
-                self._peers = {peer: logs for peer, logs in self._peers.items() if peer in peers}
-                self._merge(current_service())
-                compared |= self._peers.keys()
-                if service.operators and peers <= compared:
+                self._peer_logs = {peer: logs for peer, logs in self._peer_logs.items() if peer in peers}
+                self._merge_peer_logs(current_service())
+                ever_compared |= self._peer_logs.keys()
+                if service.operators and peers <= ever_compared:  # Without operators, the registry has yet to respond.
                     self.ready.set()
-                elif time.monotonic() > deadline and not self.ready.is_set():
-                    silent = ", ".join(sorted(peer.id for peer in peers - compared))
+                elif time.monotonic() > startup_deadline and not self.ready.is_set():
+                    silent = ", ".join(sorted(peer.id for peer in peers - ever_compared))
                     self._log.warning("serving without having caught up with every key server", key_servers=silent)
                     self.ready.set()
                 await asyncio.sleep(next_round - time.monotonic())
 
+    def _peers_to_compare(self, service: Service) -> set[Operator]:
+        if not service.developers:  # Only developers can publish, so there is nothing to compare.
+            return set()
+        return {peer for peer in service.operators.values() if peer.id != self._me}
+
     def differing(self) -> set[str]:
         """Return the key servers that give applications other published releases than this one does."""
         local = versions_in_effect(self._published.logs)
-        return {peer.id for peer, logs in self._peers.items() if versions_in_effect(logs) != local}
+        return {peer.id for peer, logs in self._peer_logs.items() if versions_in_effect(logs) != local}
 
-    def _merge(self, service: Service) -> None:
-        missing = dict[str, str]()
+    def _merge_peer_logs(self, service: Service) -> None:
+        """Store what the peers' logs add to ours, and report a problem if we stay behind them."""
+        reasons_by_app = dict[str, str]()
         now = time.monotonic()
         stored = self._published.logs
         for app in service.developers:
-            peers = {peer.id: logs[app] for peer, logs in self._peers.items() if app in logs}
-            if all(log is stored.get(app) for log in peers.values()):
+            logs_by_peer = {peer.id: logs[app] for peer, logs in self._peer_logs.items() if app in logs}
+            if all(log is stored.get(app) for log in logs_by_peer.values()):
                 continue  # `_fetch_logs` reuses the stored object if the digests match.
             reason = (
                 "they are not signed by the developer key that this server accepts, or conflict with other releases"
             )
             try:
-                if self._published.merge(app, peers, service, self._can_vouch):
+                if self._published.merge(app, logs_by_peer, service, self._can_vouch):
                     self._log.info("fetched newer releases from the other key servers", app=app)
             except DiskError as error:
                 reason = str(error)
             latest = latest_number(self._published.changes(app))
-            # One faulty server must not raise the alarm on all the others.
-            ahead = [log for log in peers.values() if log.newest.number > latest and not log.revocation]
-            if len(ahead) >= min(2, len(self._peers)):
-                missing[app] = reason
-        if not missing:
+            # We count as behind only if two peers are ahead, or the only one that responds, so that one faulty server
+            # cannot raise the alarm on all the others.
+            newer_logs = [log for log in logs_by_peer.values() if log.newest.number > latest and not log.revocation]
+            if len(newer_logs) >= min(2, len(self._peer_logs)):
+                reasons_by_app[app] = reason
+        self._update_trouble(reasons_by_app, now)
+
+    def _update_trouble(self, reasons_by_app: Mapping[str, str], now: float) -> None:
+        """Report the applications whose newer releases we could not store, once that has lasted a few rounds."""
+        if not reasons_by_app:
             self._up_to_date_at = now
             self.trouble = None
         elif now > self._up_to_date_at + _GRACE_SECONDS:
             self.trouble = PublicationsMissing()
-            if self._repeats.should_log(tuple(missing), now):
-                for app, reason in missing.items():
+            if self._repeats.should_log(tuple(reasons_by_app), now):
+                for app, reason in reasons_by_app.items():
                     self._log.error("cannot store the releases that other key servers have", app=app, reason=reason)
 
-    async def _compare(self, peer: Operator, service: Service) -> None:
+    async def _sync_with(self, peer: Operator, service: Service) -> None:
+        """Fetch a peer's logs or, if its release cannot exchange them, send it the publications that it lacks."""
         try:
             try:
-                self._peers[peer] = await self._fetch_logs(peer, service)
+                self._peer_logs[peer] = await self._fetch_logs(peer, service)
             except _EarlierReleaseError:
-                self._peers.pop(peer, None)
-                await self._deliver(peer, service)
+                self._peer_logs.pop(peer, None)
+                await self._push_publications(peer, service)
         except (CmkmsError, ValueError) as error:
-            self._peers.pop(peer, None)
+            self._peer_logs.pop(peer, None)
             self._log.debug("cannot compare publications", operator=peer.id, reason=str(error))
 
     async def _fetch_logs(self, peer: Operator, service: Service) -> dict[str, PublicationLog]:
         """Return a peer's logs by application, fetching only those whose digest we have not seen."""
-        digests = (await self._ask(peer, app_id="")).digests
-        previous = self._peers.get(peer, {})
-        by_digest = {log.digest: log for log in (*previous.values(), *self._published.logs.values())}
+        inventory = await self._request_inventory(peer, app_id="")  # An empty ID asks for the digests of all logs.
+        digests = inventory.digests
+        previous = self._peer_logs.get(peer, {})
+        known_by_digest = {log.digest: log for log in (*previous.values(), *self._published.logs.values())}
         logs = dict[str, PublicationLog]()
         for app in digests.keys() & service.developers.keys():
-            log = by_digest.get(digests[app]) or await self._fetch_log(peer, app)
+            log = known_by_digest.get(digests[app]) or await self._fetch_log(peer, app)
             if log:
                 logs[app] = log
         return logs
 
     async def _fetch_log(self, peer: Operator, app_id: str) -> PublicationLog | None:
-        inventory = await self._ask(peer, app_id)
+        inventory = await self._request_inventory(peer, app_id)
         return inventory.log or inventory.revoked
 
-    async def _ask(self, peer: Operator, app_id: str) -> Inventory:
+    async def _request_inventory(self, peer: Operator, app_id: str) -> Inventory:
         request = InventoryRequest.create(app_id, self._key)
         answer = await self._request("POST", f"{peer.url}/publications", request)
         if answer.status == HTTPStatus.NOT_FOUND:
@@ -168,8 +181,8 @@ class CatchUp:
             raise PeerError(f"the response is not signed with the configured key (HTTP status {answer.status})")
         return read_json_as(answer.body, SealedInventory).open(self._key)
 
-    async def _deliver(self, peer: Operator, service: Service) -> None:
-        """Send a key server of an earlier release what its history lacks, as the developer would have."""
+    async def _push_publications(self, peer: Operator, service: Service) -> None:
+        """Publish to a key server from an earlier release whatever it lacks, since it cannot fetch that itself."""
         for app, log in self._published.logs.items():
             if log.revocation or app not in service.developers:
                 continue

@@ -59,13 +59,14 @@ class _Release:
     def follow(self) -> None:
         """Re-encrypt the secrets whenever their file changes, and log either how to fetch them or the error."""
         client = KMSClient(config=self.config)
-        served_version = object()  # differs from any version of the file
+        served_version = object()  # This differs from any version of the file, so the first pass loads it.
         last_error = ""
         while True:
-            if (version := file_version(self._env_file)) != served_version:
+            version = file_version(self._env_file)
+            if version != served_version:
                 try:
                     content = read_bounded(self._env_file, _MAX_ENV_BYTES)
-                    count = len(read_environment(content))
+                    variable_count = len(read_environment(content))
                     self.write(client.encrypt(self._app_id, content))
                 except (CmkmsError, OSError) as error:
                     if str(error) != last_error:
@@ -74,8 +75,11 @@ class _Release:
                 else:
                     served_version = version
                     last_error = ""
-                    for warning in warn_about_references(content):
-                        self._log.warning(warning)
-                    command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id
-                    self._log.info("serving the secrets", variables=count, start=f"{shlex.join(command)} PROGRAM")
+                    self._log_serving(content, variable_count)
             time.sleep(_POLL_SECONDS)
+
+    def _log_serving(self, content: bytes, variable_count: int) -> None:
+        for warning in warn_about_references(content):
+            self._log.warning(warning)
+        command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id
+        self._log.info("serving the secrets", variables=variable_count, start=f"{shlex.join(command)} PROGRAM")

@@ -32,10 +32,13 @@ _SETTLE_SECONDS: Final = 4.0
 
 def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
     """Summarize the configuration file, and report dangerous settings."""
-    releases = sum(map(len, service.releases.values()))
-    summary = f"key servers: {len(service.operators)}, applications: {len(service.applications)}, releases: {releases}"
+    release_count = sum(map(len, service.releases.values()))
+    summary = (
+        f"key servers: {len(service.operators)}, applications: {len(service.applications)}, releases: {release_count}"
+    )
     yield Finding("good", str(path), summary)
-    for warning in (*service.warnings, *find_defects(chain.from_iterable(service.releases.values()))):
+    all_releases = chain.from_iterable(service.releases.values())
+    for warning in (*service.warnings, *find_defects(all_releases)):
         yield Finding("doubt", str(path), warning)
     if len(service.operators) == usual_threshold(len(service.operators)):
         yield Finding("doubt", str(path), "no fault tolerance; list at least three key servers")
@@ -75,12 +78,16 @@ def _is_settling(reported: Mapping[str, ServerStatus | str]) -> bool:
 
 
 def find_outliers(reported: Mapping[str, ServerStatus | str]) -> dict[str, str]:
-    """Describe the key servers that have a share but cannot serve applications together with most others, by URL."""
+    """Return the key servers whose share or published releases differ from most others', each with an explanation.
+
+    The result is keyed by URL. Servers that have no share are not compared.
+    """
     holders = {url: status for url, status in reported.items() if isinstance(status, ServerStatus) and status.epoch}
-    epochs = Counter(status.epoch for status in holders.values())
-    digests = Counter(status.published for status in holders.values() if status.published)
-    commonest_epoch = max(epochs, key=lambda epoch: (epochs[epoch], epoch), default=None)  # The newer wins a tie.
-    commonest_digest = max(digests, key=lambda digest: digests[digest], default=None)
+    epoch_counts = Counter(status.epoch for status in holders.values())
+    digest_counts = Counter(status.published for status in holders.values() if status.published)
+    # If two epochs are equally common, the newer one wins.
+    commonest_epoch = max(epoch_counts, key=lambda epoch: (epoch_counts[epoch], epoch), default=None)
+    commonest_digest = max(digest_counts, key=lambda digest: digest_counts[digest], default=None)
     outliers = dict[str, str]()
     for url, status in holders.items():
         if status.epoch != commonest_epoch:
@@ -101,22 +108,28 @@ def diagnose_servers(
     outliers = find_outliers(reported)
     for url, status in reported.items():
         yield _diagnose_server(url, status, service, outliers.get(url))
-    if silent := [status.operator for status in statuses.values() if service.developers and not status.published]:
-        text = f"key server {', '.join(silent)} does not report which published releases it has; upgrade cmkms there"
+    unreporting = [status.operator for status in statuses.values() if service.developers and not status.published]
+    if unreporting:
+        names = ", ".join(unreporting)
+        text = f"key server {names} does not report which published releases it has; upgrade cmkms there"
         yield Finding("doubt", "releases", text)
-    if others := [status.operator for status in statuses.values() if status.file not in {"", service.digest}]:
+    # An earlier release reports no digest of its file.
+    with_other_file = [status.operator for status in statuses.values() if status.file not in {"", service.digest}]
+    if with_other_file:
+        names = ", ".join(with_other_file)
         text = (
-            f"the configuration in effect on key server {', '.join(others)} differs from this file; copy the same file "
+            f"the configuration in effect on key server {names} differs from this file; copy the same file "
             "to all servers or, if they have it, see above for why they do not accept it. Until then, applications may "
             "be unable to retrieve their secrets"
         )
         yield Finding("bad", "files", text)
-    yield _diagnose_availability(reported, locked_out, releases_may_differ=bool(others or silent))
+    yield _diagnose_availability(reported, locked_out, releases_may_differ=bool(with_other_file or unreporting))
 
 
 def _diagnose_availability(
     reported: Mapping[str, ServerStatus | str], locked_out: Collection[str], *, releases_may_differ: bool
 ) -> Finding:
+    """Say whether enough key servers are usable for applications to retrieve their secrets."""
     outliers = find_outliers(reported)
     refuses_tokens = any(status.refuses_tokens for status in reported.values() if isinstance(status, ServerStatus))
     usable, needed = count_shares(reported)
@@ -146,16 +159,23 @@ def _diagnose_availability(
 def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
     """Return the number of key servers that can serve any application together, and the number that it needs."""
     outliers = find_outliers(reported)
-    statuses = [status for url, status in reported.items() if isinstance(status, ServerStatus) and url not in outliers]
-    holders = [status for status in statuses if status.epoch]
+    consistent = [
+        status for url, status in reported.items() if isinstance(status, ServerStatus) and url not in outliers
+    ]
+    holders = [status for status in consistent if status.epoch]
     usable = [status for status in holders if not status.refuses_tokens]
     thresholds = [status.threshold for status in holders]
     commonest_threshold = max(thresholds, key=thresholds.count, default=1)
-    needed = needed_answers(len(reported), without_share=len(statuses) - len(holders))
-    return len(usable), max(needed, commonest_threshold, 1)
+    without_share = len(consistent) - len(holders)
+    needed_by_clients = needed_answers(len(reported), without_share)
+    return len(usable), max(needed_by_clients, commonest_threshold, 1)
 
 
 def _diagnose_server(url: str, status: ServerStatus | str, service: Service, difference: str | None) -> Finding:
+    """Return the most serious finding about one key server.
+
+    `status` is an error message if the server did not respond, and `difference` says how it differs from the others.
+    """
     if isinstance(status, str):
         return Finding(
             "bad", url, f"{status}; check that `cmkms kms-server` is running there and that its port is reachable"
@@ -166,7 +186,8 @@ def _diagnose_server(url: str, status: ServerStatus | str, service: Service, dif
             "bad", url, f"{name} has no share: {status.loss or status.why or 'it should receive one shortly'}"
         )
     if difference or status.refuses_tokens:
-        return Finding("bad", url, f"{name}: {'; '.join(filter(None, [status.trouble, difference]))}")
+        problems = "; ".join(problem for problem in (status.trouble, difference) if problem)
+        return Finding("bad", url, f"{name}: {problems}")
     if status.trouble or status.catching_up:
         return Finding("doubt", url, f"{name}: {status.trouble or CatchingUp()}")
     if status.apart > _CLOCK_SECONDS:

@@ -18,21 +18,22 @@ METHODS: Final = {None: "", "": "", "gcp": "jwt", "intel": "jwt"}
 """Maps EigenX `attestation_method` values to ours. An empty value selects the default."""
 
 
-def readable_part(part: bytes, method: str | None) -> bytes:
+def encode_partial_key(part: bytes, method: str | None) -> bytes:
     """Encode a partial key in the form that an EigenX client with this `attestation_method` expects.
 
     A response cannot include both forms, because the clients' RSA keys can encrypt at most 190 bytes.
     """
+    # The earlier client, which sends no method, expects coordinates. It gets the compressed point as X.
     point = {"X": int.from_bytes(part), "Y": 0} if method is None else _point(part)
     return json.dumps(point).encode()
 
 
-def readable_env(public_env: Mapping[str, str]) -> str:
+def encode_public_env(public_env: Mapping[str, str]) -> str:
     """Encode `public_env` as EigenX expects it, as a JSON string inside the JSON response."""
     return json.dumps(dict(public_env))
 
 
-def readable_key(operator: str, master_key: bytes) -> dict[str, Any]:
+def pubkey_fields(operator: str, master_key: bytes) -> dict[str, Any]:
     """Return the EigenX fields for `/pubkey`.
 
     `commitments` is empty because older EigenX clients sum the commitments of all servers that respond. If a server

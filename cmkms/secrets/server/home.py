@@ -19,13 +19,15 @@ def open_home(path: Path, *, create: bool = True) -> Home:
         raise OperatorError(f"{directory.description}. Run {as_user(directory.owner)}")
     if directory.kind is DirectoryKind.DANGLING:
         raise OperatorError(directory.description)
-    if directory.kind not in {*USABLE_FOR_NEW_HOME, DirectoryKind.KEY_SERVER} and not is_missing(home.config_file):
+    is_suitable = directory.kind in {*USABLE_FOR_NEW_HOME, DirectoryKind.KEY_SERVER}
+    if not is_suitable and not is_missing(home.config_file):
         raise OperatorError(f"{directory.description}; a key server needs its own directory, so choose another --home")
     if not create and is_missing(home.key_servers_file):
         raise OperatorError(f"{path} is not a key server's home directory; mount its disk or correct --home")
     for folder in (home.path, home.data_dir, home.priv_dir):
         open_private_dir(folder)
     if is_missing(home.key_servers_file):
+        # This file marks the directory as a key server's home.
         write_durably(home.key_servers_file, b"{}")
     return home
 

@@ -145,6 +145,7 @@ def _entry(options: Options, key: SigningKey, url: str) -> str:
 
 
 def _read_key(options: Options, home: Home) -> SigningKey:
+    """Return this server's identity key: from the options, the public trial key, or the one stored in its home."""
     if options.private_key:
         try:
             # Go uses a 64-byte form: the seed followed by the public key.
@@ -160,10 +161,10 @@ def _read_key(options: Options, home: Home) -> SigningKey:
         if is_missing(home.identity_file):
             create_identity(home.identity_file)
         key = SigningKey(load_identity(home.identity_file).seed)
-    public = to_base64(bytes(key.verify_key))
-    stated = "".join(options.public_key.split())
-    if stated and stated != public:
-        raise ConfigError(f"--p2p-public-key: does not match the private key, whose public key is {public}")
+    public_key = to_base64(bytes(key.verify_key))
+    expected_public_key = "".join(options.public_key.split())
+    if expected_public_key and expected_public_key != public_key:
+        raise ConfigError(f"--p2p-public-key: does not match the private key, whose public key is {public_key}")
     return key
 
 
@@ -184,22 +185,23 @@ class Server:
         self._file_versions: object = None
         self._next_reload_at = math.inf
         """When to reload the configuration file even if it has not changed."""
-        self._refusals = RepeatFilter()
+        self._file_error_filter = RepeatFilter()
         self._disk_errors = RepeatFilter()
         self._problems: dict[type[Problem], Problem] = {}
         self._developers = Developers(home.developers_file)
         self.published = PublishedReleases(home.releases_file)
-        self._listed: Mapping[str, Operator] = {}
+        self._registry_operators: Mapping[str, Operator] = {}
         """The key servers listed in the registry. Empty until its first response."""
         try:
             self.service = self._developers.judge(self._read_service(), None)
         except ConfigError as error:
-            own = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
-            raise ConfigError(f"{error}\nThis server's entry is:\n{own}") from None
+            own_entry = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
+            raise ConfigError(f"{error}\nThis server's entry is:\n{own_entry}") from None
         self.published.apply_config(self.service)
-        self._saved: Mapping[str, Operator] = self._read_known()
-        self.known_operators: Mapping[str, Operator] = {**self._saved, **self.service.operators}
-        # The holders come from a file or registry, and every request rereads the key, so we can ignore these events.
+        self._saved_operators: Mapping[str, Operator] = self._read_known_operators()
+        self.known_operators: Mapping[str, Operator] = {**self._saved_operators, **self.service.operators}
+        # The last three callbacks do nothing here. The holders come from a file or a registry, so there is no peer list
+        # to save, and every request looks up the current share.
         ports = SharingPorts(
             self._send,
             time.monotonic,
@@ -227,7 +229,7 @@ class Server:
         self._polls: dict[str, asyncio.Task[None]] = {}
         self._peer_errors: dict[str, RepeatFilter] = {}
         self._stop = asyncio.Event()
-        self._is_listed = asyncio.Event()
+        self._operators_known = asyncio.Event()
         """Set once the list of key servers is known."""
         self._exit_code = 0
 
@@ -239,70 +241,74 @@ class Server:
         problems = tuple(problem for problem in candidates if problem)
         return Degraded(problems) if problems else None
 
-    def _report(self, problem: Problem) -> None:
+    def _report_problem(self, problem: Problem) -> None:
         self._problems.setdefault(type(problem), Ongoing(problem, datetime.now(UTC)))
 
-    def _resolve(self, kind: type[Problem]) -> None:
+    def _resolve_problem(self, kind: type[Problem]) -> None:
         self._problems.pop(kind, None)
 
     # ---------------------------------------------------------------------------------------------------- configuration
 
     def _read_service(self) -> Service:
+        """Read the configuration file and check this server's own entry. Raises `ConfigError`.
+
+        On the development chain, this may switch the server to its trial key.
+        """
         service = read_service(self._options.config, self.chain_id)
         if self._options.registry:
-            return replace(service, operators=self._listed)
+            return replace(service, operators=self._registry_operators)
         if not service.operators:
             raise ConfigError(
                 f"no key servers are configured for chain {self.chain_id}; pass --config (KMS_CONFIG) with a file "
                 "that lists them and the releases, or --rpc-url and --registry (KMS_RPC_URL, KMS_REGISTRY) with a "
                 "contract that lists them"
             )
-        own = service.operators.get(self.id)
-        if own is not None and own.public_key != bytes(self.key.verify_key):
-            if self.chain_id == DEV_CHAIN and own.public_key == bytes(_trial_key(self._options).verify_key):
-                self._log.warning(
-                    "--p2p-private-key is ignored, because the other servers identify this one by a public test key"
-                )
-                self.key = _trial_key(self._options)
-                return service
+        own_entry = service.operators.get(self.id)
+        if own_entry is not None and own_entry.public_key != bytes(self.key.verify_key):
+            self._fall_back_to_trial_key(own_entry)
+        return service
+
+    def _fall_back_to_trial_key(self, own_entry: Operator) -> None:
+        """Handle an entry that lists another key than ours: use the trial key if that is the one, or else raise."""
+        lists_trial_key = self.chain_id == DEV_CHAIN and own_entry.public_key == bytes(
+            _trial_key(self._options).verify_key
+        )
+        if not lists_trial_key:
             raise ConfigError(
                 f"{self._options.config}: the public_key for key server {self.id} does not match the key in this home "
                 f"directory. {IF_EXISTING.format('key server')}"
             )
-        return service
+        self._log.warning(
+            "--p2p-private-key is ignored, because the other servers identify this one by a public test key"
+        )
+        self.key = _trial_key(self._options)
 
     def _accept_changes(self, service: Service) -> Service:
         """Return the accepted part of a changed configuration, and log any developer keys that were refused."""
         service = self._developers.judge(service, self.service)
         self.published.apply_config(service)
         if service.unapproved_developers:
-            self._report(DeveloperKeyChanged())
+            self._report_problem(DeveloperKeyChanged())
         else:
-            self._resolve(DeveloperKeyChanged)
+            self._resolve_problem(DeveloperKeyChanged)
         for app, listed_key in service.unapproved_developers.items():
-            command = "sudo", "-u", user_name(os.geteuid()), "cmkms", "kms-server", "accept-developer"
-            options = (
-                "--config",
-                str(self._options.config),
-                "--chain-id",
-                str(self.chain_id),
-                "--home",
-                str(self._home.path),
-            )
-            remedy = (
-                "sign the new key with the old one, using cmkms kms-client hand-over"
-                if listed_key
-                else "to lock the application out, remove its [[release]] tables too"
-            )
-            self._log.error(
-                "the configuration file names a different developer; ignoring that developer's releases",
-                app=app,
-                what_to_do=(
-                    f"{remedy}; or, at the developer's request, run this on every host: "
-                    f"{join([*command, *options, '--', app])}"
-                ),
-            )
+            self._log_unapproved_developer(app, listed_key)
         return service
+
+    def _log_unapproved_developer(self, app: str, listed_key: bytes) -> None:
+        """Tell the operator how to resolve a change of developer. `listed_key` is empty if the file lists none."""
+        command = ["sudo", "-u", user_name(os.geteuid()), "cmkms", "kms-server", "accept-developer"]
+        command += ["--config", str(self._options.config), "--chain-id", str(self.chain_id)]
+        command += ["--home", str(self._home.path), "--", app]
+        if listed_key:
+            remedy = "sign the new key with the old one, using cmkms kms-client hand-over"
+        else:
+            remedy = "to lock the application out, remove its [[release]] tables too"
+        self._log.error(
+            "the configuration file names a different developer; ignoring that developer's releases",
+            app=app,
+            what_to_do=f"{remedy}; or, at the developer's request, run this on every host: {join(command)}",
+        )
 
     def _reload_file(self) -> None:
         """Reload the configuration file if it has changed. An invalid file has no effect."""
@@ -313,38 +319,42 @@ class Server:
         if not has_changed and now < self._next_reload_at:
             return
         if has_changed:
-            self._refusals.resolve()
-        is_first = self._file_versions is None
-        last = self.service
+            self._file_error_filter.resolve()
+        is_first_load = self._file_versions is None
+        previous = self.service
         self._file_versions = versions
         self._next_reload_at = math.inf
         try:
             service = self._read_service()
-            dropped_developers = last.developers.keys() - service.developers.keys()
+            dropped_developers = previous.developers.keys() - service.developers.keys()
             if has_changed and dropped_developers:
-                # A revocation is permanent, so make sure that the file is not just half written.
+                # Dropping a developer revokes its publication permanently, and the file may be only half written. Read
+                # it again shortly, and apply it only if it has not changed by then.
                 self._next_reload_at = now + _SETTLE_SECONDS
                 return
             self.service = self._accept_changes(service)
         except CmkmsError as error:
-            # The error may be in a second file that we are not watching yet.
+            # Retry even without a change, because the error may be in a releases file that we are not watching yet.
             self._next_reload_at = now + _RELOAD_SECONDS
-            self._report(FileRejected())
-            if self._refusals.should_log(str(error), now):
+            self._report_problem(FileRejected())
+            if self._file_error_filter.should_log(str(error), now):
                 self._log.error(
                     "the configuration file is invalid; the previous version remains in effect", reason=str(error)
                 )
             return
-        self._resolve(FileRejected)
+        self._resolve_problem(FileRejected)
         for warning in self.service.warnings:
             self._log.warning(warning)
-        if not is_first:
-            changed = "; ".join(map(str, changes(last, self.service))) or "nothing"
-            # `operators` is the name that earlier releases used for `key_servers`, kept for existing log queries.
-            names = ", ".join(self.service.operators)
-            self._log.info("the configuration file has changed", key_servers=names, operators=names, changes=changed)
+        if not is_first_load:
+            self._log_changes(previous)
 
-    def _read_known(self) -> dict[str, Operator]:
+    def _log_changes(self, previous: Service) -> None:
+        changed = "; ".join(map(str, changes(previous, self.service))) or "nothing"
+        # `operators` is the name that earlier releases used for `key_servers`, kept for existing log queries.
+        names = ", ".join(self.service.operators)
+        self._log.info("the configuration file has changed", key_servers=names, operators=names, changes=changed)
+
+    def _read_known_operators(self) -> dict[str, Operator]:
         """Return every key server that has ever been listed. A resharing may still need a removed server."""
         try:
             listed = read_json(read_bounded(self._home.key_servers_file, _MAX_KNOWN_BYTES))
@@ -352,14 +362,15 @@ class Server:
         except (OSError, ValueError, TypeError, AttributeError, CmkmsError):
             return {}
 
-    def _save_known(self) -> None:
+    def _save_known_operators(self) -> None:
+        """Add the listed key servers to those ever known, and write that list if it has changed. Raises `DiskError`."""
         self.known_operators = {**self.known_operators, **self.service.operators}
-        if self.known_operators != self._saved or is_missing(self._home.key_servers_file):
+        if self.known_operators != self._saved_operators or is_missing(self._home.key_servers_file):
             data = {name: (server.url, server.public_key.hex()) for name, server in self.known_operators.items()}
             write_durably(self._home.key_servers_file, json.dumps(data).encode())
-            self._saved = self.known_operators
+            self._saved_operators = self.known_operators
 
-    def _save(self) -> None:
+    def _save_pending(self) -> None:
         """Write what is only in memory so far. After a failure, the next tick tries again."""
         is_saved = True
         try:
@@ -369,18 +380,21 @@ class Server:
             if self._disk_errors.should_log(str(error), time.monotonic()):
                 self._log.error("cannot write a revocation to disk", reason=str(error))
         try:
-            self._save_known()
+            self._save_known_operators()
         except DiskError as error:
             is_saved = False
             if self._disk_errors.should_log(str(error), time.monotonic()):
                 self._log.error("cannot write the list of key servers to disk", reason=str(error))
         if is_saved:
-            self._resolve(DiskNotWritable)
+            self._resolve_problem(DiskNotWritable)
         else:
-            self._report(DiskNotWritable())
+            self._report_problem(DiskNotWritable())
 
     def service_with_peers(self) -> Service:
-        """Return the configuration. Until the registry responds, the holders of the current shares stand in for it."""
+        """Return the configuration with a list of key servers, even if the registry has not responded yet.
+
+        Until it does, the holders of the current shares serve as that list.
+        """
         if self.service.operators or self.master.current is None:
             return self.service
         holders = self.master.current.holders.keys() & self.known_operators.keys()
@@ -389,13 +403,14 @@ class Server:
     # ---------------------------------------------------------------------------------------------------------- serving
 
     async def serve(self, app: ASGIApp) -> int:
+        """Serve HTTP and run the background jobs until a signal or a bug, and return the exit code."""
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(loop_exception_handler(self._log, self._fatal))
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._stop.set)
+        for signal_number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(signal_number, self._stop.set)
         http = HttpServer(app, _raise_file_limit(), EXCHANGE_SECONDS)
-        configured = self._options.address(self.service.operators.get(self.id))
-        sock = await listen(configured)
+        configured_address = self._options.address(self.service.operators.get(self.id))
+        sock = await listen(configured_address)
         address = await http.start(sock)
         self._log.info(
             "kms-server is up", id=self.id, http=str(address), chain=self.chain_id, home=str(self._home.path)
@@ -405,19 +420,19 @@ class Server:
                 "chain 31337 is for testing only: attestations are not verified, and the servers' keys are public"
             )
         notify("READY=1")
-        loops = (
-            NameFollower(configured, http.start).run(sock),
+        background_loops = (
+            NameFollower(configured_address, http.start).run(sock),
             self._follow_file(),
-            self._tick(),
+            self._run_sharing(),
             self._watch_for_loss(),
             self.catch_up.run(self.service_with_peers),
             self.token_keys.run(lambda: self.service.tokens),
         )
-        jobs = [begin_job(job, self._fatal) for job in loops]
+        jobs = [begin_job(job, self._fatal) for job in background_loops]
         if self._options.registry:
             jobs.append(begin_job(self._follow_registry(), self._fatal))
         else:
-            self._is_listed.set()
+            self._operators_known.set()
         await self._stop.wait()
         notify("STOPPING=1")
         await end_jobs([*jobs, *self._polls.values()])
@@ -425,16 +440,16 @@ class Server:
         await self._http.aclose()
         return self._exit_code
 
-    def _check_override(self) -> None:
-        wanted = self._options.threshold_override
-        count = len(self.service.operators)
-        if wanted > count:
+    def _warn_about_threshold_override(self) -> None:
+        override = self._options.threshold_override
+        server_count = len(self.service.operators)
+        if override > server_count:
             self._log.error("--threshold-override is higher than the number of key servers and has no effect")
-        elif 0 < wanted < usual_threshold(count):
+        elif 0 < override < usual_threshold(server_count):
             self._log.warning(
                 "--threshold-override is below two thirds, so fewer key servers can collude to read every secret",
-                threshold=f"{wanted} of {count}",
-                applications_need=usual_threshold(count),
+                threshold=f"{override} of {server_count}",
+                applications_need=usual_threshold(server_count),
             )
 
     def _fatal(self, error: BaseException) -> None:
@@ -443,14 +458,15 @@ class Server:
         self._stop.set()
 
     async def _follow_file(self) -> None:
-        """Apply changes to the file. Unlike `_tick`, this does not wait for the registry, and neither do requests."""
+        """Keep applying changes to the file. This starts before the registry responds, as serving requests does."""
         while True:
             self._reload_file()
-            self._save()
+            self._save_pending()
             await asyncio.sleep(_TICK_SECONDS)
 
-    async def _tick(self) -> None:
-        await self._is_listed.wait()
+    async def _run_sharing(self) -> None:
+        """Drive the DKG and resharings, and keep polling the key servers that take part in them."""
+        await self._operators_known.wait()
         if self.id not in self.service.operators:
             key = to_base64(bytes(self.key.verify_key))
             self._log.warning(
@@ -458,15 +474,19 @@ class Server:
                 id=self.id,
                 public_key=key,
             )
-        self._check_override()
+        self._warn_about_threshold_override()
         while True:
             self.master.back_up_to(self.service.recovery_key)
             self.master.tick(self.service.operators, self.service.interval)
-            callers = {caller for caller, link in self._links.items() if link.is_unknown}
-            for server in (self.master.others | callers) & {*self.known_operators}:
-                if server not in self._polls:
-                    self._polls[server] = begin_job(self._poll(self.known_operators[server]), self._fatal)
+            self._start_polls()
             await asyncio.sleep(_TICK_SECONDS)
+
+    def _start_polls(self) -> None:
+        """Poll each server that shares the master key or is waiting for us to poll it, unless a poll is running."""
+        callers = {caller for caller, link in self._links.items() if link.is_unknown}
+        for server in (self.master.others | callers) & set(self.known_operators):
+            if server not in self._polls:
+                self._polls[server] = begin_job(self._poll(self.known_operators[server]), self._fatal)
 
     async def _follow_registry(self) -> None:
         """Poll the registry for the list of key servers. If it is unreachable, keep the last list."""
@@ -477,19 +497,22 @@ class Server:
             except UnavailableError as error:
                 if repeats.should_log(str(error), time.monotonic()):
                     self._log.warning("cannot query the registry", reason=str(error))
-                self._report(RegistryUnreachable())
-                listed = self._listed
+                self._report_problem(RegistryUnreachable())
+                listed = self._registry_operators
             else:
-                self._resolve(RegistryUnreachable)
-            if listed != self._listed:
-                names = ", ".join(listed)
-                self._log.info("the registry lists key servers", key_servers=names, operators=names)
-                self._listed = listed
-                self.service = replace(self.service, operators=listed)
-                self._is_listed.set()
-                if self.id in listed and listed[self.id].public_key != bytes(self.key.verify_key):
-                    self._log.error("the registry lists a different public key for this key server", id=self.id)
+                self._resolve_problem(RegistryUnreachable)
+            if listed != self._registry_operators:
+                self._use_registry_operators(listed)
             await asyncio.sleep(_REGISTRY_SECONDS if listed else _RETRY_SECONDS)
+
+    def _use_registry_operators(self, listed: Mapping[str, Operator]) -> None:
+        names = ", ".join(listed)
+        self._log.info("the registry lists key servers", key_servers=names, operators=names)
+        self._registry_operators = listed
+        self.service = replace(self.service, operators=listed)
+        self._operators_known.set()
+        if self.id in listed and listed[self.id].public_key != bytes(self.key.verify_key):
+            self._log.error("the registry lists a different public key for this key server", id=self.id)
 
     async def _watch_for_loss(self) -> None:
         """Periodically log an error if the master key is lost. A server without a share has to ask the others."""
@@ -514,7 +537,7 @@ class Server:
 
     # ------------------------------------------------------------------------------------------------ other key servers
 
-    def _link(self, other: str) -> Link:
+    def _link_to(self, other: str) -> Link:
         if other not in self._links:
             self._links[other] = Link(
                 up=partial(self.master.peer_up, other),
@@ -524,15 +547,15 @@ class Server:
         return self._links[other]
 
     def _send(self, other: str, data: bytes) -> None:
-        self._link(other).send(data)
+        self._link_to(other).send(data)
 
     def answer(self, question: Question) -> Answer:
-        return self._link(question.sender).answer(question)
+        return self._link_to(question.sender).answer(question)
 
     async def _poll(self, operator: Operator) -> None:
         """Poll another key server once, and then wait until the next poll is due."""
         try:
-            delay = await self._exchange(operator, self._link(operator.id))
+            delay = await self._exchange(operator, self._link_to(operator.id))
             await asyncio.sleep(delay)
         finally:
             del self._polls[operator.id]
@@ -566,9 +589,9 @@ class Server:
 def _raise_file_limit() -> int:
     """Raise the open file limit, and return the maximum number of connections."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _CONNECTIONS + _OTHER_FILES
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    needed_files = _CONNECTIONS + _OTHER_FILES
+    if soft != resource.RLIM_INFINITY and soft < needed_files:
+        soft = needed_files if hard == resource.RLIM_INFINITY else min(needed_files, hard)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
         return max(1, soft - _OTHER_FILES)
     return _CONNECTIONS

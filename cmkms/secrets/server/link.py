@@ -57,7 +57,7 @@ class Question(Struct, frozen=True):
         """Verify and decode a response. Raises `PeerError` if it is from another server or for another request."""
         signature = data[:_SIGNATURE_BYTES]
         answer = data[_SIGNATURE_BYTES:]
-        _check(operator, self._signed_part(answer), signature)
+        _check_signature(operator, self._signed_part(answer), signature)
         return ANSWER.unpack(answer, "a response")
 
     def _signed_part(self, data: bytes) -> bytes:
@@ -73,11 +73,11 @@ def open_question(operators: Mapping[str, Operator], data: bytes) -> Question:
     sender = operators.get(question.sender)
     if sender is None:
         raise PeerError(f"key server {question.sender} is not in this server's configuration file")
-    _check(sender, b"cmkms kms question v2" + data[_SIGNATURE_BYTES:], data[:_SIGNATURE_BYTES])
+    _check_signature(sender, b"cmkms kms question v2" + data[_SIGNATURE_BYTES:], data[:_SIGNATURE_BYTES])
     return question
 
 
-def _check(operator: Operator, signed: bytes, signature: bytes) -> None:
+def _check_signature(operator: Operator, signed: bytes, signature: bytes) -> None:
     if not verify(operator.public_key, signed, signature):
         raise PeerError(f"not signed with the configured public_key for key server {operator.id}")
 
@@ -98,14 +98,14 @@ class Link:
 
     def __init__(self, up: Callable[[], None], down: Callable[[], None], handle: Callable[[bytes], None]) -> None:
         """Initialize the link. `handle` receives the other server's messages while the link is up."""
-        self._up = up
-        self._down = down
+        self._on_up = up
+        self._on_down = down
         self._handle = handle
         self._local_id = os.urandom(_NAME_BYTES)
         self._remote_id = _NO_LINK
-        self._received = 0
+        self._total_received = 0
         self._queue = deque[bytes](maxlen=_MAX_QUEUED)
-        self._sent = 0
+        self._total_sent = 0
         self.is_unknown = False
         """Whether the other server polled with an unknown link ID. It gets no messages until we poll it in return."""
 
@@ -113,45 +113,46 @@ class Link:
         """Queue a message until the other server polls. The message is dropped if the link is down."""
         if self._remote_id != _NO_LINK:
             self._queue.append(data)
-            self._sent += 1
+            self._total_sent += 1
 
     def ask(self, chain_id: int, sender: str, recipient: str) -> Question:
+        """Return the next poll to send, which acknowledges the messages received so far."""
         self.is_unknown = False
-        return Question(chain_id, sender, recipient, os.urandom(16), self._remote_id, self._received)
+        return Question(chain_id, sender, recipient, os.urandom(16), self._remote_id, self._total_received)
 
     def answer(self, question: Question) -> Answer:
         """Respond to the other server's poll. A replayed request has no effect."""
-        first = self._sent - len(self._queue)
+        first_number = self._total_sent - len(self._queue)  # The number of the oldest message that is still queued.
         if question.link == self._local_id:
             # Drop the messages that the other server has acknowledged.
-            while self._queue and first < question.received:
+            while self._queue and first_number < question.received:
                 self._queue.popleft()
-                first += 1
+                first_number += 1
         else:
             self.is_unknown = True
-        return Answer(self._local_id, first, tuple(islice(self._queue, _BATCH)))
+        return Answer(self._local_id, first_number, tuple(islice(self._queue, _BATCH)))
 
     def receive(self, answer: Answer) -> None:
         """Process the other server's response. Propagates any `PeerError` from `handle`."""
         if answer.link != self._remote_id:
             # The other server has restarted or reset the link.
-            self._end()
+            self._go_down()
             self._remote_id = answer.link
-            self._received = 0
-            self._up()
+            self._total_received = 0
+            self._on_up()
         for number, data in enumerate(answer.messages, answer.first):
-            if number >= self._received:
-                self._received = number + 1
+            if number >= self._total_received:  # Skip any message that an earlier response has delivered.
+                self._total_received = number + 1
                 self._handle(data)
 
     def reset(self) -> None:
         """Take the link down because the other server is unresponsive. A new link ID makes both sides start over."""
         if self._remote_id != _NO_LINK:
             self._local_id = os.urandom(_NAME_BYTES)
-            self._end()
+            self._go_down()
 
-    def _end(self) -> None:
+    def _go_down(self) -> None:
         self._queue.clear()
         if self._remote_id != _NO_LINK:
             self._remote_id = _NO_LINK
-            self._down()
+            self._on_down()

@@ -87,10 +87,10 @@ class FileList(SavedPeers):
         We keep the normal threshold as long as it still tolerates one failure, so that nobody can lower the threshold
         by keeping a server offline.
         """
-        normal = self.threshold_for(len(self.members))
-        if normal == self._override:
-            return normal  # An override is never adjusted.
-        tolerating_one_failure = min(normal, count - 1)
+        normal_threshold = self.threshold_for(len(self.members))
+        if normal_threshold == self._override:
+            return normal_threshold  # An override is never adjusted.
+        tolerating_one_failure = min(normal_threshold, count - 1)
         return max(tolerating_one_failure, usual_threshold(count))
 
     def why_ineligible(self, members: tuple[str, ...]) -> Problem | None:  # noqa: ARG002
@@ -98,7 +98,10 @@ class FileList(SavedPeers):
         return None
 
     def recipients(self, there: Iterable[str]) -> tuple[str, ...]:
-        """Return the servers that receive shares. We report and wait for any whose file differs."""
+        """Return the servers that receive shares, given those that are connected.
+
+        Offline servers are left out only if the connected ones could still tolerate one more failure.
+        """
         connected = tuple(member for member in self.members if member in {*there})
         tolerates_failure = len(connected) > self.threshold_among(len(connected))
         return connected if tolerates_failure else self.members
@@ -108,12 +111,13 @@ class FileList(SavedPeers):
         return member not in self.reported_lists or self.reported_lists[member].keys() == {*self.members}
 
     def objection_to(self, members: tuple[str, ...], needed: int) -> Problem | None:  # noqa: ARG002
-        """Object only to unlisted servers. `MasterKey._takers` decides which listed servers may be omitted."""
+        """Object only to unlisted servers. `MasterKey._recipients` decides which listed servers may be omitted."""
         if {*members} <= {*self.members}:
             return None
         return LocalFileDiffers(self.me, self.members)
 
     def disagreement(self, members: tuple[str, ...]) -> Problem | None:
+        """Return the problem that some of these members list different key servers, or None if all agree."""
         lists = tuple(ServerLists(name, tuple(self.reported_lists[name])) for name in members if not self.agrees(name))
         return FilesDiffer(lists) if lists else None
 
@@ -147,21 +151,23 @@ class MasterKey(Sharing):
         self._file = FileList(me, operators, store, threshold_override)
         super().__init__(KEY_NAME, self._file, store, ports, interval)
         if make_at is None:
-            make_at = ports.wall() // interval * interval + interval
+            make_at = ports.wall() // interval * interval + interval  # All servers round up to the same time.
         self._make_at = make_at
         self.reported_loss: Problem | None = None
         """The `loss` reported by other key servers. It is used only for display."""
         self._answers: Answers | None = None
-        # The operators may not know each other, so a removed server must not keep a usable share for another day.
+        # Do not retain old shares as a precaution, as signers do. The operators may not know each other, so a removed
+        # server must not keep a usable share for another day.
         self._holdings.keeps_a_spare = False
         self._override = threshold_override
         self._first_dealers = frozenset[str]()
         self._joining_until = 0.0
 
     def can_vouch(self, servers: AbstractSet[str]) -> bool:
-        """Return True if these servers together hold the master key, so that lying to us would gain them nothing.
+        """Return True if these servers' word is enough, because together they could read every secret anyway.
 
-        Adding servers can raise the threshold beyond the number of the old ones, so those count too while we join.
+        Normally, that takes a threshold of the current holders. Adding servers can raise the threshold above the number
+        of the old ones, so for a while after joining, we also accept all of the servers that dealt our first share.
         """
         is_joining = bool(self._first_dealers) and self._ports.clock() < self._joining_until
         if is_joining and self._first_dealers <= servers:
@@ -172,6 +178,7 @@ class MasterKey(Sharing):
         return len(servers & epoch.holders.keys()) >= max(epoch.threshold, usual_threshold(len(epoch.holders)))
 
     def _finish(self, result: Made | Failed) -> None:
+        """End a DKG or resharing. If it gave this server its first share, remember the dealers for `can_vouch`."""
         is_first_share = isinstance(result, Made) and self.current is None
         if is_first_share and self._session is not None:
             self._first_dealers = frozenset(dealer.id for dealer in self._session.plan.dealers)
@@ -190,6 +197,7 @@ class MasterKey(Sharing):
 
     @property
     def answers(self) -> Answers | None:
+        """The cached responses for the share that is being served, or None if this server has no share."""
         epoch = self._serving_epoch
         if epoch is None:
             self._answers = None
@@ -204,8 +212,8 @@ class MasterKey(Sharing):
         If a key server fails during a resharing, some of the others may have switched to the new shares while the rest
         have not.
         """
-        used = [epoch for epoch in reversed(self._store.epochs) if self._holdings.was_complete(epoch)]
-        for epoch in (self.current, *used):
+        completed_epochs = [epoch for epoch in reversed(self._store.epochs) if self._holdings.was_complete(epoch)]
+        for epoch in (self.current, *completed_epochs):
             if epoch and self._count_users(epoch) >= epoch.threshold:
                 return epoch
         return self.current
@@ -228,6 +236,7 @@ class MasterKey(Sharing):
         return {*self.peer_list.members, *holders} - {self._me}
 
     def status(self) -> MasterKeyStatus:
+        """Return the state of the shares, with each server's own state and how many an application must reach."""
         holders = () if self.current is None else self._holdings.connected_holders(self.current)
         states = dict[str, str]()
         for server in sorted({*self.peer_list.members, *self.others}):
@@ -241,8 +250,8 @@ class MasterKey(Sharing):
         if self.current is not None:
             without_share = [server for server in self.peer_list.members if states[server] == ShareState.MISSING]
             needed = max(self.current.threshold, needed_answers(len(self.peer_list.members), len(without_share)))
-        status = replace(super().status(), holders=states)
-        return MasterKeyStatus(**asdict(status), needed=needed)
+        shares_status = replace(super().status(), holders=states)
+        return MasterKeyStatus(**asdict(shares_status), needed=needed)
 
     @property
     def loss(self) -> Problem | None:
@@ -252,23 +261,25 @@ class MasterKey(Sharing):
         key_exists = bool(self.key) or any(self._peer_pub_keys.values())
         if not key_exists or self._me not in members:
             return None
-        if {*members, *self.others} - {*connected}:
+        offline = {*members, *self.others} - set(connected)
+        if offline:
             return None  # An offline server may still have shares.
         if not any(self._holdings.epochs_of(server) for server in connected):
             return AllSharesLost()
         if not self._store.epochs:
             return self.reported_loss
-        holders = {epoch.number: self._holdings.connected_holders(epoch) for epoch in self._store.epochs}
+        holders_by_epoch = {epoch.number: self._holdings.connected_holders(epoch) for epoch in self._store.epochs}
         reported_epochs = {stored.number for server in connected for stored in self._holdings.epochs_of(server)}
-        if reported_epochs - holders.keys():
+        if reported_epochs - holders_by_epoch.keys():
             return None  # We cannot assess an epoch in which we have no share.
-        if any(len(holders[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
+        if any(len(holders_by_epoch[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
             return None
         newest = self._store.epochs[-1]
         problem_type = KeyRecoverable if self.recovery_key else KeyLost
-        return problem_type(newest.threshold, tuple(holders[newest.number]))
+        return problem_type(newest.threshold, tuple(holders_by_epoch[newest.number]))
 
     def objection(self, plan: DealingPlan) -> Problem | None:
+        """Return the reason why this server will not take part in a proposed DKG or resharing, or None if it will."""
         members = tuple(member.id for member in plan.members)
         if problem := self.peer_list.objection_to(members, plan.threshold):
             return problem
@@ -280,7 +291,11 @@ class MasterKey(Sharing):
         return super().objection(plan)
 
     def _objection_to_key(self, plan: DealingPlan, known_key: bytes) -> Problem | None:
-        """Accept a key that at least half of the servers hold, since no operator enters the public key here."""
+        """Object to a resharing of a key that this server does not know yet, unless enough servers deal it.
+
+        No operator enters the public key here, so it is accepted if at least half of the servers, and at least two,
+        hold it.
+        """
         if known_key or not plan.group_key:
             return super()._objection_to_key(plan, known_key)
         half_rounded_up = (len(plan.members) + 1) // 2
@@ -310,7 +325,9 @@ class MasterKey(Sharing):
             member in self.peer_list.members and not self._holdings.has_share(member, source)
             for member in self._holdings.connected
         )
-        return self.peer_list.recipients(self._holdings.connected) if has_newcomer else self.peer_list.members
+        if has_newcomer:
+            return self.peer_list.recipients(self._holdings.connected)
+        return self.peer_list.members
 
     def _plan_next(self, members: tuple[str, ...]) -> DealingPlan | Problem:  # noqa: ARG002
         """Plan a resharing. `members` is ignored, because key servers may leave out one that is offline."""
@@ -327,23 +344,28 @@ class MasterKey(Sharing):
         """
         if {*operators} != {*self.peer_list.members}:
             with suppress(OperatorError):  # The failure is logged, and the next tick retries.
-                self.set_holders(dict.fromkeys(operators, b""), self.peer_list.threshold_for(len(operators)))
+                holders = dict.fromkeys(operators, b"")  # They need no identities, since the file pins their keys.
+                self.set_holders(holders, self.peer_list.threshold_for(len(operators)))
         self.renew_seconds = interval
         self.run_periodic(self.peer_list.members)
         if self._answers is not None and self._answers.epoch is not self._serving_epoch:
-            self._answers = None  # Also drops our reference to the old share.
+            self._answers = None  # The cache is outdated, and would otherwise keep the old share in memory.
         if self.current is not None:
             self._log_override(self.current)
 
     def _log_override(self, current: Epoch) -> None:
-        """Log when `--threshold-override` starts or stops applying. The current value is persisted on disk."""
+        """Log once when `--threshold-override` starts or stops applying.
+
+        The key's marker on disk stores the override that was last logged, or 0, so that a restart does not log it
+        again.
+        """
         marker = self._store.marker
-        needed = f"{current.threshold} of {len(current.holders)}"
+        threshold_text = f"{current.threshold} of {len(current.holders)}"
         if current.threshold == self._override and marker.threshold != self._override:
-            self._log.warning("--threshold-override is now in effect", needed=needed)
+            self._log.warning("--threshold-override is now in effect", needed=threshold_text)
             self._try_write(
                 lambda: self._store.mark(replace(marker, threshold=self._override, why="--threshold-override"))
             )
         elif marker.threshold and marker.threshold != current.threshold:
-            self._log.warning("--threshold-override is no longer in effect", needed=needed)
+            self._log.warning("--threshold-override is no longer in effect", needed=threshold_text)
             self._try_write(lambda: self._store.mark(replace(marker, threshold=0, why="")))

@@ -73,7 +73,7 @@ class KeyServerMetrics(Collector):
         gauges = {
             "cmkms_kms_has_share": ("1 if this key server has a share of the master key.", epoch is not None),
             "cmkms_kms_key_lost": (
-                ("1 if too few shares of the master key remain across all key servers."),
+                "1 if too few shares of the master key remain across all key servers.",
                 bool(self._master.loss),
             ),
             "cmkms_kms_trouble": (
@@ -86,12 +86,12 @@ class KeyServerMetrics(Collector):
             ),
             "cmkms_kms_renew_seconds": ("Interval between share renewals.", status.renew_seconds),
             "cmkms_kms_shares_needed": (
-                ("Number of key servers with a share that an application must reach."),
+                "Number of key servers with a share that an application must reach.",
                 status.needed,
             ),
             "cmkms_kms_shares_connected": (
                 "Number of key servers with a current share that this one can reach, including itself.",
-                [*status.holders.values()].count(ShareState.PRESENT),
+                list(status.holders.values()).count(ShareState.PRESENT),
             ),
         }
         for name, (meaning, value) in gauges.items():

@@ -49,8 +49,8 @@ class PublishedReleases:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._revocations_path = path.with_name(REVOCATIONS_FILE)
-        stored = _read(path, dict[str, PublicationLog])
-        self._revocations = _read(self._revocations_path, dict[str, dict[int, Revocation]])
+        stored = _read_file(path, dict[str, PublicationLog])
+        self._revocations = _read_file(self._revocations_path, dict[str, dict[int, Revocation]])
         self._logs = dict[str, PublicationLog]()
         for app, log in stored.items():
             # Restore any revocation that an earlier build has dropped from the log.
@@ -72,7 +72,7 @@ class PublishedReleases:
         return effective_releases(service.developers.get(app_id, b""), service.releases.get(app_id, ()), published)
 
     def access(self, app_id: str, service: Service) -> Access:
-        """Return the inputs of `releases`, in a form that may be made public."""
+        """Return everything that determines an application's effective releases, in a form that may be made public."""
         access = Access.from_file(app_id, service)
         published = None
         if log := self._logs.get(app_id):
@@ -108,13 +108,14 @@ class PublishedReleases:
             OperatorError: If the publication is invalid or outdated.
             DiskError: If it cannot be stored.
         """
-        last = self._logs.get(new.app_id)
+        stored_log = self._logs.get(new.app_id)
         signer = self._verify(new, service)
-        if last is not None and new.number <= last.newest.number and new != last.newest:
+        # Sending the newest publication again is harmless, but any other must have a higher number.
+        if stored_log is not None and new.number <= stored_log.newest.number and new != stored_log.newest:
             raise OperatorError(
-                f"the key servers already have newer releases for {new.app_id} (number {last.newest.number})"
+                f"the key servers already have newer releases for {new.app_id} (number {stored_log.newest.number})"
             )
-        log = self._extended(new.app_id, {new: signer}, changes=())
+        log = self._extended_log(new.app_id, {new: signer}, changes=())
         if log.revocation:
             raise OperatorError(f"this publication for {new.app_id} has been revoked; publish the releases again")
         return self._store(log)
@@ -126,34 +127,32 @@ class PublishedReleases:
         service: Service,
         can_vouch: Callable[[AbstractSet[str]], bool],
     ) -> bool:
-        """Store whatever counts in the logs of `peers`, and return True if there are new releases to serve.
+        """Add the trustworthy parts of the peers' logs to ours, and return True if there are new releases to serve.
 
-        `can_vouch` tells whether a set of key servers is enough for rule 2. May raise `DiskError`.
+        `peers` holds each key server's log for the application. `can_vouch` tells whether a set of key servers could
+        together read every secret, so that we may take their word. May raise `DiskError`.
         """
-        local = self._logs.get(app_id)
-        new = self._new_publications(app_id, peers, service, can_vouch)
-        changes = [
-            change
-            for change, holders in _holders(peers, lambda log: log.changes).items()
-            if 2 * len(holders) > len(service.operators) or can_vouch(holders)
-        ]
-        if not (local or new):
+        local_log = self._logs.get(app_id)
+        new_publications = self._new_publications(app_id, peers, service, can_vouch)
+        changes = _credible_changes(peers, service, can_vouch)
+        if not (local_log or new_publications):
             return False
-        log = self._extended(app_id, new, changes)
-        revocation = revocation_by_peers(log, local, peers.values(), service)
+        merged_log = self._extended_log(app_id, new_publications, changes)
+        revocation = revocation_by_peers(merged_log, local_log, peers.values(), service)
         try:
-            if revocation or log.revocation:
-                return self._store(replace(log, revocation=log.revocation or revocation))
-            # Our file may be the outdated one, so a publication that conflicts with it is left for later, not revoked.
-            if revocation_by_config(log, service):
+            if revocation or merged_log.revocation:
+                return self._store(replace(merged_log, revocation=merged_log.revocation or revocation))
+            # If the publication conflicts with our configuration file, the file may be the outdated one. Neither store
+            # nor revoke it, so that a later round can decide.
+            if revocation_by_config(merged_log, service):
                 return False
-            return self._store(log)
+            return self._store(merged_log)
         finally:
-            # Even if the newer log could not be stored, we know that ours is outdated.
-            if local and self._logs[app_id] is local:
-                is_superseded = log.newest.number > local.newest.number
+            # If the merged log was not stored, ours is still being served. Revoke it if it is now known to be outdated.
+            if local_log and self._logs[app_id] is local_log:
+                is_superseded = merged_log.newest.number > local_log.newest.number
                 if revocation or is_superseded:
-                    self._revoke(local, revocation or Revocation())
+                    self._revoke(local_log, revocation or Revocation())
 
     def _new_publications(
         self,
@@ -162,10 +161,14 @@ class PublishedReleases:
         service: Service,
         can_vouch: Callable[[AbstractSet[str]], bool],
     ) -> dict[Publication, str]:
-        """Return the peers' publications that we lack and that count under rule 1 or 2, each with its signer."""
+        """Return the peers' publications that we lack and can trust, each with its signer's key in hex.
+
+        We trust one if enough key servers vouch for it, or if the developer key that we have pinned has signed it.
+        """
         stored = self._logs[app_id].signers if app_id in self._logs else {}
         new = dict[Publication, str]()
-        for (publication, signer), holders in _holders(peers, lambda log: log.signers.items()).items():
+        holders_by_publication = _servers_by_item(peers, lambda log: log.signers.items())
+        for (publication, signer), holders in holders_by_publication.items():
             if publication.app_id != app_id or publication in stored:
                 continue
             with suppress(OperatorError):  # It is malformed, or fails verification.
@@ -182,37 +185,40 @@ class PublishedReleases:
             raise OperatorError(f"the key servers have no [developers] key for {new.app_id}")
         if not new.is_signed_by(developer):
             raise OperatorError(f"the releases for {new.app_id} are not signed by its developer")
-        others = {*service.releases, *self._logs} - {new.app_id}
+        other_apps = {*service.releases, *self._logs} - {new.app_id}
         check_conflicts = partial(by_application, path=Path("releases file"), unambiguous=service.tokens is not None)
         check_conflicts(new.parsed)
-        # The other applications' releases are not this developer's to fix, so they are not compared with each other.
-        for app in others:
+        # Check against one application at a time, so that a conflict between two others cannot block this developer.
+        for app in other_apps:
             check_conflicts([*self.releases(app, service), *new.parsed])
         return developer.hex()
 
-    def _extended(
+    def _extended_log(
         self, app_id: str, signers: Mapping[Publication, str], changes: Iterable[ReleaseChange]
     ) -> PublicationLog:
-        """Return the stored log with these additions. Only a higher number lifts its revocation."""
-        last = self._logs.get(app_id)
-        if last is None:
+        """Return the stored log with these publications and history entries added.
+
+        It stays revoked unless they include a publication with a higher number.
+        """
+        stored_log = self._logs.get(app_id)
+        if stored_log is None:
             return build_log(signers, changes)
-        log = build_log({**last.signers, **signers}, [*last.changes, *changes])
-        if log.newest.number == last.newest.number:
-            return replace(log, revocation=last.revocation)
+        log = build_log({**stored_log.signers, **signers}, [*stored_log.changes, *changes])
+        if log.newest.number == stored_log.newest.number:
+            return replace(log, revocation=stored_log.revocation)
         return log
 
     def _store(self, log: PublicationLog) -> bool:
         """Write a log, and return True if it has new releases to serve."""
-        last = self._logs.get(log.newest.app_id)
-        if log != last:
+        stored_log = self._logs.get(log.newest.app_id)
+        if log != stored_log:
             self._write(self._logs | {log.newest.app_id: log})
-            was_revoked = last is not None and bool(last.revocation)
+            was_revoked = stored_log is not None and bool(stored_log.revocation)
             if log.revocation and not was_revoked:
                 _log_revocation(log)
         if log.revocation:
             return False
-        return last is None or log.version != last.version
+        return stored_log is None or log.version != stored_log.version
 
     def _revoke(self, log: PublicationLog, revocation: Revocation | None) -> None:
         if revocation and not log.revocation:
@@ -233,17 +239,34 @@ class PublishedReleases:
         self._is_saved = True
 
     def _revocations_of(self, logs: Mapping[str, PublicationLog]) -> dict[str, dict[int, Revocation]]:
-        """Return the revocations in these logs' histories. Only that of the newest publication needs its proof."""
+        """Return the revocations to store for these logs, by application and publication number.
+
+        Those of superseded publications are kept without their proof, and only while they appear in the history.
+        """
         by_app = defaultdict[str, dict[int, Revocation]](dict)
         for app, log in logs.items():
-            if recorded := self._revocations.get(app):
-                by_app[app] = {change.number: Revocation() for change in log.changes[:-1] if change.number in recorded}
+            recorded = self._revocations.get(app)
+            if recorded:
+                superseded = log.changes[:-1]
+                by_app[app] = {change.number: Revocation() for change in superseded if change.number in recorded}
             if log.revocation:
                 by_app[app][log.newest.number] = log.revocation
         return {app: revocations for app, revocations in by_app.items() if revocations}
 
 
-def _read(path: Path, form: type[dict[str, _T]]) -> dict[str, _T]:
+def _credible_changes(
+    peers: Mapping[str, PublicationLog], service: Service, can_vouch: Callable[[AbstractSet[str]], bool]
+) -> list[ReleaseChange]:
+    """Return the history entries, which are unsigned, that a majority has or that enough servers vouch for."""
+    changes = []
+    for change, holders in _servers_by_item(peers, lambda log: log.changes).items():
+        is_majority = 2 * len(holders) > len(service.operators)
+        if is_majority or can_vouch(holders):
+            changes.append(change)
+    return changes
+
+
+def _read_file(path: Path, form: type[dict[str, _T]]) -> dict[str, _T]:
     try:
         return read_json_as(read_bounded(path, _MAX_BYTES), form)
     except FileNotFoundError:
@@ -260,7 +283,7 @@ def _log_revocation(log: PublicationLog) -> None:
     _log.warning("a publication has been revoked", app=log.newest.app_id, number=log.newest.number)
 
 
-def _holders(
+def _servers_by_item(
     peers: Mapping[str, PublicationLog], items: Callable[[PublicationLog], Iterable[_T]]
 ) -> dict[_T, set[str]]:
     """Return the key servers that have each item."""

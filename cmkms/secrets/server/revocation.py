@@ -22,7 +22,10 @@ from cmkms.signing.shares.shamir import usual_threshold
 
 
 def revocation_by_config(log: PublicationLog, service: Service) -> Revocation | None:
-    """Apply rule 1."""
+    """Return a revocation if the configuration drops the application's developer, or has a new developer's releases.
+
+    In the second case, one of those signed releases is included as proof for the other key servers.
+    """
     app_id = log.newest.app_id
     developer = service.developers.get(app_id, b"")
     in_file = service.releases.get(app_id, ())
@@ -34,41 +37,48 @@ def revocation_by_config(log: PublicationLog, service: Service) -> Revocation | 
 def revocation_by_peers(
     log: PublicationLog, local: PublicationLog | None, peers: Collection[PublicationLog], service: Service
 ) -> Revocation | None:
-    """Apply rules 2 to 4 to `log`, which is the `local` log with whatever counts from the `peers` added."""
+    """Return a revocation of `log` if the peers prove that it is outdated, or if enough of them have revoked it.
+
+    `local` is the log that this server has stored, and `log` is the result of merging the peers' logs into it.
+    """
     if revocation := _proven_revocation(log, local, peers, service):
         return revocation
     holders = [peer for peer in peers if peer.newest.number >= log.newest.number]
     revokers = [peer for peer in holders if peer.revocation]
     if not revokers:
         return None
-    servers = len(service.operators)
-    if servers - len(revokers) < usual_threshold(servers):
-        return Revocation()  # rule 3
+    server_count = len(service.operators)
+    if server_count - len(revokers) < usual_threshold(server_count):
+        return Revocation()  # Too few servers are left for an application to use this publication anyway.
     is_just_fetched = local is None or local.newest.number < log.newest.number
     if is_just_fetched and 2 * len(revokers) >= len(holders):
-        return Revocation()  # rule 4
+        return Revocation()  # We are not serving it yet, so half of its holders are enough to keep us from starting.
     return None
 
 
 def _proven_revocation(
     log: PublicationLog, local: PublicationLog | None, peers: Collection[PublicationLog], service: Service
 ) -> Revocation | None:
-    """Apply rule 2."""
+    """Return a revocation of `log` if a signature proves that it is outdated.
+
+    The proof is either a release that a new developer key has signed, or a publication with a higher number.
+    """
     app_id = log.newest.app_id
     number = log.newest.number
     developer = service.developers[app_id]
-    if log.signer != developer:
+    if log.signer != developer:  # The developer key has changed since this publication.
         for other in (local, *peers):
             if other is None or not other.revocation:
                 continue
             is_relevant = other.signer == log.signer or other.newest.number >= number
             if is_relevant and other.revocation.is_signed_by(developer, app_id):
                 return other.revocation
-    # We would not serve a publication by a former or an unapproved key, but it still shows that ours is outdated.
-    keys = {log.signer, developer, service.unapproved_developers.get(app_id) or developer}
+    # A later publication by the former key, or by one that awaits approval, would not be served here. It still proves
+    # that this one is outdated.
+    acceptable_keys = {log.signer, developer, service.unapproved_developers.get(app_id) or developer}
     for peer in peers:
         for publication in peer.signers:
             is_later = publication.app_id == app_id and publication.number > number
-            if is_later and any(publication.is_signed_by(key) for key in keys):
+            if is_later and any(publication.is_signed_by(key) for key in acceptable_keys):
                 return Revocation()
     return None

@@ -58,22 +58,26 @@ def recover_shares(
     store = open_shares(Home(survivor), operator, passphrase, group)
     if not store.epochs:
         raise OperatorError(f"{survivor} contains no share; expected the --home of key server {operator}")
-    newest = dict[str, Epoch]()
+    newest_by_owner = dict[str, Epoch]()
     for share in open_kept(store, key_file):
         [owner] = [holder for holder, index in share.holders.items() if index == share.index]
-        if owner not in newest or share.number >= newest[owner].number:
-            newest[owner] = share
-    if not newest:
+        if owner not in newest_by_owner or share.number >= newest_by_owner[owner].number:
+            newest_by_owner[owner] = share
+    if not newest_by_owner:
         raise OperatorError(
             f"{survivor} contains no share for the recovery key {key_file}; check that `recovery` was set in the "
             "configuration file"
         )
-    return {owner: _write(out / f"node-{owner}", epoch, Home(survivor), group) for owner, epoch in newest.items()}
+    return {
+        owner: _create_recovered_home(out / f"node-{owner}", epoch, Home(survivor), group)
+        for owner, epoch in newest_by_owner.items()
+    }
 
 
-def _write(path: Path, epoch: Epoch, survivor: Home, group: Group) -> Path:
+def _create_recovered_home(path: Path, epoch: Epoch, survivor: Home, group: Group) -> Path:
+    """Create a home with a recovered share, a new identity, and the survivor's developer keys and publications."""
     home = open_home(path)
-    # The new servers would not take one peer's word for these.
+    # Copy these, because the new servers would not accept them from a single peer.
     for file in (survivor.developers_file, survivor.releases_file, survivor.data_dir / REVOCATIONS_FILE):
         if not is_missing(file):
             write_durably(home.data_dir / file.name, file.read_bytes())

@@ -45,9 +45,9 @@ class TokenKeys:
         self._http = http
         self._clock = clock
         self._lock = asyncio.Lock()
-        self._cached: dict[str, _Keys] = {}
+        self._keys_by_source: dict[str, _Keys] = {}
         """The last good keys, by their source. A change of source must not inherit them."""
-        self._failed: dict[str, str] = {}
+        self._failure_by_source: dict[str, str] = {}
         """The reason for the last refresh's failure, by its source."""
         self._fetched_at = float("-inf")
         self._file_version: object = None
@@ -55,19 +55,19 @@ class TokenKeys:
 
     def are_missing(self, rules: TokenRules | None) -> bool:
         """Return True if tokens are configured, but none can be verified."""
-        return rules is not None and rules.jwks not in self._cached
+        return rules is not None and rules.jwks not in self._keys_by_source
 
     def trouble(self, rules: TokenRules | None) -> Problem | None:
         if self.are_missing(rules):
             return IssuerKeysMissing()
-        return IssuerKeysStale() if rules and rules.jwks in self._failed else None
+        return IssuerKeysStale() if rules and rules.jwks in self._failure_by_source else None
 
     async def run(self, current_rules: Callable[[], TokenRules | None]) -> None:
         """Refresh the keys until canceled, so that an outage is known before an application needs them."""
         while True:
             if rules := current_rules():
                 try:
-                    await self.refresh(rules, _REFETCH_SECONDS if self._failed else _CACHE_SECONDS)
+                    await self.refresh(rules, _REFETCH_SECONDS if self._failure_by_source else _CACHE_SECONDS)
                 except UnavailableError as error:
                     if self._repeats.should_log(str(error), self._clock()):
                         _log.error("cannot fetch the token issuer's keys; refusing every token", reason=str(error))
@@ -75,12 +75,13 @@ class TokenKeys:
 
     async def get(self, rules: TokenRules, key_id: object, algorithm: object) -> jwt.PyJWK | None:
         """Return a key if the issuer lists it. Raises `UnavailableError` if the issuer's keys are missing."""
-        # Applications are served one at a time, so waiting for an issuer that hangs would also stop all the others.
+        # For a URL, avoid a request where possible. Applications are served one at a time, so waiting for an issuer
+        # that hangs would stop all of them.
         if "://" in rules.jwks:
-            if key := self._cached.get(rules.jwks, {}).get((key_id, algorithm)):
+            if key := self._keys_by_source.get(rules.jwks, {}).get((key_id, algorithm)):
                 return key
-            if self.are_missing(rules) and rules.jwks in self._failed:
-                raise UnavailableError(self._failed[rules.jwks])
+            if self.are_missing(rules) and rules.jwks in self._failure_by_source:
+                raise UnavailableError(self._failure_by_source[rules.jwks])
         keys = await self.refresh(rules, _REFETCH_SECONDS)
         return keys.get((key_id, algorithm))
 
@@ -92,26 +93,27 @@ class TokenKeys:
         """
         source = rules.jwks
         async with self._lock:
-            cached = self._cached.get(source)
+            cached = self._keys_by_source.get(source)
             now = self._clock()
-            version = None if "://" in source else file_version(Path(source))
-            is_fresh = (version == self._file_version) if version else (now - self._fetched_at < max_age)
+            current_version = None if "://" in source else file_version(Path(source))  # A URL has no version.
+            is_recent = now - self._fetched_at < max_age
+            is_fresh = (current_version == self._file_version) if current_version else is_recent
             if cached and is_fresh:
                 return cached
             self._fetched_at = now
-            self._file_version = version
+            self._file_version = current_version
             try:
-                keys = _usable(read_json(normalize_utf8(await self._load(source))))
+                keys = _parse_key_set(read_json(normalize_utf8(await self._load(source))))
             except (CmkmsError, OSError, ValueError) as error:
                 reason = f"cannot read the keys for {rules.issuer} from {source}: {error}"
-                self._failed = {source: reason}
+                self._failure_by_source = {source: reason}
                 if not cached:
                     raise UnavailableError(reason) from None
                 if self._repeats.should_log(reason, now):
                     _log.warning("cannot fetch the token issuer's keys; using the cached ones", reason=reason)
                 return cached
-            self._cached = {source: keys}
-            self._failed = {}
+            self._keys_by_source = {source: keys}
+            self._failure_by_source = {}
             return keys
 
     async def _load(self, source: str) -> bytes:
@@ -123,8 +125,11 @@ class TokenKeys:
         return answer.body
 
 
-def _usable(key_set: Any) -> _Keys:
-    """Parse a JSON Web Key Set, or raise `ValueError`. A key with no `alg` is used for every compatible one."""
+def _parse_key_set(key_set: Any) -> _Keys:
+    """Parse a JSON Web Key Set, or raise `ValueError`.
+
+    A key without `alg` is listed for every algorithm that fits it.
+    """
     keys: _Keys = {}
     entries = key_set.get("keys") if isinstance(key_set, dict) else None
     if not isinstance(entries, list):

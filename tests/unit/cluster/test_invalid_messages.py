@@ -71,12 +71,12 @@ def test_late_append_entries_does_not_truncate_the_view(cluster):
     cluster.run(0.5)
     leader = cluster.leader
     follower = leadership(cluster, cluster.others[0])
-    end = follower._raft.end
+    end = follower._raft.log_end
     follower.received(leader, encode(AppendEntries(follower.term, 1.0, end.index, 1, 0, ())))
-    assert follower._raft.end.index == 1
+    assert follower._raft.log_end.index == 1
     assert follower.view.last_issued(CHAIN).hrs.height == 5
     cluster.run(0.5)
-    assert follower._raft.end == end
+    assert follower._raft.log_end == end
     assert follower._raft.raftLastApplied == end.index
 
 
@@ -84,7 +84,7 @@ def test_leader_that_never_commits_cannot_exhaust_follower_memory():
     alone = IsolatedMember(3)
 
     def append():
-        end = alone._raft.end
+        end = alone._raft.log_end
         batch = AppendEntries(1, 1.0, 1, end.index, end.term, (LogEntry(1, b"\x00"),) * raft.MAX_ENTRIES)
         alone.received("node-2", encode(batch))
 

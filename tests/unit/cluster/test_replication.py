@@ -60,4 +60,4 @@ def test_replication_continues_after_majority_loses_its_logs(tmp_path, monkeypat
     cluster.run(1)
     assert heights(cluster) == [1000, 1000, 1000]
     logs = [process.replica.leadership._raft for process in cluster.running]
-    assert len({(log.end, log.raftLastApplied) for log in logs}) == 1
+    assert len({(log.log_end, log.raftLastApplied) for log in logs}) == 1

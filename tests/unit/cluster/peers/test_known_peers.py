@@ -66,5 +66,5 @@ def test_announcements_cannot_exceed_maximum_cluster_size():
 def test_announcements_add_no_peer_when_using_key_shares():
     own = [typed("a", 1)]
     announced = [announcement("b", 2, K2)]
-    assert "b" not in known_peers(own, {}, announced, all_typed=True)
-    assert "b" in known_peers(own, signing(b=K2), announced, all_typed=True)
+    assert "b" not in known_peers(own, {}, announced, must_list_new_hosts=True)
+    assert "b" in known_peers(own, signing(b=K2), announced, must_list_new_hosts=True)

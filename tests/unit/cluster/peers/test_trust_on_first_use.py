@@ -138,7 +138,7 @@ async def test_swapped_addresses_are_reported():
 async def test_first_pinned_identity_wins_over_an_earlier_unfinished_session():
     one, two = cluster(pinned=False)
     async with running(one):
-        slow = Session(one.net, "slow", dialed=True, called="node-1")
+        slow = Session(one.net, "slow", dialed=True, dialed_member="node-1")
         slow.key = two.identity.public_key
         one.net.identify(slow, "node-1")
         TrustOnFirstUse(one.home, ()).bind("node-1", identity().public_key)
