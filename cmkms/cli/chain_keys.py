@@ -18,7 +18,7 @@ from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId
-from cmkms.keys.guard_files import home_state
+from cmkms.keys.guard_files import read_home_state
 from cmkms.keys.state_file import StateFileError
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, load_key
@@ -65,7 +65,7 @@ def signer_of(state_file: Path, keys: Sequence[LoadedKey]) -> LoadedKey:
     """Return the key that signed a state file, or the first key if the file has no valid signature."""
     for key in keys:
         with suppress(StateFileError):
-            home_state(key.files, state_file)
+            read_home_state(key.files, state_file)
             return key
     return keys[0]
 

@@ -69,29 +69,29 @@ class UncountedCustody:
         self._followed_export: dict[str, Custody] = {}
         """The last export or takeover that each member was seen to follow."""
 
-    def interpret(self, own: Custody, claims: Mapping[str, GuardStatus]) -> list[Custody]:
+    def interpret(self, own: Custody, reports: Mapping[str, GuardStatus]) -> list[Custody]:
         """Return the custodies that the members report.
 
         A member whose release has no counter reports only whether it is signing. Its custody, if any, is inferred from
         that and from `own`, the local guard's custody.
         """
-        is_reclaim_announced = any(claim.announces_reclaim for claim in claims.values())
+        is_reclaim_announced = any(report.announces_reclaim for report in reports.values())
         reported = []
-        for member, claim in claims.items():
-            if claim.custody is not None:
-                custody: Custody | None = claim.custody
-            elif claim.is_ours:
-                custody = self._infer_reclaim(own, member, claim)
+        for member, report in reports.items():
+            if report.custody is not None:
+                custody: Custody | None = report.custody
+            elif report.is_ours:
+                custody = self._infer_reclaim(own, member, report)
             else:
                 custody = self._infer_export(own, member, is_reclaim_announced=is_reclaim_announced)
             if custody is not None:
                 reported.append(custody)
         return reported
 
-    def _infer_reclaim(self, own: Custody, member: str, claim: GuardStatus) -> Custody | None:
+    def _infer_reclaim(self, own: Custody, member: str, report: GuardStatus) -> Custody | None:
         """Return the reclaim that a signing member announces, or None if there is none or it could predate `own`."""
         has_followed_us = self._followed_export.get(member) == own
-        if claim.announces_reclaim and has_followed_us:
+        if report.announces_reclaim and has_followed_us:
             return Custody(own.counter + 1)
         return None
 
@@ -106,16 +106,16 @@ class UncountedCustody:
         """Record that the local guard has resumed signing, which `members` may not know yet."""
         self._unaware_of_reclaim = set(members)
 
-    def update(self, own: Custody, claims: Mapping[str, GuardStatus]) -> bool:
+    def update(self, own: Custody, reports: Mapping[str, GuardStatus]) -> bool:
         """Note the members that have followed `own`, and return True if a reclaim must be announced to the rest."""
         # A member that is signing again, or that reports a counter, no longer needs to be told of the reclaim.
-        informed = {member for member, claim in claims.items() if claim.is_ours or claim.custody is not None}
+        informed = {member for member, report in reports.items() if report.is_ours or report.custody is not None}
         self._unaware_of_reclaim -= informed
         if not own.is_ours:
             # A member that never resumed after the last reclaim is still stopped for an earlier export, not for this
             # one.
-            stopped = {member for member, claim in claims.items() if not claim.is_ours}
+            stopped = {member for member, report in reports.items() if not report.is_ours}
             self._followed_export |= dict.fromkeys(stopped - self._unaware_of_reclaim, own)
             return False
-        is_superseded = any(not custody.is_ours and custody > own for custody in self.interpret(own, claims))
-        return not is_superseded and not self._unaware_of_reclaim.isdisjoint(claims)
+        is_superseded = any(not custody.is_ours and custody > own for custody in self.interpret(own, reports))
+        return not is_superseded and not self._unaware_of_reclaim.isdisjoint(reports)

@@ -112,7 +112,7 @@ class Election:
         may_have_granted_lease = restarted and len(members) > 1
         self._startup_wait_until = now + timing.election_min if may_have_granted_lease else now
         """Until then, this member grants no votes, because it may have acknowledged a leader just before it started."""
-        self._scheduled_at = inf
+        self._campaign_at = inf
         """When the next campaign is scheduled, or infinity if none is."""
         self._no_campaign_before = now
         self._pre_vote_term = 0
@@ -142,7 +142,7 @@ class Election:
 
     @property
     def _is_campaign_scheduled(self) -> bool:
-        return self._scheduled_at != inf
+        return self._campaign_at != inf
 
     # ----------------------------------------------------------------------------------------------------------- events
 
@@ -189,7 +189,7 @@ class Election:
             # We handed over to this member, which may never have taken over. There may be no leader, so campaign now.
             self._successor = None
             self._no_campaign_before = now
-            self._scheduled_at = now
+            self._campaign_at = now
         if goodbye:
             self._closed_ports.add(member)
         self._check_leader_gone(now)
@@ -207,7 +207,7 @@ class Election:
         self._closed_ports.discard(leader)
         self._startup_wait_until = now
         self._pre_votes_granted_at.clear()
-        self._scheduled_at = now + self._random_between(self.timing.election_min, self.timing.election_max)
+        self._campaign_at = now + self._random_between(self.timing.election_min, self.timing.election_max)
         if not isinstance(previous_role, Follower):
             return True
         return (previous_role.leader, previous_role.term) != (leader, term)
@@ -231,17 +231,17 @@ class Election:
     def lost(self, now: float) -> None:
         """Record that this member lost leadership without a known successor, and schedule a new campaign."""
         self.role = Leaderless()
-        self._scheduled_at = now + self._retry_delay()
+        self._campaign_at = now + self._retry_delay()
 
     def deposed(self, now: float) -> None:
         """Campaign immediately, because this leader was deposed by a non-leader with a newer term."""
-        self._scheduled_at = now
+        self._campaign_at = now
 
     def handed_over(self, successor: str, now: float) -> None:
         """Record a leadership transfer, and temporarily suspend campaigning unless the successor disconnects."""
         self._successor = successor
         self._no_campaign_before = now + _HANDED_OVER_LEASES * self.timing.lease
-        self._scheduled_at = now + self._random_between(self.timing.election_min, self.timing.election_max)
+        self._campaign_at = now + self._random_between(self.timing.election_min, self.timing.election_max)
 
     # ------------------------------------------------------------------------------------------------------------ lease
 
@@ -318,7 +318,7 @@ class Election:
         """When this member should request pre-votes, unless it is the leader."""
         if not self._reaches_majority():
             return inf
-        return max(self._scheduled_at, self._no_campaign_before, self._leader_presumed_until())
+        return max(self._campaign_at, self._no_campaign_before, self._leader_presumed_until())
 
     def decide_pre_vote(self, candidate: str, closed_port_member: str, now: float) -> bool:
         """Decide whether to grant `candidate` a pre-vote, and if so, defer this member's own campaign.
@@ -348,7 +348,7 @@ class Election:
             self._pre_votes_granted_at.clear()
         self._pre_vote_term = term
         self._pre_vote_started_at = now
-        self._scheduled_at = now + self._retry_delay()
+        self._campaign_at = now + self._retry_delay()
         return self._tally_pre_votes(now)
 
     def count_pre_vote(self, member: str, term: int, now: float) -> bool:
@@ -374,7 +374,7 @@ class Election:
         self._pre_votes_granted_at.clear()
         self._pre_vote_term = 0
         # Schedule another attempt, in case the election that follows elects nobody.
-        self._scheduled_at = now + _CANDIDACY_STEPS * self.timing.stagger * (1 + self._random_fraction())
+        self._campaign_at = now + _CANDIDACY_STEPS * self.timing.stagger * (1 + self._random_fraction())
         return True
 
     # ----------------------------------------------------------------------------------------------------------- timing
@@ -392,7 +392,7 @@ class Election:
     def _schedule_by_rank(self, now: float) -> None:
         """Schedule a campaign one stagger step later for each member with a lower ID, so that none collide."""
         rank = self._members.index(self._me)
-        self._scheduled_at = max(now, self._startup_wait_until) + rank * self.timing.stagger
+        self._campaign_at = max(now, self._startup_wait_until) + rank * self.timing.stagger
 
     def _check_leader_gone(self, now: float) -> None:
         """Drop a leader whose process has exited, and campaign without waiting for the election timeout."""
@@ -406,7 +406,7 @@ class Election:
         # All followers notice this at about the same time, so they campaign in the order of their IDs.
         survivors = [member for member in self._members if member != leader]
         rank = survivors.index(self._me)
-        self._scheduled_at = min(self._scheduled_at, now + rank * self.timing.stagger)
+        self._campaign_at = min(self._campaign_at, now + rank * self.timing.stagger)
 
     def _defer_campaign(self, now: float, steps: int) -> None:
         self._no_campaign_before = max(self._no_campaign_before, now + steps * self.timing.stagger)

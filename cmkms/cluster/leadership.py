@@ -144,7 +144,7 @@ class Leadership:
         return self.election.leads(self._clock())
 
     @property
-    def stands_aside(self) -> bool:
+    def declines_to_campaign(self) -> bool:
         """Whether this replica refrains from campaigning."""
         return self.has_resigned or self.successor is not None
 
@@ -321,7 +321,7 @@ class Leadership:
 
     def _campaign_when_due(self) -> None:
         """Request pre-votes if a campaign is due, or set a timer if it will be due before the next tick."""
-        if self.stands_aside or self._raft.leads or self._me not in self.members:
+        if self.declines_to_campaign or self._raft.leads or self._me not in self.members:
             return
         now = self._clock()
         due_at = self.election.campaign_due_at

@@ -129,7 +129,7 @@ class OtherReplicas(Struct):
 
     def up(self, member: str, identity: bytes, hello: Hello) -> OtherReplica:
         """Register a peer that has just connected, with what its hello reports."""
-        guards = {claim.chain_id: claim for claim in hello.guards}
+        guards = {report.chain_id: report for report in hello.guards}
         listed = {line.id: line.identity for line in hello.members}
         other = OtherReplica(
             member,
@@ -219,12 +219,12 @@ class OtherReplicas(Struct):
         """
         guards = {}
         for other in self._connected.values():
-            claim = other.guards.get(key_id)
-            if claim is None:
+            report = other.guards.get(key_id)
+            if report is None:
                 continue
-            is_rolled_back = claim.phase in _COUNTED_PHASES and not self.trusts(other.member, key_id, claim.file_id)
+            is_rolled_back = report.phase in _COUNTED_PHASES and not self.trusts(other.member, key_id, report.file_id)
             if not is_rolled_back:
-                guards[other.member] = ObservedGuard(other.member, other.identity, claim)
+                guards[other.member] = ObservedGuard(other.member, other.identity, report)
         return guards
 
     def statuses_to_relay(self) -> Iterator[tuple[str, RelayedStatus]]:
@@ -248,7 +248,7 @@ class OtherReplicas(Struct):
             identity=b"",  # Only a session authenticates an identity.
             release=reported.release,
             heard=self.clock(),
-            guards={claim.chain_id: claim for claim in reported.status.guards},
+            guards={report.chain_id: report for report in reported.status.guards},
             status=reported.status,
         )
         peer.update_node_info(reported.node_info)
@@ -352,7 +352,7 @@ def _direct_route(leader: str, term: int) -> ViaPeer:
 
 def differences(other: OtherReplica, ours: Mapping[KeyId, bytes]) -> tuple[str, ...]:
     """Describe how a peer's chains differ from ours. `ours` maps each key ID to its key hash."""
-    theirs = {claim.chain_id: claim.key_hash for claim in other.guards.values()}
+    theirs = {report.chain_id: report.key_hash for report in other.guards.values()}
     our_chains = {*map(chain_of, ours)}
     their_chains = {*map(chain_of, theirs)}
     messages = [f"chain {chain} is not configured on {other.member}" for chain in our_chains - their_chains]

@@ -54,9 +54,14 @@ class RotatedKey(Struct, frozen=True, omit_defaults=True):
     is_deleted: bool = False
 
     @property
+    def is_retired(self) -> bool:
+        """Whether the key is no longer served, but has yet to be deleted from this host."""
+        return bool(self.pub_key) and not self.is_deleted
+
+    @property
     def has_ended(self) -> bool:
         """Whether the key is retired or deleted, and therefore no longer served."""
-        return bool(self.pub_key) or self.is_deleted
+        return self.is_retired or self.is_deleted
 
     @property
     def is_candidate(self) -> bool:

@@ -285,18 +285,17 @@ class _PolledNode:
         report, precommits = self.reader.read(poll, self._last_vote_height)
         self.blocks, included = self.reader.read_blocks(report)
         self.report = report
-        is_responding = report.is_behind or not report.trouble
         # The explanation for a halt no longer applies once the endpoint has another block, or has stopped responding.
         has_moved_on = self.standstill is not None and self.standstill.tip != report.height
-        if has_moved_on or not is_responding:
+        if has_moved_on or not report.has_responded:
             self.standstill = None
         self._deliver(self._listener.report, self.name, report, precommits)
         self._deliver(self._listener.included, self.name, included)
 
         # The results are delivered, so the follow-up queries cannot delay them.
-        if Poll.STANDSTILL in poll and is_responding:
+        if Poll.STANDSTILL in poll and report.has_responded:
             self.standstill = self._observer.explain_standstill(report.height)
-        if is_responding:
+        if report.has_responded:
             self._classify()
             self._recheck_format()
         time.sleep(_THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _PAUSE_SECONDS)

@@ -208,9 +208,9 @@ class ChainWatch:
 
     def _note_misses(self, report: OnChain | None) -> None:
         blocks = self._blocks
-        if report is not None and not report.trouble and report.is_outside:
+        if report is not None and report.is_current and report.is_outside:
             blocks.skip_unseen()  # Outside the validator set, a height without a request is not a miss.
-        blocks.infer(self._recent.clock(), is_blind=report is None or bool(report.trouble))
+        blocks.infer(self._recent.clock(), is_blind=report is None or not report.is_current)
         if not blocks.is_settled:
             for miss in blocks.settle(self._recent.evidence(self._chain_id)):
                 self._on_miss(self._chain_id, miss)

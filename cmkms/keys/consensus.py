@@ -72,7 +72,7 @@ def key_problem(key: ConsensusKey) -> Problem | None:
     return getattr(key, "problem", None)
 
 
-def signs_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:
+def signing_function_of(key: ConsensusKey) -> Callable[[bytes, OnSignature], None]:
     """Return a function that signs with `key`, synchronously or not, and passes the signature to a callback."""
     if is_async(key):
         return key.sign_soon

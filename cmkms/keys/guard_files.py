@@ -91,7 +91,7 @@ class GuardFiles(Struct, frozen=True):
         return self.path.with_name("founders.json")
 
     @property
-    def alone(self) -> bool:
+    def is_standalone(self) -> bool:
         return len(self.members) == 1
 
     def member(self, record: GuardRecord) -> Member:
@@ -141,11 +141,11 @@ def read_last_issued(home: Home, key_id: KeyId, verify: Callable[[bytes, bytes],
 
 
 def store_last_issued(files: GuardFiles, disk: Disk, state: SignState) -> None:
-    """Write the last issued signature with its roster number (see `is_forgotten`). Raises `DiskError` on failure."""
+    """Write the last issued signature with its roster number (see `predates_roster`). Raises `DiskError` on failure."""
     disk.create(files.home.last_issued_file(files.key_id), render_state(state, ours=True))
 
 
-def is_forgotten(issued: SignState, roster_number: int) -> bool:
+def predates_roster(issued: SignState, roster_number: int) -> bool:
     """Return True if the signature was issued under an earlier roster, and so does not constrain this one's guards.
 
     A new roster starts above every earlier signature anyway, unless its operators have deliberately reset the
@@ -154,14 +154,14 @@ def is_forgotten(issued: SignState, roster_number: int) -> bool:
     return 0 < issued.roster_number < roster_number
 
 
-def home_state(files: GuardFiles, path: Path | None = None) -> SignState | None:
+def read_home_state(files: GuardFiles, path: Path | None = None) -> SignState | None:
     """Read the home's state file, or the one at `path`, as `state_at` does."""
     return state_at(path or files.state_file, files.key_id, files.verify)
 
 
 def missing_state(files: GuardFiles) -> Problem | None:
     """Return a problem if the configured state file does not exist. Raises the same errors as `state_at`."""
-    return StateFileMissing(files.state_file) if files.needs_state and home_state(files) is None else None
+    return StateFileMissing(files.state_file) if files.needs_state and read_home_state(files) is None else None
 
 
 def state_at(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState | None:
@@ -180,7 +180,7 @@ class UnknownSignature(Enum):
     OTHER_SIGN_BYTES = "where the guard holds different sign-bytes"
 
 
-def knows_more(state: SignState, record: GuardRecord) -> Defect | None:
+def find_unknown_signature(state: SignState, record: GuardRecord) -> Defect | None:
     """Return how a state file's signature differs from what the guard knows, or None if the guard covers it.
 
     It may be above the guard's watermark, or at the same HRS with other sign-bytes. A guard that is blocked at that HRS
@@ -200,12 +200,12 @@ def last_known_signature(files: GuardFiles, record: GuardRecord) -> InitialWater
     The sources are the state file and, until the guard is active, the last issued signature. Raises the same errors as
     `state_at`.
     """
-    states = [home_state(files)]
+    states = [read_home_state(files)]
     if not record.armed:
         issued = load_last_issued(files)
-        if issued and not is_forgotten(issued, record.roster_id.number):
+        if issued and not predates_roster(issued, record.roster_id.number):
             states.append(issued)
-    unknown_to_guard = [state for state in states if state is not None and knows_more(state, record)]
+    unknown_to_guard = [state for state in states if state is not None and find_unknown_signature(state, record)]
     return merge_watermarks(map(initial_watermark, unknown_to_guard))
 
 
@@ -226,8 +226,8 @@ def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> 
 
     A file with a later signature stays in place until the guard has been raised. Raises the same errors as `state_at`.
     """
-    state = home_state(files)
-    if state is None or knows_more(state, record):
+    state = read_home_state(files)
+    if state is None or find_unknown_signature(state, record):
         return None
     new_path = files.state_file.with_name(f"{files.state_file.name}.imported-at-{record.hrs.height}")
     issued = load_last_issued(files)
@@ -237,7 +237,7 @@ def set_state_file_aside(files: GuardFiles, disk: Disk, record: GuardRecord) -> 
         if is_signed_at_watermark and is_newer_than_last_issued:
             # Keep the signature so that we can answer a node's repeated request.
             store_last_issued(files, disk, replace(state, roster_number=record.roster_id.number))
-        if home_state(files) != state:
+        if read_home_state(files) != state:
             return None  # The file has been replaced in the meantime, and must be read again.
         disk.rename(files.state_file, new_path)
     except DiskError as error:

@@ -124,6 +124,16 @@ class OnChain(Struct, frozen=True):
     block_time: str = ""
 
     @property
+    def has_responded(self) -> bool:
+        """Whether the node showed its latest block. One that is behind did, although it also has a `trouble`."""
+        return self.is_behind or not self.trouble
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the node responded, and has the chain's latest blocks."""
+        return not self.trouble
+
+    @property
     def newest_signed(self) -> int | None:
         """The latest height with a signature by this key, or None if the node could not be queried."""
         return None if self.trouble else self.signed
@@ -142,6 +152,11 @@ class OnChain(Struct, frozen=True):
     def shows_set(self) -> bool:
         """Whether the report tells if the key is in the validator set."""
         return not (self.trouble or self.is_set_unknown)
+
+    @property
+    def is_in_set(self) -> bool:
+        """Whether the report shows that the key is in the validator set."""
+        return self.shows_set and not self.is_outside
 
     @property
     def misses_left(self) -> int:

@@ -88,7 +88,7 @@ class PeerDispatcher:
 
     def hello(self) -> Hello:
         info = self._replica.info
-        guard_reports = tuple(key.guards.claim for key in self._keys.values())
+        guard_reports = tuple(key.guards.report for key in self._keys.values())
         ttl_ms = round(info.ttl_seconds * 1000)
         return Hello(
             PROTOCOL_VERSION, PROTOCOL_VERSION, info.release, info.me, info.boot, ttl_ms, info.members, guard_reports
@@ -101,7 +101,7 @@ class PeerDispatcher:
         other = self._others.up(member, identity, current_hello)
         replica.compare_keys(other)
         self._log_differences(member, other)
-        self._check_claims(other, self._keys.values())
+        self._check_reports(other, self._keys.values())
         replica.rollbacks.peer_up(member)
         replica.voters.follow_connections()
         for key in self._keys.values():
@@ -128,7 +128,7 @@ class PeerDispatcher:
         self._send(member, replica.broadcast.proof_report)
         self._send(member, replica.broadcast.starting_guards)
         self._send(member, replica.broadcast.node_list)
-        self._send(member, replica.meter.high)
+        self._send(member, replica.meter.worst_time)
         # Report a slow disk right away, because the next slow write may end this connection.
         if stall_seconds := self._recent.writes.stall_seconds(self._others.me):
             self._send(member, VitalsReport(stall_seconds))
@@ -289,7 +289,7 @@ class PeerDispatcher:
         other.status = status
         self._others.status_changes += 1
         former_guards = other.guards
-        other.guards = {claim.chain_id: claim for claim in status.guards}
+        other.guards = {report.chain_id: report for report in status.guards}
         if other.guards.keys() != former_guards.keys():
             replica.compare_keys(other)
 
@@ -298,11 +298,11 @@ class PeerDispatcher:
             key for key_id, key in self._keys.items() if other.guards.get(key_id) != former_guards.get(key_id)
         ]
         if changed_keys:
-            self._check_claims(other, changed_keys)
+            self._check_reports(other, changed_keys)
         for key in changed_keys:
             if former_status is not None and key.key_id not in former_guards:
                 key.transport.peer_up(other.member)  # It dropped our requests until it had opened the key.
-            key.claim_changed(other.member)
+            key.report_changed(other.member)
 
         # A new route to the leader affects every key.
         if former_status is None:
@@ -313,15 +313,15 @@ class PeerDispatcher:
             replica.reevaluate(changed_keys)
 
     def _apply_watermark_updates(self, other: OtherReplica, guards: tuple[GuardStatus, ...]) -> None:
-        updates = [claim for claim in guards if claim.chain_id in other.guards]
-        other.guards |= {claim.chain_id: claim for claim in updates}
+        updates = [report for report in guards if report.chain_id in other.guards]
+        other.guards |= {report.chain_id: report for report in updates}
         self._replica.rollbacks.check_statuses(other, updates)
 
-    def _check_claims(self, other: OtherReplica, keys: Iterable[OpenKey]) -> None:
+    def _check_reports(self, other: OtherReplica, keys: Iterable[OpenKey]) -> None:
         """Check all of a peer's guards for a rollback, and log any change in its availability for `keys`."""
         self._replica.rollbacks.check_statuses(other, other.guards.values())
         for key in keys:
-            key.availability.log_change_of(other)
+            key.availability.note_report(other)
 
 
 def _has_routing_changed(before: Status, after: Status) -> bool:

@@ -40,7 +40,7 @@ class PeriodicWork:
             ttl = max(ttl, min(leader.ttl, STANDARD_TTL_SECONDS))
             # Stretch no further than the leader needs, so that a slow follower does not delay a failover.
             if (leader_time := leader.signing_time) is not None:
-                max_stretch = Timing.of(ttl, leader_time.quorum, leader_time.host).stretch
+                max_stretch = Timing.of(ttl, leader_time.quorum_seconds, leader_time.host_seconds).stretch
 
         replica.meter.sessions = sessions
         round_trips = {member: session.round_trip or 0.0 for member, session in sessions.items()}

@@ -13,6 +13,7 @@ from enum import StrEnum
 from functools import cache
 from typing import Annotated, Final, Protocol, TypeVar
 
+import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
@@ -117,7 +118,7 @@ class ServerStatus(Struct, frozen=True):
         published: A digest of the published releases that the server gives to applications.
         trouble: Any problem other than a missing share.
         time: The server's clock, as a Unix time.
-        apart: The clock skew between the server and the client, in seconds.
+        clock_skew: The difference between that clock and the client's, in seconds. The client fills this in.
         catching_up: Whether the server has just started, and is still comparing its publications with the others'.
         refuses_tokens: Whether the server lacks the keys of the configured token issuer.
     """
@@ -133,7 +134,7 @@ class ServerStatus(Struct, frozen=True):
     file: str = ""
     trouble: str = ""
     time: int = 0
-    apart: int = 0
+    clock_skew: int = msgspec.field(default=0, name="apart")
     published: str = ""
     catching_up: bool = False
     refuses_tokens: bool = False

@@ -357,23 +357,21 @@ class KMSClient:
         body = msgspec.json.encode(request)
         common = attrgetter("common")
 
-        async def ask(url: str) -> InventoryAnswer:
+        async def ask(http: httpx.AsyncClient, url: str) -> InventoryAnswer:
             answer = await self._request(
                 http, "POST", f"{url}/publications", SealedInventory, request.nonce, content=body
             )
             return InventoryAnswer(answer.operator, answer.open(key))
 
-        def is_enough(answers: Mapping[str, InventoryAnswer]) -> bool:
-            return servers(most_common_answer(answers, common)) + count_earlier_releases() >= self._needed_servers
-
-        def count_earlier_releases() -> int:
+        def is_enough(polling: Polling[InventoryAnswer], answers: Mapping[str, InventoryAnswer]) -> bool:
             # A server from an earlier release lacks this route, but still counts as having responded.
-            return sum(isinstance(error, NotFoundError) for error in polling.errors.values())
+            earlier_releases = sum(isinstance(error, NotFoundError) for error in polling.errors.values())
+            return servers(answers) + earlier_releases >= self._needed_servers
 
         async with new_http(self._ca_file, proxies=True) as http:
-            polling = Polling(self._urls, ask, self.patience)
-            await polling.until(is_enough)
-        if servers(polling.answers) + count_earlier_releases() < self._needed_servers:
+            polling = Polling(self._urls, partial(ask, http), self.patience)
+            await polling.until(lambda answers: is_enough(polling, most_common_answer(answers, common)))
+        if not is_enough(polling, polling.answers):
             raise self._too_few_responses_error(polling)
         agreeing = list(most_common_answer(polling.answers, common).values())
         return agreeing[0].inventory if agreeing else None
@@ -386,25 +384,25 @@ class KMSClient:
     # -------------------------------------------------------------------------------------------------------- internals
 
     async def _fetch_statuses(self) -> Mapping[str, ServerStatus | str]:
-        async def ask(url: str) -> ServerStatus | str:
-            try:
-                status = await self._request(http, "GET", f"{url}/status", ServerStatus)
-            except CmkmsError as error:
-                return str(error)
-            # The status will be printed, so neutralize any control characters in the server's text.
-            texts = {name: inert(value) for name, value in asdict(status).items() if isinstance(value, str)}
-            holders = {inert(holder): inert(state) for holder, state in status.holders.items()}
-            clock_skew = int(abs(time.time() - status.time)) if status.time else 0
-            return replace(status, **texts, holders=holders, apart=clock_skew)
-
         async with new_http(self._ca_file, proxies=True) as http:
-            statuses = await asyncio.gather(*map(ask, self._urls))
+            statuses = await asyncio.gather(*(self._fetch_status(http, url) for url in self._urls))
         return dict(zip(self._urls, statuses, strict=True))
+
+    async def _fetch_status(self, http: httpx.AsyncClient, url: str) -> ServerStatus | str:
+        """Return a server's status, with its clock skew and in a form that is safe to print, or else the error."""
+        try:
+            status = await self._request(http, "GET", f"{url}/status", ServerStatus)
+        except CmkmsError as error:
+            return str(error)
+        clock_skew = int(abs(time.time() - status.time)) if status.time else 0
+        printable_texts = {name: inert(value) for name, value in asdict(status).items() if isinstance(value, str)}
+        printable_holders = {inert(holder): inert(state) for holder, state in status.holders.items()}
+        return replace(status, **printable_texts, holders=printable_holders, clock_skew=clock_skew)
 
     async def _fetch_access(self, apps: Sequence[str], urls: Sequence[str]) -> Mapping[str, AccessReport | CmkmsError]:
         """Return each server's report on `apps`, or its error. A long list is requested in batches and merged."""
 
-        async def ask(url: str) -> AccessReport | CmkmsError:
+        async def ask(http: httpx.AsyncClient, url: str) -> AccessReport | CmkmsError:
             reports = list[AccessReport]()
             try:
                 # Send one request even if there are no applications, because the report also counts the others.
@@ -422,7 +420,7 @@ class KMSClient:
             return replace(reports[-1], apps=all_apps)
 
         async with new_http(self._ca_file, proxies=True) as http:
-            results = await asyncio.gather(*map(ask, urls))
+            results = await asyncio.gather(*(ask(http, url) for url in urls))
             return dict(zip(urls, results, strict=True))
 
     async def _poll_until_agreed(
@@ -454,7 +452,7 @@ class KMSClient:
         request = {"app_id": app_id, "rsa_pubkey_tmp": to_base64(pem)} | proof(rsa_digest)
         assembler = KeyAssembler(app_id, self._pubkey, lambda sealed: rsa_key.decrypt(sealed, RSA_PADDING))
 
-        def decide(answers: Mapping[str, Part]) -> Joined | _UnknownServers | None:
+        def decide(polling: Polling[Part], answers: Mapping[str, Part]) -> Joined | _UnknownServers | None:
             if joined := assembler.join(answers, self._count_needed_for_key(polling)):
                 return joined
             unknown_holders = assembler.holders.keys() - self._public_keys.keys()
@@ -463,7 +461,7 @@ class KMSClient:
                 return _UnknownServers()
             return None
 
-        async def ask(url: str) -> Part:
+        async def ask(http: httpx.AsyncClient, url: str) -> Part:
             part = await self._request(http, "POST", url + path, Part, rsa_digest, json=request)
             if part.master_public_key:
                 return part
@@ -474,8 +472,8 @@ class KMSClient:
             return part.with_key(key_answer)
 
         async with new_http(self._ca_file, proxies=True) as http:
-            polling = Polling(self._urls, ask, self.patience)
-            joined: Joined | _UnknownServers | None = await polling.until(decide)
+            polling = Polling(self._urls, partial(ask, http), self.patience)
+            joined: Joined | _UnknownServers | None = await polling.until(partial(decide, polling))
             if isinstance(joined, _UnknownServers):
                 await self._follow_new_servers()
                 return await self._fetch_app_key(path, app_id, proof)

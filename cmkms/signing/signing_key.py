@@ -13,7 +13,7 @@ from cmkms.core.guard.roster_id import key_hash
 from cmkms.core.key import Granted, GuardedKey, OnSignature
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.signbytes import extension_sign_bytes
-from cmkms.keys.consensus import ConsensusKey, signs_of
+from cmkms.keys.consensus import ConsensusKey, signing_function_of
 from cmkms.privval.messages import SignProposalRequest, SignRawBytesRequest, SignVoteRequest, raw_sign_bytes
 
 SignRequest = SignVoteRequest | SignProposalRequest
@@ -59,7 +59,7 @@ class UnsharedKey(SigningKey):
 
     def use(self, key: ConsensusKey) -> None:
         """Sign with `key`, which may be the same key in another store."""
-        self._key = GuardedKey(key_hash(key.type_name, key.pub_key), signs_of(key))
+        self._key = GuardedKey(key_hash(key.type_name, key.pub_key), signing_function_of(key))
 
     def sign(self, granted: Granted, on_signature: OnSignature) -> None:
         self._key.sign_vote(granted, on_signature)

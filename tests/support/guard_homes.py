@@ -42,8 +42,8 @@ def vote_of(files, members, others):
 
 def all_bound(guard, members=(), above=UNKNOWN):
     """Return the statuses that the members report once all of them are bound to an activation."""
-    mine = guard.claim(guard.record.chain_id, guard.record.key_hash)
-    return [replace(mine, file_id=member.file_id, beyond=above) for member in members or guard.members]
+    mine = guard.report(guard.record.chain_id, guard.record.key_hash)
+    return [replace(mine, file_id=member.file_id, state_file_signature=above) for member in members or guard.members]
 
 
 def have_voted(guard, closed):
@@ -74,19 +74,19 @@ def open_alone(
 
 
 def _begin(guard, files, word):
-    agrees = b""
+    agreed_digest = b""
     initial = last_known_signature(files, guard.record) if word == UNKNOWN else word
     while True:
-        claim = guard.claim(files.key_id, files.key_hash, initial=initial, agrees=agrees)
+        claim = guard.report(files.key_id, files.key_hash, initial=initial, agreed_digest=agreed_digest)
         mine = ObservedGuard(files.member_id, files.identity, claim)
         match next_step(files.key_id, files.members, mine, {}, known=guard.members):
-            case Announce(digest=agrees):
+            case Announce(digest=agreed_digest):
                 pass
             case Bind() as bind:
                 guard.bind(bind.members, bind.initial)
             case Arm() as arm:
                 above = last_known_signature(files, guard.record)
-                guard.activate(arm.members, [replace(mine.claim, beyond=above)])
+                guard.activate(arm.members, [replace(mine.report, state_file_signature=above)])
                 return
             case other:
                 raise AssertionError(f"it does not begin: {other}")

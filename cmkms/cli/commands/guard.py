@@ -231,7 +231,7 @@ def replace(
     """
     keys = load_keys(home, chain)
     in_use = keys[0].files
-    if lower and not in_use.alone:
+    if lower and not in_use.is_standalone:
         raise OperatorError(
             f"in a cluster, all guards must be reset together; run `cmkms cluster reset-watermark {quote(chain)} --to "
             "HEIGHT` while all replicas are running"
@@ -281,7 +281,7 @@ def _print_replacement(chain: str, plan: guard_recovery.Replacement) -> None:
 
 def _needs_height_from_operator(files: GuardFiles) -> bool:
     """Return True if the guard may have signed, and has no peers that could supply its watermark."""
-    return files.alone and guard_recovery.may_have_been_active(files)
+    return files.is_standalone and guard_recovery.may_have_been_active(files)
 
 
 def _in_use_or_active(keys: Sequence[LoadedKey]) -> list[LoadedKey]:
@@ -409,7 +409,7 @@ def retry_activation(
     confirm_by_chain_id(files.key_id, confirm, "discard this replica's guard", yes=yes)
     moved_to = guard_recovery.restart_activation(files, Disk())
     typer.echo(f"{files.key_id}: moved the guard to {moved_to.name}; the next start will create a new one")
-    if not files.alone:
+    if not files.is_standalone:
         typer.echo(
             "Do the same on every other replica that is waiting for this activation, then start them all.", err=True
         )
@@ -544,7 +544,7 @@ def _print_export_advice(keys: Sequence[LoadedKey], last: SignState, signer: Exp
     """Print any caveats about the exported state `last`, and the next step. The key in use comes first in `keys`."""
     in_use = keys[0]
     chain_id = in_use.config.chain_id
-    if not running and not in_use.files.alone:
+    if not running and not in_use.files.is_standalone:
         typer.echo(
             f"This is the state of only ONE of {len(member_ids(in_use.files))} guards, and the others can still "
             "sign. To stop them and export the state of a majority, start the replicas without the node and run this "

@@ -64,16 +64,19 @@ def delete_retired(
     harden_process()
     options = _Options(home, yes, confirmed_chain)
     config = options.load_config()
-    keys = _discarded_keys(config, home) if discarded else {}
+    pub_keys: dict[KeyId, bytes | None] = _discarded_keys(config, home) if discarded else {}
+    """The public key of each key to delete, or None if the key is already gone from this host."""
     for key_id, entry in read_rotated_keys(config.home).items():
-        if entry.pub_key and not entry.is_deleted:
-            keys[key_id] = bytes.fromhex(entry.pub_key)
-    if not keys:
+        if entry.is_retired:
+            pub_keys[key_id] = bytes.fromhex(entry.pub_key)
+    if not pub_keys:
         states = "retired or discarded" if discarded else "retired"
         raise OperatorError(f"no key on this host is {states}; check the rotation's progress with `cmkms status`")
     refusals: list[str] = []
-    # Start with the keys that this host lacks, because an unreadable key prevents the deletion of any other.
-    for key_id, pub_key in sorted(keys.items(), key=lambda item: item[1] is not None):
+    # A deletion reads every listed key, so it fails while a lost key is still listed.
+    lost_keys_first = sorted(pub_keys, key=lambda key_id: pub_keys[key_id] is not None)
+    for key_id in lost_keys_first:
+        pub_key = pub_keys[key_id]
         try:
             if pub_key is None:
                 _forget(options, key_id)

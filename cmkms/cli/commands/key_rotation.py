@@ -109,7 +109,7 @@ def _check_chain(plan: RotationPlan) -> None:
     """Check that an RPC endpoint is up to date and that the chain allows this validator to rotate its key."""
     with ThreadPoolExecutor() as pool:
         reports = list(pool.map(partial(_query_endpoint, plan), plan.rpc))
-    up_to_date = [report for report in reports if not report.trouble]
+    up_to_date = [report for report in reports if report.is_current]
     problems = "; ".join(report.trouble for report in reports if report.trouble)
     if not up_to_date:
         raise UnavailableError(

@@ -56,7 +56,7 @@ def _check_id(ours: Hello, theirs: Hello, member: str) -> None:
 
 def _check_members(ours: Hello, theirs: Hello) -> None:
     """Compare the peer lists, but only until a guard is active. After that, the roster defines the members."""
-    if any(claim.phase is GuardPhase.ARMED for claim in (*ours.guards, *theirs.guards)):
+    if any(report.phase is GuardPhase.ARMED for report in (*ours.guards, *theirs.guards)):
         return
     our_ids = [member.id for member in ours.members]
     their_ids = [member.id for member in theirs.members]

@@ -147,10 +147,10 @@ CLAIM: Final = Record(
     sequence=U64,
     hrs=PLACE,
     initial=INITIAL,
-    agrees=DIGEST_OR_NOTHING,
+    agreed_digest=DIGEST_OR_NOTHING,
     reason=TEXT,
-    beyond=INITIAL,
-    holds=DIGEST_OR_NOTHING,
+    state_file_signature=INITIAL,
+    vote_digest=DIGEST_OR_NOTHING,
 )
 
 SECONDS: Final = within("d", 0, 1e9)
@@ -462,14 +462,14 @@ class SigningTime(OwnMessage, frozen=True):
     a request to the key store.
     """
 
-    hop: SecondsIfKnown
-    quorum: SecondsIfKnown
-    host: SecondsIfKnown
-    store: SecondsIfKnown
+    hop_seconds: SecondsIfKnown
+    quorum_seconds: SecondsIfKnown
+    host_seconds: SecondsIfKnown
+    store_seconds: SecondsIfKnown
 
     @property
     def seconds(self) -> float:
-        return self.hop + self.quorum + self.host + self.store
+        return self.hop_seconds + self.quorum_seconds + self.host_seconds + self.store_seconds
 
 
 class LatencyWarning(OwnMessage, frozen=True):

@@ -344,7 +344,7 @@ class Session(asyncio.Protocol):
         if not isinstance(hello, Hello):
             raise PeerProtocolError("its first message was not a hello")
         if not self.member:
-            has_active_guard = any(claim.phase is GuardPhase.ARMED for claim in hello.guards)
+            has_active_guard = any(report.phase is GuardPhase.ARMED for report in hello.guards)
             self._owner.identify(self, hello.member_id, signs=has_active_guard)
         self._owner.admit(self, hello)
         check_hello(ours, hello, self.member)

@@ -89,9 +89,9 @@ class Guard:
         is_disabled_without_file = file is None and not refused
         self._salvaged_record = readable_record(files.path) if is_disabled_without_file else None
         """The newest readable record of a guard that was opened as disabled. No vote is decided from it."""
-        self._claim: GuardStatus | None = None
-        self._claim_inputs: object = None
-        """The values from which the cached `_claim` was built."""
+        self._report: GuardStatus | None = None
+        self._report_inputs: object = None
+        """The values from which the cached `_report` was built."""
         self._is_stopping = False
         self.verifier: Final = GuardVerifier(files.key_id, clocks, host)
         """Tracks how far this guard can trust its watermark."""
@@ -346,14 +346,18 @@ class Guard:
             return
         members = members or self.members
         activation = _activation_of(record)
-        claims = [claim for claim in reported if claim.roster_id == record.roster_id]
-        bound_files = {claim.file_id for claim in claims if claim.agrees == activation}
+        reports = [report for report in reported if report.roster_id == record.roster_id]
+        bound_files = {report.file_id for report in reports if report.agreed_digest == activation}
         bound_files.add(record.file_id)
         are_all_bound = all(member.file_id in bound_files for member in members)
-        if not are_all_bound and not any(map(_has_been_active, claims)):
+        if not are_all_bound and not any(map(_has_been_active, reports)):
             raise GuardInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
         # A later state file may have reached a member's home since the guards were bound.
-        later_states = [claim.beyond for claim in claims if not watermark_defect(claim.beyond, record.chain_id)]
+        later_states = [
+            report.state_file_signature
+            for report in reports
+            if not watermark_defect(report.state_file_signature, record.chain_id)
+        ]
         self._arm(members, above=merge_watermarks(later_states))
 
     @updates_guard()
@@ -453,13 +457,13 @@ class Guard:
 
     # ----------------------------------------------------------------------------------------------------------- status
 
-    def claim(
+    def report(
         self,
         chain_id: KeyId,
         key_hash: bytes,
         *,
         initial: InitialWatermark = UNKNOWN,
-        agrees: bytes = b"",
+        agreed_digest: bytes = b"",
         announces_reclaim: bool = False,
         note: str = "",
     ) -> GuardStatus:
@@ -467,7 +471,7 @@ class Guard:
 
         It is needed several times a second, so it is cached.
 
-        `initial` and `agrees` are what an unbound guard proposes. For `announces_reclaim`, see `with_custody`.
+        `initial` and `agreed_digest` are what an unbound guard proposes. For `announces_reclaim`, see `with_custody`.
         `note` is a message for the operator; a disabled guard reports the reason it was disabled instead.
         """
         record = self.record
@@ -476,12 +480,14 @@ class Guard:
             initial = with_custody(self.verifier.report(), record.custody, announces_reclaim=announces_reclaim)
         disabled = self.disabled_state.disabled
         reason = disabled.reason if disabled else note
-        inputs = (record, reason, initial, agrees)
-        if self._claim is None or inputs != self._claim_inputs:
-            claim = GuardStatus(chain_id, key_hash, self.phase, agrees=agrees, reason=short_reason(reason))
-            self._claim = claim if record is None else _with_record(claim, record, initial)
-            self._claim_inputs = inputs
-        return self._claim
+        inputs = (record, reason, initial, agreed_digest)
+        if self._report is None or inputs != self._report_inputs:
+            report = GuardStatus(
+                chain_id, key_hash, self.phase, agreed_digest=agreed_digest, reason=short_reason(reason)
+            )
+            self._report = report if record is None else _with_record(report, record, initial)
+            self._report_inputs = inputs
+        return self._report
 
     # ------------------------------------------------------------------------------------------------------------- file
 
@@ -540,26 +546,26 @@ class Guard:
         return self._file.record
 
 
-def _with_record(claim: GuardStatus, record: GuardRecord, initial: InitialWatermark) -> GuardStatus:
+def _with_record(report: GuardStatus, record: GuardRecord, initial: InitialWatermark) -> GuardStatus:
     """Add the record's contents to a report. They override the values from the state file or the operator."""
-    agrees = claim.agrees
+    agreed_digest = report.agreed_digest
     # Go by the record's phase, because a guard that was disabled while bound must still report its activation.
     if _phase_of(record) is GuardPhase.BOUND:
         kind = WatermarkKind.NEVER_SIGNED if record.hrs == NEVER else WatermarkKind.STATE
         initial = InitialWatermark(kind, record.hrs, record.sign_bytes, record.accepted_at)
         if record.roster_id.number == FIRST_ROSTER:
-            agrees = _activation_of(record)
-    elif claim.phase is GuardPhase.DISABLED:
+            agreed_digest = _activation_of(record)
+    elif report.phase is GuardPhase.DISABLED:
         initial = UNKNOWN  # A disabled guard vouches for nothing.
     return replace(
-        claim,
+        report,
         roster_id=record.roster_id,
         file_id=record.file_id,
         sequence=record.sequence,
         hrs=record.hrs,
         initial=initial,
-        agrees=agrees,
-        holds=b"" if record.sign_bytes is None else digest_of(record.sign_bytes),
+        agreed_digest=agreed_digest,
+        vote_digest=b"" if record.sign_bytes is None else digest_of(record.sign_bytes),
     )
 
 
@@ -574,9 +580,9 @@ def _activation_of(record: GuardRecord) -> bytes:
     return activation_digest(record.roster_id, record.hrs, record.sign_bytes, record.accepted_at)
 
 
-def _has_been_active(claim: GuardStatus) -> bool:
-    """Return True if a guard has completed its activation. One that was disabled while bound still reports `agrees`."""
-    return claim.phase is GuardPhase.ARMED or (claim.phase is GuardPhase.DISABLED and not claim.agrees)
+def _has_been_active(report: GuardStatus) -> bool:
+    """Return True if a guard has completed its activation. One that was disabled while bound still reports a digest."""
+    return report.phase is GuardPhase.ARMED or (report.phase is GuardPhase.DISABLED and not report.agreed_digest)
 
 
 def _identities_of(members: tuple[Member, ...]) -> frozenset[tuple[str, bytes]]:

@@ -33,7 +33,7 @@ class Filters(Protocol):
         """The height that was given up so that the next one can be signed, for the guard's status."""
 
     @property
-    def withheld(self) -> int | None:
+    def height_to_confirm(self) -> int | None:
         """The height that an operator would have to confirm, for the guard's status."""
 
     def follow(self, event: Event, trust: Trust, /) -> None:

@@ -17,9 +17,9 @@ from cmkms.core.guard.status import GuardStatus, ObservedGuard
 def intact_reports(roster: Roster, peers: Iterable[ObservedGuard]) -> list[GuardStatus]:
     """Return the reports of the other members' guards that have no doubt."""
     return [
-        peer.claim
+        peer.report
         for peer in peers
-        if roster.has(peer.member) and peer.claim.is_active_under(roster.id) and peer.claim.is_sure
+        if roster.has(peer.member) and peer.report.is_active_under(roster.id) and peer.report.is_intact
     ]
 
 
@@ -31,7 +31,7 @@ def recovered_watermark(
     A report has only a digest, so the bytes must come from the last issued signature or from the pending request.
     """
     highest = max(report.hrs for report in intact)
-    digests = [report.holds for report in intact if report.hrs == highest]
+    digests = [report.vote_digest for report in intact if report.hrs == highest]
     digest = digests[0]
     if not digest or len(set(digests)) > 1:
         # A guard has blocked the HRS, which leaves its digest empty, or the guards hold different votes. Block it here.

@@ -76,13 +76,13 @@ class GuardStatus(Struct, frozen=True):
     Attributes:
         initial: The initial watermark, either as given by an operator or as fixed when the guard was bound. For an
             active guard, see the module docstring.
-        agrees: The digest of the activation that the guard is bound to or would bind to; later, the hash of the roster
-            that it is ready to start. Empty if there is neither.
+        agreed_digest: The digest of the activation that the guard is bound to or would bind to; later, the hash of the
+            roster that it is ready to start. Empty if there is neither.
         reason: Advice for the operator if the guard is refused or disabled, missed a membership change or has an
             unusable state file. At most `MAX_REASON_BYTES` long.
-        beyond: The last signature in a state file in the replica's home. It cannot activate a key, but no inactive
-            guard will start below it.
-        holds: The SHA-256 of the sign-bytes accepted at `hrs`, or empty if `hrs` is blocked.
+        state_file_signature: The last signature in a state file in the replica's home. It cannot activate a key, but no
+            inactive guard will start below it.
+        vote_digest: The SHA-256 of the sign-bytes accepted at `hrs`, or empty if `hrs` is blocked.
     """
 
     chain_id: KeyId
@@ -93,18 +93,18 @@ class GuardStatus(Struct, frozen=True):
     sequence: int = 0
     hrs: HRS = NEVER
     initial: InitialWatermark = UNKNOWN
-    agrees: bytes = b""
+    agreed_digest: bytes = b""
     reason: str = ""
-    beyond: InitialWatermark = UNKNOWN
-    holds: bytes = b""
+    state_file_signature: InitialWatermark = UNKNOWN
+    vote_digest: bytes = b""
 
     @property
-    def sealed(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether `hrs` itself is blocked."""
-        return not self.holds
+        return not self.vote_digest
 
     @property
-    def is_sure(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether the guard has lost no votes and no other signer has had the key since the last accepted vote."""
         return self.phase is GuardPhase.ARMED and self.initial.kind is WatermarkKind.STATE
 
@@ -150,14 +150,16 @@ class GuardStatus(Struct, frozen=True):
         """Return True if the guard rejects everything below `hrs` and everything but `sign_bytes` at `hrs`."""
         if self.hrs != hrs:
             return self.hrs > hrs
-        if self.sealed:
+        if self.is_blocked:
             return True
-        return sign_bytes is not None and self.holds == digest_of(sign_bytes)
+        return sign_bytes is not None and self.vote_digest == digest_of(sign_bytes)
 
     def would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
         """Predict whether the guard would reject this vote for now, ignoring its phase and any allowed height."""
         if self.hrs == hrs:
-            return self.holds != digest_of(sign_bytes)  # A blocked HRS has an empty digest, which matches no vote.
+            return self.vote_digest != digest_of(
+                sign_bytes
+            )  # A blocked HRS has an empty digest, which matches no vote.
         # If the key is not ours, the guard reports every height as skipped.
         if hrs < self.hrs or hrs.height <= self.skipped:
             return True
@@ -171,19 +173,22 @@ class GuardStatus(Struct, frozen=True):
 
 
 def encode_verification(
-    *, is_sure: bool = False, skipped: int | None = None, withheld: int | None = None
+    *, is_intact: bool = False, skipped: int | None = None, height_to_confirm: int | None = None
 ) -> InitialWatermark:
     """Encode an active guard's verification status as `GuardStatus.initial`, in a form that older releases can read.
 
+    The kinds and positions are mere codes here, and do not have their usual meaning (see the module docstring).
+
     Args:
-        is_sure: Whether the guard has no doubt.
+        is_intact: Whether the guard has no doubt.
         skipped: The last height that an unverified guard skipped, or None.
-        withheld: The height that an operator would have to confirm, or None. Older releases read it as skipped.
+        height_to_confirm: What an operator would have to confirm, or None. Older releases read it as skipped.
     """
-    if withheld:
-        return InitialWatermark(WatermarkKind.NEVER_SIGNED, HRS(withheld, 0, Step.PRECOMMIT))
-    if is_sure:
-        # Older releases expect the height from which the guard has missed nothing.
+    if height_to_confirm:
+        # Only the round tells this apart from a skip, whose `end_of` has the highest round.
+        return InitialWatermark(WatermarkKind.NEVER_SIGNED, HRS(height_to_confirm, 0, Step.PRECOMMIT))
+    if is_intact:
+        # To older releases, this says that the guard has missed no vote since height 1.
         return InitialWatermark(WatermarkKind.STATE, end_of(1))
     if skipped:
         return InitialWatermark(WatermarkKind.NEVER_SIGNED, end_of(skipped))
@@ -209,12 +214,12 @@ class ObservedGuard(Struct, frozen=True):
 
     member_id: str
     identity: bytes
-    claim: GuardStatus
+    report: GuardStatus
 
     @property
     def member(self) -> Member:
         """The roster member that corresponds to this guard file."""
-        return Member(self.member_id, self.identity, self.claim.file_id)
+        return Member(self.member_id, self.identity, self.report.file_id)
 
 
 def short_reason(reason: str) -> str:

@@ -50,7 +50,7 @@ _REPORT_SECONDS: Final = 3.0
 _RENEW_SECONDS: Final = 1.0
 """How often an idle guard renews its liveness marker."""
 _NO_PROOF: Final = Refused(RefusedBecause.NOT_READY, "waiting for proof that this key has not signed at this height")
-_INTACT: Final = encode_verification(is_sure=True)
+_INTACT: Final = encode_verification(is_intact=True)
 
 
 class GuardClocks(Struct, frozen=True):
@@ -225,7 +225,7 @@ class GuardVerifier:
         filters = self._host.filters
         if not self._trust.has_doubt and filters.skipped is None:
             return _INTACT
-        return encode_verification(skipped=filters.skipped, withheld=filters.withheld)
+        return encode_verification(skipped=filters.skipped, height_to_confirm=filters.height_to_confirm)
 
     def start(self, record: GuardRecord, liveness: LivenessMarker, sequence_at_open: int) -> None:
         """Attach the liveness marker, and end the doubt about lost votes if the marker vouches for the guard file."""

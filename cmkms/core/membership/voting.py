@@ -149,7 +149,7 @@ class VotingGuard(Guard):
         # Finishing an earlier ballot or canceling the change needs no approval. Otherwise an expired approval would
         # leave the guards closed.
         finishes_earlier_ballot = binding_roster(reported) is not None
-        cancels_change = plan == outgoing.renewed
+        cancels_change = plan == outgoing.unchanged_plan
         needs_approval = not (finishes_earlier_ballot or cancels_change)
         if needs_approval:
             if approved is None or approved.plan != plan:

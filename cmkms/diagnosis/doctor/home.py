@@ -98,7 +98,7 @@ def why_not_started(files: GuardFiles) -> Problem | None:
     """Return why `cmkms start` would refuse this guard, or None if it would start (perhaps without the guard)."""
     report = inspect_guard(files)
     marker = readable_expected_guard(files.marker_file)
-    if not files.alone and marker is not None and marker.is_of(files):
+    if not files.is_standalone and marker is not None and marker.is_of(files):
         return None  # A member of a cluster starts without its guard, and the others sign.
     if report.disabled is not None or not may_have_been_active(files):
         return None  # A replica starts with a disabled or inactive guard, and reports that in its status.

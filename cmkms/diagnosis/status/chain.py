@@ -272,7 +272,7 @@ def rpc_statuses(key: OpenKey) -> tuple[RpcStatus, ...]:
 
 
 def _is_up(key: OpenKey, name: str, report: OnChain) -> bool:
-    if not report.trouble:
+    if report.is_current:
         return name not in key.on_chain.unreliable
     # An endpoint whose last block is old is not at fault if our own votes have stopped there too.
     signed_height = key.signatures.last.hrs.height if key.signatures.last else 0
@@ -287,5 +287,5 @@ def _awaits_cut_over(key: OpenKey) -> bool:
     """
     if key.is_active or key.guard.joins:
         return False
-    unused = [guard for guard in key.guards.all.values() if guard.claim.phase is GuardPhase.UNBOUND]
+    unused = [guard for guard in key.guards.all.values() if guard.report.phase is GuardPhase.UNBOUND]
     return len(unused) >= len(key.guards.others.members)

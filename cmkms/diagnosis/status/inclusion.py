@@ -96,7 +96,7 @@ def _why_absent(seen: Observations, now: float) -> Problem:
     """Return why no recent block has the validator's precommit."""
     report = seen.report
     vote = seen.last_vote
-    if report is None or (report.trouble and not report.is_behind):
+    if report is None or not report.has_responded:
         return ChainUnseen()
     # These endpoints are stuck at their tip, and have shown their consensus state.
     stopped = [standstill for standstill in seen.standstills if standstill.problem is None]

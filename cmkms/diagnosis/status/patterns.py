@@ -64,7 +64,7 @@ def _refused_since(requests: Sequence[CompletedRequest]) -> dict[str, float | No
 
 def do_others_miss_too(blocks: MissedBlocks, missing: Missing, report: OnChain | None) -> bool:
     """Return True if the other validators miss about as many blocks, and jail is known to be far away."""
-    if report is None or report.trouble or report.incomplete:
+    if report is None or not report.is_current or report.incomplete:
         return False
     if report.missed > report.may_miss / 2:
         return False

@@ -69,7 +69,7 @@ def _peer(link: PeerLinkStatus, others: OtherReplicas) -> PeerStatus:
         last_seen_seconds=None if link.last_seen is None else round(link.last_seen, 3),
         detail=link.detail or "; ".join(differences),
         release=release,
-        guards=tuple(_guard(claim) for claim in guards),
+        guards=tuple(_guard(report) for report in guards),
         nodes=other.status.nodes if other is not None and other.status is not None else 0,
         page=_page(other) or "",
         reported_by=reported_by,
@@ -88,16 +88,16 @@ def _page(other: OtherReplica | None) -> str | None:
     return None
 
 
-def _guard(claim: GuardStatus) -> PeerGuardStatus:
-    hrs = claim.hrs
+def _guard(report: GuardStatus) -> PeerGuardStatus:
+    hrs = report.hrs
     return PeerGuardStatus(
-        chain_id=claim.chain_id,
-        state=guard_state_name(claim.phase, claim.roster_id),
-        generation=claim.roster_id.number,
-        sequence=claim.sequence,
+        chain_id=report.chain_id,
+        state=guard_state_name(report.phase, report.roster_id),
+        generation=report.roster_id.number,
+        sequence=report.sequence,
         height=hrs.height,
         round=hrs.round,
         step=int(hrs.step),
-        reason=claim.reason,
-        may_have_lost_votes=claim.phase is GuardPhase.ARMED and not claim.is_sure,
+        reason=report.reason,
+        may_have_lost_votes=report.phase is GuardPhase.ARMED and not report.is_intact,
     )

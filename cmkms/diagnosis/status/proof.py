@@ -59,7 +59,7 @@ def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | No
         return None
     reports = key.rpc.reports
     standstills = key.rpc.standstills
-    active = [member for member, guard in key.guards.all.items() if guard.claim.phase is GuardPhase.ARMED]
+    active = [member for member, guard in key.guards.all.items() if guard.report.phase is GuardPhase.ARMED]
     return ProofEvidence(
         tuple(_guard_evidence(key, member, environment) for member in sorted(active)),
         {name: _describe(reports.get(name), standstills.get(name), environment.wall()) for name in key.rpc.names},
@@ -95,7 +95,7 @@ def _guard_evidence(key: OpenKey, member: str, environment: Environment) -> Guar
     return GuardEvidence(
         replica=member,
         booted_at=rfc3339(booted_at) if booted_at else "",
-        last_vote=key.guards.all[member].claim.hrs.words,
+        last_vote=key.guards.all[member].report.hrs.words,
         voted_at=rfc3339(voted_at) if voted_at else "",
         reason=reason,
         needs_proof=unverified is not None and unverified.needs_proof_at > 0,
@@ -105,7 +105,7 @@ def _guard_evidence(key: OpenKey, member: str, environment: Environment) -> Guar
 def _describe(report: OnChain | None, standstill: Standstill | None, now: float) -> str:
     if report is None:
         return "no response yet"
-    if report.trouble and not report.is_behind:
+    if not report.has_responded:
         return f"unusable: {report.trouble}"
     clauses = [f"last block {report.height}" if report.height else "no block yet"]
     if report.height and (made := unix(report.block_time)) is not None:

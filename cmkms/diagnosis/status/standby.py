@@ -25,17 +25,18 @@ def siblings_of(key: OpenKey, config: NodeConfig, rotation: KeyRotation) -> list
 def running_instead(key: OpenKey, siblings: Iterable[OpenKey], recent: RecentRequests) -> OpenKey | None:
     """Return the chain that this chain's nodes are running instead, if there is evidence of one.
 
-    That is the chain for which they last requested a vote or, if they have requested none, the one that `rpc` shows. A
-    chain that `rpc` shows to be producing blocks is never on standby, because the nodes may have missed the fork.
+    That is the chain for which they last requested a vote or, if they have requested none, the one that the endpoints
+    in `rpc` are on.
     """
-    if (report := key.on_chain.monitored_report) is not None and not report.trouble:
-        return None
+    own_report = key.on_chain.monitored_report
+    if own_report is not None and own_report.is_current:
+        return None  # A chain that is producing blocks is never on standby, because the nodes may have missed the fork.
 
     def evidence(candidate: OpenKey) -> tuple[float, bool]:
-        """Rank a chain by how recent its last request is, and then by whether `rpc` shows it."""
-        shown = candidate.on_chain.monitored_report
-        is_shown = shown is not None and (shown.is_behind or not shown.trouble)
-        return -recent.quiet_seconds(candidate.chain_id), is_shown
+        """Rank a chain by how recent its last request is, and then by whether an endpoint is on it."""
+        report = candidate.on_chain.monitored_report
+        has_endpoint = report is not None and report.has_responded
+        return -recent.quiet_seconds(candidate.chain_id), has_endpoint
 
     running = max((key, *siblings), key=evidence)  # In a tie, this chain comes first and so is not on standby.
     return None if running is key else running

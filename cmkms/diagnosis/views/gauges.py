@@ -103,7 +103,7 @@ def _on_chain_gauges(report: OnChain) -> Iterator[tuple[str, float]]:
         yield "cmkms_tombstoned", report.is_tombstoned
     if report.shows_set:
         yield "cmkms_in_validator_set", not report.is_outside
-    if not report.trouble:
+    if report.is_current:
         yield "cmkms_on_chain_timestamp_seconds", unix(report.observed_at) or 0
 
 

@@ -82,7 +82,7 @@ def _nodes(status: NodeStatus, chain: ChainStatus) -> Iterator[str]:
 
 
 def _on_chain(chain: ChainStatus, now: float) -> Iterator[Detail]:
-    if (report := chain.on_chain) is not None and not report.trouble:
+    if (report := chain.on_chain) is not None and report.is_current:
         signature = f"last signature at {report.signed}" if report.signed else "no recent signature"
         yield Detail(
             "on chain", ", ".join(filter(None, (f"at height {report.height}", signature, report.describe_age(now))))

@@ -82,7 +82,7 @@ def _times(blocks: Mapping[int, Block]) -> dict[int, float]:
 def combine_blocks(by_key: Iterable[Mapping[int, Block]]) -> dict[int, Block]:
     """Merge the blocks that were read for each of one validator's keys. At each height, the highest `Presence` wins."""
     entries = [entry for blocks in by_key for entry in blocks.items()]
-    return dict(sorted(entries, key=lambda entry: entry[1].presence))
+    return dict(sorted(entries, key=lambda entry: entry[1].presence))  # A later entry overwrites an earlier one.
 
 
 def combine(reports: Sequence[OnChain]) -> OnChain:

@@ -130,8 +130,7 @@ class RefreshSchedule:
         """Note any new tip, and return when each kind of poll that currently applies is due."""
         interval = self._statistics_interval(now, activity, report, pace.block_seconds)
         due_at = {Poll.STATISTICS: self._statistics_polled_at + interval}
-        has_responded = not report.trouble or report.is_behind
-        if not has_responded:
+        if not report.has_responded:
             return due_at
         if report.height != self._tip_height:
             self._tip_height = report.height

@@ -218,9 +218,8 @@ class ValidatorReader:
         # The validator set changes two blocks or even an epoch after a jailing, so the signing info shows it first.
         if info is not None and (info.is_tombstoned or info.jailed_until > block_time):
             return True
-        is_in_set = report.shows_set and not report.is_outside
         was_ever_jailed = info is not None and info.jailed_until > 0
-        if is_in_set and not was_ever_jailed:
+        if report.is_in_set and not was_ever_jailed:
             return False
         staking_flag = slashing.read_jailed_flag(self._node, bytes.fromhex(self._address))
         if staking_flag is not None:
@@ -229,7 +228,7 @@ class ValidatorReader:
         # The staking module has no record of this validator, so go by whether it has returned to the set.
         if info is None:
             return False
-        if is_in_set:
+        if report.is_in_set:
             self._last_finished_jail_time = info.jailed_until
             return False
         has_not_returned = (

@@ -45,7 +45,7 @@ def activate(context: Context, request: Activate) -> KeyHistory:
     if defect := watermark_defect(initial, key.key_id):
         raise OperatorError(f"invalid sign state for chain {key.key_id}: {defect}")
     for member, guard in key.guards.all.items():
-        recorded = guard.claim.beyond.hrs
+        recorded = guard.report.state_file_signature.hrs
         if recorded > initial.hrs:
             raise OperatorError(f"{member} has a record of {recorded.words}; the key cannot be activated below that")
     founders = tuple(member for member in replica.others.members if member in request.members)
@@ -75,7 +75,7 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
     height_after_signature = on_chain.signed + 1 if on_chain.signed else 0
     return KeyHistory(
         key_id=open_key.key_id,
-        is_active=open_key.is_active or any(guard.claim.phase is GuardPhase.ARMED for guard in guards.values()),
+        is_active=open_key.is_active or any(guard.report.phase is GuardPhase.ARMED for guard in guards.values()),
         signers=() if open_key.roster is None else tuple(member.id for member in open_key.roster.members),
         waiting_for=text_of(open_key.waiting_for),
         pub_key=open_key.pub_key.hex(),
@@ -89,12 +89,12 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         requested_height=max(highest_request.height, local_request_height, height_after_signature),
         is_requesting=bool(local_request_height) or any(peer_request_heights),
         latest_block=on_chain.height,
-        rpc_responds=not on_chain.trouble or on_chain.is_behind,
+        rpc_responds=on_chain.has_responded,
         has_rpc=bool(open_key.config.rpc),
         rpc_lag=on_chain.trouble if on_chain.is_behind else "",
         request_age=0.0 if is_request_new else highest_request.seconds,
-        initial_watermarks={member: guard.claim.beyond for member, guard in guards.items()},
-        guard_errors={member: guard.claim.reason for member, guard in guards.items() if guard.claim.reason},
+        initial_watermarks={member: guard.report.state_file_signature for member, guard in guards.items()},
+        guard_errors={member: guard.report.reason for member, guard in guards.items() if guard.report.reason},
         highest_vote=open_key.guards.highest_vote,
         state_file=str(open_key.files.state_file),
         skipped_height=max(key.skipped_heights.highest for key in live_keys),

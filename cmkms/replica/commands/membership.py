@@ -119,7 +119,7 @@ def _progress(key: OpenKey) -> Progress:
 
     # A replica lags if it is a member that is not yet active under this roster, or a nonmember that still has a share.
     members = [] if roster is None else [member.id for member in roster.members]
-    up_to_date = {member for member, guard in guards.items() if roster and guard.claim.is_active_under(roster.id)}
+    up_to_date = {member for member, guard in guards.items() if roster and guard.report.is_active_under(roster.id)}
     lagging_members = [member for member in members if member not in up_to_date]
     sharing = key.sharing
     former_holders = [] if sharing is None or sharing.is_whole else sharing.holders_outside(members)
@@ -135,12 +135,12 @@ def _progress(key: OpenKey) -> Progress:
         quorum_size=0 if roster is None else roster.needed,
         lagging=[*lagging_members, *former_holders],
         in_shares=sharing is not None,
-        guards={member: _describe_guard(guard.claim) for member, guard in guards.items()},
+        guards={member: _describe_guard(guard.report) for member, guard in guards.items()},
         lower_to=None if lowers_to is None else lowers_to.height,
         approved_by=[] if approval is None else roster_change.approvals.approved_by(approval),
     )
 
 
-def _describe_guard(claim: GuardStatus) -> str:
-    detail = f"; {claim.reason}" if claim.reason else ""
-    return f"{guard_state_name(claim.phase, claim.roster_id)}, at {claim.hrs}{detail}"
+def _describe_guard(report: GuardStatus) -> str:
+    detail = f"; {report.reason}" if report.reason else ""
+    return f"{guard_state_name(report.phase, report.roster_id)}, at {report.hrs}{detail}"

@@ -119,7 +119,7 @@ def _current_roster(key: OpenKey) -> Roster:
     """Return the current roster, or raise `OperatorError` if this replica cannot change it."""
     if key.roster is None:
         active_members = [
-            member.member_id for member in key.guards.all.values() if member.claim.phase is GuardPhase.ARMED
+            member.member_id for member in key.guards.all.values() if member.report.phase is GuardPhase.ARMED
         ]
         if active_members:
             raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(active_members)}")
@@ -181,7 +181,7 @@ def _role(machine: Machine, key: OpenKey, roster: Roster, *, is_connected: bool)
             f"{machine.id} is not connected; start it or, if it is already running, run this command on a replica "
             "listed in its `peer` setting"
         )
-    report = guard.claim
+    report = guard.report
     if report.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or report.file_id == NO_FILE_ID:
         if current_member:
             return _Role.UNAVAILABLE

@@ -87,7 +87,7 @@ def _find(replica: Replica, request: AnyRequest) -> Sharing | OpenKey:
         raise OperatorError(f"specify a chain; this replica serves {list_chains(key_ids)}")
     if reason := KEY_TYPES[key.consensus_key.type_name].why_not_in_shares:
         raise OperatorError(reason)
-    if key.files.alone:
+    if key.files.is_standalone:
         raise OperatorError("a standalone replica has no key shares")
     return key
 

@@ -21,7 +21,7 @@ class Inquiry(Struct, frozen=True, kw_only=True):
             as the next height.
         repeated_height: A height at which the node has requested the key's last vote again.
         skipped: The height that the guard gave up, so that it can sign the next one.
-        withheld: The height that an operator would have to confirm, if a vote was held or refused for lack of proof.
+        height_to_confirm: What an operator would have to confirm, if a vote was held or refused for lack of proof.
     """
 
     positions: ByNode[tuple[int, int] | None] = ()
@@ -31,11 +31,11 @@ class Inquiry(Struct, frozen=True, kw_only=True):
     confirmed_height: int | None = None
     repeated_height: int | None = None
     skipped: int | None = None
-    withheld: int | None = None
+    height_to_confirm: int | None = None
 
     def interrupted(self) -> Inquiry:
         """Return the inquiry after an interruption. It keeps any vote that was shown, since that stays signed."""
-        return Inquiry(shown_vote=self.shown_vote, withheld=self.withheld)
+        return Inquiry(shown_vote=self.shown_vote, height_to_confirm=self.height_to_confirm)
 
     def reconnected(self, *, has_node: bool) -> Inquiry:
         """Return the inquiry after the node was lost or has returned. This interruption keeps the confirmed height."""

@@ -127,18 +127,18 @@ class VoteFilters:
             self.ruling = None  # A refusal stays in the status, because the chain may be halted by it.
 
     def _note_evidence(self, event: Event) -> None:
-        """Add an event to the inquiry. An event that supplies proof clears `withheld`, since no operator is needed."""
+        """Add an event to the inquiry. One that supplies proof clears `height_to_confirm`."""
         inquiry = self._inquiry
         match event:
             case Observed(node=name, observation=VoteObservation() as shown):
                 self._inquiry = inquiry.with_votes(name, shown)
             case TipSeen(observation=node) if self._trust.has_node and not node.is_lagging:
                 if has_new_block(self._trust, node.dated + 1):
-                    self._inquiry = replace(inquiry, withheld=None)
+                    self._inquiry = replace(inquiry, height_to_confirm=None)
             case CaughtUp():
-                self._inquiry = replace(inquiry, withheld=None)
+                self._inquiry = replace(inquiry, height_to_confirm=None)
             case Confirmed(height=height):
-                self._inquiry = replace(inquiry, confirmed_height=height, skipped=None, withheld=None)
+                self._inquiry = replace(inquiry, confirmed_height=height, skipped=None, height_to_confirm=None)
                 self.ruling = None
 
     def note_repeat(self, height: int) -> None:
@@ -186,8 +186,8 @@ class VoteFilters:
         return self._inquiry.skipped
 
     @property
-    def withheld(self) -> int | None:
-        return self._inquiry.withheld
+    def height_to_confirm(self) -> int | None:
+        return self._inquiry.height_to_confirm
 
     @property
     def shown_vote(self) -> HRS | None:
@@ -248,7 +248,7 @@ def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
     timed_out = case.silent_sentries if has_expired else before.timed_out_sentries & case.silent_sentries
     inquiry = replace(before, first_requested_at=requested[-_MAX_REQUESTED:], timed_out_sentries=timed_out)
     if ruling.rule is LAST_RESORT:
-        return replace(inquiry, skipped=height, withheld=None)
+        return replace(inquiry, skipped=height, height_to_confirm=None)
 
     # Decide which height, if any, an operator would have to confirm. There is none during the first, routine wait for
     # a sentry's response.
@@ -258,7 +258,7 @@ def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
     if before.shown_vote is not None and case.has_unknown_vote:
         # Never invite an operator to confirm a height at which the key is known to have cast a lost vote.
         first_unsigned = max(height, before.shown_vote.height + 1)
-        return replace(inquiry, withheld=min(first_unsigned, MAX_HEIGHT))
+        return replace(inquiry, height_to_confirm=min(first_unsigned, MAX_HEIGHT))
     if case.is_committed and has_new_block(case.trust, MAX_HEIGHT):
         return inquiry  # The node is merely behind, and will reach a height for which the guard has proof.
-    return replace(inquiry, withheld=height)
+    return replace(inquiry, height_to_confirm=height)

@@ -44,11 +44,11 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of
 from cmkms.keys.guard_files import (
     GuardFiles,
-    home_state,
-    is_forgotten,
-    knows_more,
+    find_unknown_signature,
     last_known_signature,
     load_last_issued,
+    predates_roster,
+    read_home_state,
 )
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.guards import (
@@ -272,7 +272,7 @@ def _objections(
     elif record.armed and reconstruct_marker(files, record, proofs) is None:
         objections.append(MarkerLost(files.path, files.marker_file, files.home.identity_file, recovery_hint(files)))
     objections.append(_peer_list_objection(files, proofs))
-    if record.armed and files.alone:
+    if record.armed and files.is_standalone:
         # In a cluster, a guard may legitimately lag behind signatures that peers reported, and it catches up on its
         # own.
         objections.append(_rollback_objection(files, record))
@@ -311,7 +311,7 @@ def _under_another_name(files: GuardFiles, index: GuardIndex) -> Problem | None:
 
 def key_objection(files: GuardFiles) -> Problem:
     """Refuse a guard that belongs to another key. It keeps its watermark in case the old key is used again."""
-    init_command = "cmkms init --standalone" if files.alone else "cmkms cluster init --key FILE"
+    init_command = "cmkms init --standalone" if files.is_standalone else "cmkms cluster init --key FILE"
     return OtherConsensusKey(files.key_id, files.path, init_command)
 
 
@@ -337,7 +337,7 @@ def _peer_list_objection(files: GuardFiles, proofs: tuple[MembershipProof, ...])
     than the configuration determines which guards are queried. However, a peer that started an activation with this
     guard may have finished it and be signing, so it must stay in the peer list until this guard is active.
     """
-    if not files.alone:
+    if not files.is_standalone:
         return _unlisted_founders(files)
     others = _others_that_sign(files, proofs)
     return PeerListShortened(files.member_id, others, files.key_id, files.chain_id) if others else None
@@ -362,7 +362,7 @@ def _rollback_objection(files: GuardFiles, record: GuardRecord) -> Problem | Non
     issued = load_last_issued(files)
     if issued is None or issued.hrs <= record.hrs:
         return None
-    if is_forgotten(issued, record.roster_id.number):
+    if predates_roster(issued, record.roster_id.number):
         return None  # The signature may predate a watermark reset.
     file = files.home.last_issued_file(files.key_id)
     return GuardRestored(files.key_id, record.hrs, file, issued.hrs, recovery_hint(files))
@@ -375,25 +375,25 @@ def state_objection(files: GuardFiles, record: GuardRecord) -> Problem | None:
     operator's claim, and a wrong height could keep the key from ever signing again, so we refuse it. We also refuse a
     different signature at an HRS where this guard has already accepted a vote.
 
-    Raises the same errors as `home_state`.
+    Raises the same errors as `read_home_state`.
     """
-    state = home_state(files)
+    state = read_home_state(files)
     if state is None or not record.armed:
         return None
-    discrepancy = knows_more(state, record)
+    discrepancy = find_unknown_signature(state, record)
     if not discrepancy:
         return None
     if state.signature is not None and state.hrs > record.hrs:
         return None  # The signature proves the height, so the guard is simply raised.
     # A cluster needs different advice, because the peers are unaware of the file and would sign the same heights again.
-    problem_type = StateAhead if files.alone else StateAheadOfCluster
+    problem_type = StateAhead if files.is_standalone else StateAheadOfCluster
     return problem_type(files.state_file, state.hrs, str(discrepancy), files.home.path, files.chain_id)
 
 
 def recovery_hint(files: GuardFiles) -> Problem:
     """Return instructions for replacing an unusable guard."""
     home = files.home.path
-    return ReplaceGuardHint(home, files.chain_id) if files.alone else RenewGuardHint(home, files.member_id)
+    return ReplaceGuardHint(home, files.chain_id) if files.is_standalone else RenewGuardHint(home, files.member_id)
 
 
 def member_ids(files: GuardFiles) -> tuple[str, ...]:

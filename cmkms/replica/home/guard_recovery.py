@@ -41,9 +41,9 @@ from cmkms.core.votes.names import keys_of
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.guard_files import (
     GuardFiles,
-    home_state,
-    is_forgotten,
     load_last_issued,
+    predates_roster,
+    read_home_state,
     store_last_issued,
     write_joins_note,
 )
@@ -99,7 +99,7 @@ def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
 def explain_limits(files: GuardFiles) -> Problem | None:
     """Return a warning that only one of the cluster's guards was changed, or None for a standalone replica."""
     members = member_ids(files)
-    return None if files.alone else OneGuardOfSeveral(members, len(members), majority(len(members)))
+    return None if files.is_standalone else OneGuardOfSeveral(members, len(members), majority(len(members)))
 
 
 def refuse_export(files: GuardFiles) -> None:
@@ -135,7 +135,7 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
         )
     if issued is not None and _predates_reset(issued, record):
         issued = None
-    states = (issued, home_state(files))
+    states = (issued, read_home_state(files))
     if current_states := [state for state in states if state is not None and state.hrs >= record.hrs]:
         # A signature can be ahead of the guard if the peers signed without it or a state file has not been applied yet.
         return max(current_states, key=lambda state: state.hrs)
@@ -143,14 +143,14 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
 
 
 def _predates_reset(issued: SignState, record: GuardRecord) -> bool:
-    return issued.hrs > record.hrs and is_forgotten(issued, record.roster_id.number)
+    return issued.hrs > record.hrs and predates_roster(issued, record.roster_id.number)
 
 
 def _state_from_record(files: GuardFiles, record: GuardRecord, key: ConsensusKey) -> SignState:
     """Return the guard's watermark as a sign state. Only a standalone replica includes the signature."""
     proofs = read_rosters(files)
     marker = readable_expected_guard(files.marker_file) or reconstruct_marker(files, record, proofs)
-    if record.sign_bytes is None or not files.alone or marker is None:
+    if record.sign_bytes is None or not files.is_standalone or marker is None:
         return SignState(record.hrs)
     roster = roster_of(files, marker, proofs)
     # Offline commands have no event loop, so even a key in an HSM signs synchronously, and the callback runs at once.
@@ -211,7 +211,7 @@ def read_state(files: GuardFiles, path: Path) -> SignState:
         StateFileError: If the file is invalid.
         OperatorError: If the file does not exist.
     """
-    state = home_state(files, path)
+    state = read_home_state(files, path)
     if state is None:
         raise OperatorError(f"{path}: no such file")
     return state
@@ -262,7 +262,7 @@ def set_guard_aside(files: GuardFiles, disk: Disk, roster: Roster | None = None)
     """
     _refuse_if_busy(files, disk)
     may_have_signed = may_have_been_active(files)
-    if files.alone and (may_have_signed or others_that_sign(files)):
+    if files.is_standalone and (may_have_signed or others_that_sign(files)):
         _require_standalone(files)  # This raises a more specific error if the peer list was merely shortened.
         raise GuardRefusedError(f"there are no other guards to join; run {recovery_hint(files)}")
     if may_have_signed:
@@ -482,7 +482,7 @@ def _require_standalone(files: GuardFiles) -> None:
     others = others_that_sign(files) or tuple(member for member in files.members if member != files.member_id)
     if not others:
         return
-    first_step = f"restore the peer list that includes {', '.join(others)}, and " if files.alone else ""
+    first_step = f"restore the peer list that includes {', '.join(others)}, and " if files.is_standalone else ""
     hint = recovery_hint(replace(files, members=(files.member_id, *others)))
     raise GuardRefusedError(
         f"a height or state file can be used only for a standalone replica, but {', '.join(others)} may also be "

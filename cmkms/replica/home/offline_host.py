@@ -18,7 +18,7 @@ class NoFilters:
     """The `Filters` of a guard that is never asked for a vote."""
 
     skipped: int | None = None
-    withheld: int | None = None
+    height_to_confirm: int | None = None
 
     def follow(self, event: Event, trust: Trust, /) -> None:
         """Do nothing; there is no state to update."""

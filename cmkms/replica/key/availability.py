@@ -120,9 +120,9 @@ class Availability:
     def _for_display(self, participants: tuple[Participant, ...]) -> tuple[Participant, ...]:
         """Flag the guards that are waiting for proof, and fill in the relayed reports of disconnected replicas."""
         awaiting_proof = {
-            member: GuardAwaitsProof(guard.claim.skipped)
+            member: GuardAwaitsProof(guard.report.skipped)
             for member, guard in self._guards.all.items()
-            if guard.claim.awaits_proof and not self._guard_problem(member)
+            if guard.report.awaits_proof and not self._guard_problem(member)
         }
         displayed: list[Participant] = []
         for participant in participants:
@@ -132,7 +132,7 @@ class Availability:
                 displayed.append(self._as_relayed(participant))
         return tuple(displayed)
 
-    def log_change_of(self, other: OtherReplica) -> None:
+    def note_report(self, other: OtherReplica) -> None:
         """Log when a connected peer's guard drops out of or rejoins the quorum, which changes the fault tolerance."""
         self._last_reports[other.member] = other
         report = other.guards.get(self._guards.key_id)
@@ -184,7 +184,7 @@ class Availability:
         others = self._others
         key_id = self._guards.key_id
         if member == others.me:
-            return self._guards.refusal or self._reported_problem(member, self._guards.claim)
+            return self._guards.refusal or self._reported_problem(member, self._guards.report)
         if (other := others.get(member)) is None:
             return Offline()
         if (report := other.guards.get(key_id)) is None:

@@ -19,7 +19,7 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.keys.guard_files import home_state, last_known_signature, set_state_file_aside
+from cmkms.keys.guard_files import last_known_signature, read_home_state, set_state_file_aside
 from cmkms.keys.state_file import SignState
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
@@ -83,7 +83,7 @@ class CatchUp:
         log_event = "found a state file"
         problem: Problem | None = None
         try:
-            state = home_state(self._guards.files)
+            state = read_home_state(self._guards.files)
             if state is None:
                 return
             if record is None:
@@ -127,14 +127,14 @@ class CatchUp:
         if roster is None or self._custody.has_unshared_import:
             return False
         members = [guard for guard in self._guards.all.values() if roster.has(guard.member)]
-        informed_count = sum(guard.claim.is_active_under(roster.id) and self._knows(guard, state) for guard in members)
+        informed_count = sum(guard.report.is_active_under(roster.id) and self._knows(guard, state) for guard in members)
         return informed_count >= majority(len(roster.members))
 
     def _knows(self, guard: ObservedGuard, state: SignState) -> bool:
         """Return True if a guard is past `state`, or has that vote and has also adopted our custody."""
-        if guard.claim.hrs > state.hrs:
+        if guard.report.hrs > state.hrs:
             return True
-        return guard.claim.knows(state.hrs, state.sign_bytes) and self._custody.has_followed(guard)
+        return guard.report.knows(state.hrs, state.sign_bytes) and self._custody.has_followed(guard)
 
     def _warn(self, event: str, reason: str) -> None:
         if reason and reason != self._last_warning:

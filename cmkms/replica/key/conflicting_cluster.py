@@ -62,7 +62,7 @@ class ConflictingCluster:
         return self.blocking_conflict is not None
 
     def _foreign_among(self, peers: Mapping[str, ObservedGuard]) -> list[str]:
-        return sorted(member for member, guard in peers.items() if self._is_foreign(member, guard.claim))
+        return sorted(member for member, guard in peers.items() if self._is_foreign(member, guard.report))
 
     def _is_foreign(self, member: str, report: GuardStatus) -> bool:
         """Return True if a peer's guard is signing with our key under a roster that this cluster has never had."""

@@ -57,13 +57,13 @@ class KeyCustody:
     @property
     def stopped_count(self) -> int:
         """The number of members whose guards have stopped signing because another signer has the key."""
-        stopped_peers = sum(not claim.is_ours for claim in self._peer_reports.values())
+        stopped_peers = sum(not report.is_ours for report in self._peer_reports.values())
         return stopped_peers if self.own.is_ours else stopped_peers + 1
 
     @property
     def is_taken(self) -> bool:
         """Whether any member has stopped signing because another signer was detected."""
-        custodies = (self.own, *(claim.custody for claim in self._peer_reports.values()))
+        custodies = (self.own, *(report.custody for report in self._peer_reports.values()))
         return any(custody is not None and custody.holder is Holder.TAKEN for custody in custodies)
 
     @property
@@ -89,7 +89,7 @@ class KeyCustody:
         roster = self._guards.roster
         if roster is None or not self.stopped_count:
             return False
-        confirmations = sum(self._confirms_reclaim(claim) for claim in self._peer_reports.values())
+        confirmations = sum(self._confirms_reclaim(report) for report in self._peer_reports.values())
         if self.own.is_ours:
             confirmations += 1
         return confirmations < roster.min_reports
@@ -111,13 +111,13 @@ class KeyCustody:
     def is_reclaimed_by(self, member: str) -> bool:
         """Return True if a peer reports a reclaim that the local guard has not adopted."""
         peer = self._guards.others.get(member)
-        claim = None if peer is None else peer.guards.get(self._guards.key_id)
-        return claim is not None and claim.is_ours and (claim.custody or NEVER_TRANSFERRED) > self.own
+        report = None if peer is None else peer.guards.get(self._guards.key_id)
+        return report is not None and report.is_ours and (report.custody or NEVER_TRANSFERRED) > self.own
 
     @property
     def _peer_reports(self) -> dict[str, GuardStatus]:
         roster = self._guards.roster
-        return {} if roster is None else _claims_of_members(roster, self._guards.peers)
+        return {} if roster is None else _reports_of_members(roster, self._guards.peers)
 
     def transfer(self, holder: Holder) -> None:
         """Record an export, takeover or reclaim that happened on this replica.
@@ -127,16 +127,16 @@ class KeyCustody:
         """
         guard = self._guards.local
         before = self.own
-        claims = self._peer_reports
+        reports = self._peer_reports
         if guard.refused:
             raise OperatorError("this replica has no guard")
         try:
-            guard.transfer_custody(holder, self._uncounted.interpret(before, claims))
+            guard.transfer_custody(holder, self._uncounted.interpret(before, reports))
         except DiskError as error:
             raise OperatorError(str(error)) from error
         if holder is Holder.OURS or holder is not before.holder:
             self._note_new_holder()
-        self._announce(claims)
+        self._announce(reports)
 
     def node_disconnected(self) -> None:
         """Allow a peer's reclaim to interrupt the guard again. `follow` may never see that the node was gone."""
@@ -150,11 +150,11 @@ class KeyCustody:
             self._has_interrupted = False
         has_state_file = self._has_state_file
         self._has_state_file = False  # `note_import` sets this again for as long as the file is there.
-        if before == NEVER_TRANSFERRED and not any(peer.claim.reports_transfer for peer in peers.values()):
+        if before == NEVER_TRANSFERRED and not any(peer.report.reports_transfer for peer in peers.values()):
             return  # Most keys never change hands, and this runs every second for each of them.
-        claims = _claims_of_members(roster, peers)
-        reported = self._uncounted.interpret(before, claims)
-        min_reports = reports_needed(before, roster, claims.values(), has_state_file=has_state_file)
+        reports = _reports_of_members(roster, peers)
+        reported = self._uncounted.interpret(before, reports)
+        min_reports = reports_needed(before, roster, reports.values(), has_state_file=has_state_file)
         custody = next_custody(before, reported, min_reports=min_reports, is_served=is_served)
         # Adopting a reclaim while the validator is signing costs a block. A lying peer could repeat that to keep it
         # from signing for good, so we allow only one such interruption until the node reconnects.
@@ -167,7 +167,7 @@ class KeyCustody:
                 self._has_interrupted = True
             if custody.holder is not before.holder:
                 self._note_new_holder()
-        self._announce(claims)
+        self._announce(reports)
 
     # ------------------------------------------------------------------------------------------------------ state files
 
@@ -178,7 +178,7 @@ class KeyCustody:
 
     def note_import(self, vote: Watermark) -> None:
         """Take note of the vote in a state file. Call this before the peers can learn its signature."""
-        self._has_state_file = vote.hrs == self._guards.claim.hrs
+        self._has_state_file = vote.hrs == self._guards.report.hrs
         self._imported_vote.note(vote)
         self.compare_import()
 
@@ -199,7 +199,7 @@ class KeyCustody:
         peer = self._guards.others.get(guard.member_id)
         if peer is not None and may_lack_custody_counter(peer):
             return True
-        return (guard.claim.custody or NEVER_TRANSFERRED) >= self.own
+        return (guard.report.custody or NEVER_TRANSFERRED) >= self.own
 
     # -------------------------------------------------------------------------------------------------------- reporting
 
@@ -218,16 +218,16 @@ class KeyCustody:
             case Holder.TAKEN:
                 self._log.critical("the key was taken by another signer; signing has stopped", chain=key_id)
 
-    def _announce(self, claims: Mapping[str, GuardStatus]) -> None:
+    def _announce(self, reports: Mapping[str, GuardStatus]) -> None:
         """Keep announcing a reclaim for as long as a peer with an earlier release has yet to learn of it."""
-        self._guards.announcement.announces_reclaim = self._uncounted.update(self.own, claims)
+        self._guards.announcement.announces_reclaim = self._uncounted.update(self.own, reports)
 
 
-def _claims_of_members(roster: Roster, peers: Mapping[str, ObservedGuard]) -> dict[str, GuardStatus]:
+def _reports_of_members(roster: Roster, peers: Mapping[str, ObservedGuard]) -> dict[str, GuardStatus]:
     """Return the reports of the peers whose guards are active members of `roster`."""
     roster_id = roster.id
     return {
-        member: guard.claim
+        member: guard.report
         for member, guard in peers.items()
-        if guard.claim.is_active_under(roster_id) and roster.has(guard.member)
+        if guard.report.is_active_under(roster_id) and roster.has(guard.member)
     }

@@ -49,7 +49,7 @@ class ImportedVote:
             has_reclaim_coming = (peer.custody or NEVER_TRANSFERRED) < record.custody
             lacks_vote = not peer.knows(self._vote.hrs, self._vote.sign_bytes)
             # A peer can have the vote but no doubt if we passed on the signature, and restarted before reclaiming.
-            lacks_doubt = peer.is_sure and peer.hrs == self._vote.hrs
+            lacks_doubt = peer.is_intact and peer.hrs == self._vote.hrs
             if (lacks_vote or lacks_doubt) and not has_reclaim_coming:
                 self.needs_reclaim = True
 

@@ -172,12 +172,12 @@ class OnChainSignatures:
 
     @property
     def _custody(self) -> Custody:
-        return self._guards.claim.custody or NEVER_TRANSFERRED
+        return self._guards.report.custody or NEVER_TRANSFERRED
 
     def _newest(self, reports: Iterable[OnChain]) -> OnChain | None:
         """Return the best report, corrected by our own votes and by the last known jail status."""
-        # A report without an error beats any report with one. Among equals, the highest block wins.
-        newest = max(reports, key=lambda report: (not report.trouble, report.height), default=None)
+        # A current report beats any other. Among equals, the highest block wins.
+        newest = max(reports, key=lambda report: (report.is_current, report.height), default=None)
         if newest is None:
             return None
         if newest.is_outside and self._voted_height > newest.height:
@@ -205,8 +205,7 @@ class OnChainSignatures:
         jail_report = self._jail_report
         if not jail_report.is_outside:
             return False
-        is_in_set = report.shows_set and not report.is_outside
-        if is_in_set and report.height > jail_report.height:
+        if report.is_in_set and report.height > jail_report.height:
             return True
         return self._voted_height >= jail_report.height + _JAIL_DELAY
 
@@ -223,7 +222,7 @@ class OnChainSignatures:
             reported = _as_behind(node, reported)
         self._reports[node] = reported
         self._stuck_nodes.pop(node, None)
-        if not reported.trouble:
+        if reported.is_current:
             self._track_tip(node, Tip(reported.height, unix(reported.block_time)))
         has_latest_jail_status = reported.has_record and reported.height >= self._jail_report.height
         if has_latest_jail_status and node not in self._contradicted:
@@ -369,7 +368,7 @@ class OnChainSignatures:
         was_reset_since = roster.lowered and roster != sighting.roster
         if was_reset_since or self._predates_roster(sighting.hrs):
             return None
-        guards_at_vote = [report for report in reports if report.is_sure and report.hrs >= sighting.hrs]
+        guards_at_vote = [report for report in reports if report.is_intact and report.hrs >= sighting.hrs]
         if len(guards_at_vote) >= needed:
             return None  # A majority has reached this vote, so it may well be our own.
         if self._is_denied(sighting.hrs, reports, roster):
@@ -379,13 +378,13 @@ class OnChainSignatures:
     def _conclusive_reports(self, sighting: _Sighting, roster: Roster) -> list[GuardStatus]:
         """Return the reports of the active guards for which we can tell whether they had reached the sighted vote."""
         guards = self._guards
-        peer_reports = [self._conclusive_report(sighting, peer, guard.claim) for peer, guard in guards.peers.items()]
-        reports = [guards.claim, *peer_reports]
+        peer_reports = [self._conclusive_report(sighting, peer, guard.report) for peer, guard in guards.peers.items()]
+        reports = [guards.report, *peer_reports]
         return [report for report in reports if report is not None and report.is_active_under(roster.id)]
 
     def _is_denied(self, hrs: HRS, reports: list[GuardStatus], roster: Roster) -> bool:
         """Return True if so many guards have not accepted a vote that the rest cannot have formed a quorum."""
-        guards_below = [report for report in reports if report.is_sure and report.hrs < hrs]
+        guards_below = [report for report in reports if report.is_intact and report.hrs < hrs]
         # A peer that detected the other signer before we did has raised its watermark since, so it is no longer below
         # the vote. Its report that the key was taken counts as a denial instead.
         custodies = [report.custody for report in reports if report.custody]
@@ -413,7 +412,7 @@ class OnChainSignatures:
     def _ask_lagging_guards(self, sighting: _Sighting) -> None:
         """Request a fresh watermark from each peer whose last report does not tell whether it has reached the vote."""
         for member, guard in self._guards.peers.items():
-            if self._conclusive_report(sighting, member, guard.claim) is None:
+            if self._conclusive_report(sighting, member, guard.report) is None:
                 self._send_to(member, Peek(_request_id(self._others.clock()), NO_TERM, self._guards.key_id))
 
     def _record_foreign_vote(self, hrs: HRS) -> None:

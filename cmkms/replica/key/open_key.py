@@ -40,7 +40,7 @@ from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import ChainId, KeyId, signs_for
 from cmkms.keys.consensus import KeyInShares, is_async, key_problem
-from cmkms.keys.guard_files import GuardFiles, home_state, roster_to_join
+from cmkms.keys.guard_files import GuardFiles, read_home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.health import ClusterView, why_unable
 from cmkms.monitoring.on_chain import OnChain
@@ -429,7 +429,7 @@ class OpenKey:
             return ChangeWaits(obstacle) if obstacle else Changing()
         if not self.is_active:
             return self.activation.waiting_for
-        if self.files.alone and self.guard.disabled:
+        if self.files.is_standalone and self.guard.disabled:
             return OnlyGuardDisabled(self.guard.disabled.reason)
         return self.custody.problem
 
@@ -476,7 +476,7 @@ class OpenKey:
         if self.roster is None:
             return NEVER
         watermarks = sorted(
-            guard.claim.hrs for guard in self.guards.all.values() if guard.claim.is_active_under(self.roster.id)
+            guard.report.hrs for guard in self.guards.all.values() if guard.report.is_active_under(self.roster.id)
         )
         quorum_size = self.roster.needed
         if len(watermarks) < quorum_size:
@@ -536,7 +536,7 @@ class OpenKey:
         # The guard is superseded if a membership change gave this replica a different guard file.
         roster = self.roster
         roster_entry = None if roster is None else roster.member(self.files.member_id)
-        return roster_entry is not None and roster_entry.file_id != self.guards.own.claim.file_id
+        return roster_entry is not None and roster_entry.file_id != self.guards.own.report.file_id
 
     # ------------------------------------------------------------------------------------------------------- activation
 
@@ -594,7 +594,7 @@ class OpenKey:
     def _announce_state_file(self) -> None:
         """Announce the signature in the home's state file, so that peers that are still activating start above it."""
         with suppress(OperatorError):
-            state = home_state(self.files)
+            state = read_home_state(self.files)
             self.guards.announcement.later_signature = UNKNOWN if state is None else initial_watermark(state)
 
     def _marker_from_guard(self) -> ExpectedGuard | None:
@@ -662,7 +662,7 @@ class OpenKey:
 
     def update_report(self) -> None:
         """Snapshot the guard's status and this replica's ability to sign, for the next report to the peers."""
-        self.reported_status = self.guards.claim
+        self.reported_status = self.guards.report
         self.was_able = self.is_able
         self.was_held = not self.was_able and self.is_held
         self.proof_forecast.update()
@@ -735,8 +735,7 @@ class OpenKey:
     def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
         self.on_chain.observe_node(node, reported, precommits)
-        has_height = reported.is_behind or not reported.trouble  # A failed query reports no height.
-        if has_height:
+        if reported.has_responded:
             block_time = None if reported.is_behind else unix(reported.block_time)
             self.proof_forecast.saw_tip(node, reported.height, block_time)
         if self.on_chain.is_confirming:
@@ -786,7 +785,7 @@ class OpenKey:
             return True
         if self._local_guard_would_reject(hrs, sign_bytes):
             return True
-        peer_reports = {member: guard.claim for member, guard in self.guards.peers.items()}
+        peer_reports = {member: guard.report for member, guard in self.guards.peers.items()}
         rejecting = {member: report for member, report in peer_reports.items() if report.would_reject(hrs, sign_bytes)}
         if len({*rejecting, leader}) >= majority(len(self.roster.members)):
             return True
@@ -797,7 +796,7 @@ class OpenKey:
     def _local_guard_would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
         if not self.has_usable_guard or self.guard.record is None:
             return False
-        return hrs.height == self.filters.height_of(Action.SKIP) or self.guards.claim.would_reject(hrs, sign_bytes)
+        return hrs.height == self.filters.height_of(Action.SKIP) or self.guards.report.would_reject(hrs, sign_bytes)
 
     def _with_threshold(self, roster: Roster) -> Roster:
         """Return the roster with its quorum size set to the key share threshold, if it does not record one yet."""
@@ -882,7 +881,7 @@ class OpenKey:
         if not self.is_served and not is_serving:
             self.guard.verifier.apply(NodeLost())
 
-    def claim_changed(self, member: str) -> None:
+    def report_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
         self._is_step_due = True
         self.custody.compare_import()

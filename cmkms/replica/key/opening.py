@@ -137,7 +137,7 @@ def open_for_replica(
         )
     except GuardRefusedError as error:
         marker = readable_expected_guard(files.marker_file)
-        if files.alone or marker is None or not marker.is_of(files):
+        if files.is_standalone or marker is None or not marker.is_of(files):
             raise
         # The peers may be able to sign without this guard, so keep running and forward requests to them.
         log.critical(
@@ -183,7 +183,7 @@ def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -
     fields = {"chain": files.key_id, "reason": reason, "last_readable": watermark, "what_to_do": hint}
     standalone = "GUARD DISABLED: this standalone replica cannot sign"
     clustered = "GUARD DISABLED: this replica no longer accepts votes; the other replicas sign without it"
-    log.critical(standalone if files.alone else clustered, **fields)
+    log.critical(standalone if files.is_standalone else clustered, **fields)
 
 
 def _describe_watermark(guard: Guard) -> str:

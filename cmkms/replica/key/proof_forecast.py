@@ -131,7 +131,7 @@ class ProofForecast:
         Without that query, an operator could be invited to confirm a height at which a sentry shows a lost vote.
         """
         now = self._clock()
-        awaits_proof = any(guard.claim.awaits_proof for guard in self._guards.all.values())
+        awaits_proof = any(guard.report.awaits_proof for guard in self._guards.all.values())
         if awaits_proof:
             self._awaiting_proof_since = min(self._awaiting_proof_since, now)
         else:
@@ -184,7 +184,7 @@ class ProofForecast:
     def unverified(self) -> dict[str, UnverifiedGuard]:
         """The guards that may have lost votes, by replica."""
         guards = {
-            member: self._unverified_guard_of(member, guard.claim) for member, guard in self._guards.peers.items()
+            member: self._unverified_guard_of(member, guard.report) for member, guard in self._guards.peers.items()
         }
         guards[self._guards.others.me] = self.reported
         return {member: guard for member, guard in guards.items() if guard is not None}
@@ -192,7 +192,7 @@ class ProofForecast:
     def _unverified_guard_of(self, member: str, report: GuardStatus) -> UnverifiedGuard | None:
         """Return why a peer's guard needs proof, or None if it needs none."""
         other = self._guards.others.get(member)
-        if other is None or report.phase is not GuardPhase.ARMED or report.is_sure:
+        if other is None or report.phase is not GuardPhase.ARMED or report.is_intact:
             return None
         if other.proof_report is None:
             # An earlier release sends no such report, so assume that its guard is in the same state as ours.

@@ -64,11 +64,11 @@ class SkippedHeights:
         """Whether an operator's confirmation would help, because a guard is skipping a height or has a doubt."""
         if self.highest:
             return True
-        return any(report.is_ours and not report.is_sure for report in self._active_reports)
+        return any(report.is_ours and not report.is_intact for report in self._active_reports)
 
     def is_plausible(self, height: int) -> bool:
         """Return False if every guard has voted above `height`, or if it is too far ahead to be signed."""
-        lowest_watermark = min((claim.hrs.height for claim in self._active_reports), default=0)
+        lowest_watermark = min((report.hrs.height for report in self._active_reports), default=0)
         if not lowest_watermark:
             return height >= 1  # A key that has never signed can start anywhere.
         max_plausible = max(lowest_watermark, self.highest) + MAX_HEIGHT_JUMP
@@ -76,7 +76,7 @@ class SkippedHeights:
 
     @property
     def _active_reports(self) -> list[GuardStatus]:
-        return [guard.claim for guard in self._guards.all.values() if guard.claim.phase is GuardPhase.ARMED]
+        return [guard.report for guard in self._guards.all.values() if guard.report.phase is GuardPhase.ARMED]
 
     def confirm_unsigned(self, height: int) -> None:
         """Allow signing at `height` and above, which the local operator has confirmed are unsigned."""
@@ -91,7 +91,7 @@ class SkippedHeights:
 
     def note_repeated_request(self, height: int) -> None:
         """Handle a node's repeated request for its vote at `height`, which suggests that no later height is signed."""
-        if not all(guard.claim.is_sure for guard in self._guards.all.values()):
+        if not all(guard.report.is_intact for guard in self._guards.all.values()):
             self._filters.note_repeat(height)
             self._broadcast(UnsignedHeight(self._guards.key_id, height + 1))
 
@@ -113,8 +113,8 @@ class SkippedHeights:
     def _count_confirmation(self, member: str, height: int) -> None:
         """Record an operator's confirmation on `member`, and apply it once enough replicas have a valid one."""
         now = self._others.clock()
-        claim = self._guards.claim
-        scope = claim.roster_id, claim.custody
+        report = self._guards.report
+        scope = report.roster_id, report.custody
         self._confirmations[member] = _Confirmation(height, now + SECOND_CONFIRMATION_SECONDS, scope)
         valid_heights = [
             confirmation.height
@@ -175,7 +175,7 @@ class SkippedHeights:
     def highest(self) -> int:
         """The highest height that a member's guard is skipping or holding but could still sign, or 0."""
         held = self._filters.height_of(Action.WAIT) or 0
-        skipped = [claim.skipped for claim in self._active_reports if claim.is_ours]
+        skipped = [report.skipped for report in self._active_reports if report.is_ours]
         return max([held, *skipped])
 
     def recheck(self, own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> None:
@@ -191,13 +191,13 @@ class SkippedHeights:
         height = self._skipped_height
         if not height or self._others.clock() < self._skipping_since + STANDING_SECONDS:
             return 0
-        is_still_skipped = height == _highest_skipped_height(self._guards.claim, self._guards.peers)
+        is_still_skipped = height == _highest_skipped_height(self._guards.report, self._guards.peers)
         return height if is_still_skipped else 0
 
 
 def _highest_skipped_height(own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:
     """Return the highest height that a guard is skipping in order to sign the next one, or 0 if there is none."""
-    reports = [own, *(guard.claim for guard in peers.values())]
+    reports = [own, *(guard.report for guard in peers.values())]
     # A guard that awaits proof reports a skipped height too, but would not sign the next one either.
     heights = [report.skipped for report in reports if report.is_ours and not report.awaits_proof]
     return max(heights, default=0)

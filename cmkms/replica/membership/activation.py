@@ -17,7 +17,7 @@ from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust_transitions import StartingPointAdopted
 from cmkms.core.votes.names import KeyId, chain_of, keys_of
-from cmkms.keys.guard_files import home_state, last_known_signature, missing_state
+from cmkms.keys.guard_files import last_known_signature, missing_state, read_home_state
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
 from cmkms.problems.membership import PredecessorInactive, Starting
@@ -213,7 +213,7 @@ class Activation:
             if guard.phase is GuardPhase.UNBOUND and announcement.later_signature == UNKNOWN:
                 # The home shows no signature, so its state file is either missing or unused.
                 announcement.refused = missing_state(files)
-                state = home_state(files)
+                state = read_home_state(files)
                 announcement.has_unused_state = state is not None and state.hrs.height == 0
         except OperatorError as error:
             announcement.refused = problem_of(error)
@@ -238,7 +238,7 @@ class Activation:
         if guard.members:  # The guard is bound, so its members can no longer change.
             self.members = tuple(member.id for member in guard.members)
         # A guard that is not bound yet can have an initial watermark only because its operator has supplied one.
-        reports = [observed.claim for observed in (self._guards.own, *peers.values())]
+        reports = [observed.report for observed in (self._guards.own, *peers.values())]
         if any(report.phase is GuardPhase.UNBOUND and report.initial != UNKNOWN for report in reports):
             self._has_heard_operator = True
         return next_step(key_id, self.members, self._guards.own, peers, known=guard.members, absent=absence_reasons)
@@ -261,11 +261,11 @@ class Activation:
                     self.report_waiting(reason, is_routine=True)
                     return True
                 case Arm(members=members, above=above):
-                    guard.activate(members, [other.claim for other in self._guards.all.values()])
+                    guard.activate(members, [other.report for other in self._guards.all.values()])
                     # Keep announcing the signature above which we activated. A guard that activates later may not be
                     # connected to the replica that found it.
                     self._announcement.later_signature = merge_watermarks((self._announcement.later_signature, above))
-                    hrs = self._guards.own.claim.hrs
+                    hrs = self._guards.own.report.hrs
                     replicas = ", ".join(self.members)
                     self._log.info("activating this key", chain=self._guards.key_id, after=hrs.words, replicas=replicas)
                     self._on_activated()
@@ -291,7 +291,7 @@ class Activation:
 
         An empty digest means that this replica proposes no activation.
         """
-        is_bound = self._guards.own.claim.phase is GuardPhase.BOUND
+        is_bound = self._guards.own.report.phase is GuardPhase.BOUND
         # Waiting is routine only once an activation is under way. Until then, it is worth a warning.
         is_under_way = bool(digest) or is_bound
         self.report_waiting(reason, is_routine=is_routine and is_under_way)

@@ -1,6 +1,6 @@
 """The activation protocol, which bootstraps a key's guards. This module performs no I/O.
 
-Given the status (`claim`) of every guard, `next_step` determines one replica's next action. An activation specifies one
+Given the reported status of every guard, `next_step` determines one replica's next action. An activation specifies one
 guard *file* per member, by its file ID, and the watermark at which they all start. Each replica computes the
 same activation from the same statuses, and announces its digest.
 
@@ -126,7 +126,7 @@ def next_step(
         known: The members that the local guard is bound to, if known (`Guard.members`).
         absent: Why each missing member is not connected, for display.
     """
-    own_report = mine.claim
+    own_report = mine.report
     snapshot = _GuardSnapshot(key_id, members, mine, others, absent or {})
     match own_report.phase:
         case GuardPhase.ARMED:
@@ -168,10 +168,12 @@ class _GuardSnapshot:
 
     def in_phase(self, phase: GuardPhase) -> dict[str, GuardStatus]:
         """Return the members whose guards reached `phase`, even if they have since been disabled."""
-        return {member: guard.claim for member, guard in self._present.items() if _phase_reached(guard.claim) is phase}
+        return {
+            member: guard.report for member, guard in self._present.items() if _phase_reached(guard.report) is phase
+        }
 
     def has_active_member(self, roster_id: RosterId) -> bool:
-        return any(claim.roster_id == roster_id for claim in self.in_phase(GuardPhase.ARMED).values())
+        return any(report.roster_id == roster_id for report in self.in_phase(GuardPhase.ARMED).values())
 
     def step_if_unbound(self) -> NextStep:
         """Return the next step for an unbound local guard, given that all members are connected and usable."""
@@ -189,7 +191,7 @@ class _GuardSnapshot:
         if problem := self._conflicting_binding(self._roster_id, digest):
             return Blocked(problem)
         peers = {member: guard for member, guard in self._present.items() if guard is not self._local_guard}
-        yet_to_agree = tuple(member for member, guard in peers.items() if guard.claim.agrees != digest)
+        yet_to_agree = tuple(member for member, guard in peers.items() if guard.report.agreed_digest != digest)
         if yet_to_agree:
             return Announce(digest, AwaitingAgreement(yet_to_agree, str(initial)))
         return Bind(self._roster_id, self._members, initial, Agreed(tuple(self._present), str(initial)))
@@ -199,8 +201,8 @@ class _GuardSnapshot:
 
         The guard can only ever complete the activation that it is bound to.
         """
-        own_report = self._local_guard.claim
-        if problem := self._conflicting_binding(own_report.roster_id, own_report.agrees):
+        own_report = self._local_guard.report
+        if problem := self._conflicting_binding(own_report.roster_id, own_report.agreed_digest):
             return Blocked(problem)
         if self._roster_id != own_report.roster_id:
             return Blocked(self._unfinishable(GuardFileChanged()))
@@ -210,7 +212,7 @@ class _GuardSnapshot:
 
     def activation_step(self, bound_members: tuple[Member, ...]) -> NextStep:
         """Return the step that activates the local guard, given that all of its members are bound."""
-        roster_id = self._local_guard.claim.roster_id
+        roster_id = self._local_guard.report.roster_id
         # The guard's record has only the roster's hash, so look for the list of members that matches it.
         for members in (bound_members, self._members):
             if self._roster_of(members) == roster_id:
@@ -222,7 +224,7 @@ class _GuardSnapshot:
 
     def _latest_state_file_signature(self) -> InitialWatermark:
         """Return the latest valid signature that any member has found in a previous signer's state file."""
-        reported = (guard.claim.beyond for guard in self._present.values())
+        reported = (guard.report.state_file_signature for guard in self._present.values())
         return merge_watermarks(watermark for watermark in reported if not watermark_defect(watermark, self._key_id))
 
     # ------------------------------------------------------------------------------------------ obstacles to activation
@@ -231,20 +233,20 @@ class _GuardSnapshot:
         """Check for two replicas that cannot be in the same roster."""
         mine = self._local_guard
         for member, guard in self._present.items():
-            if guard.claim.key_hash != mine.claim.key_hash and guard.claim.phase is not GuardPhase.REFUSED:
+            if guard.report.key_hash != mine.report.key_hash and guard.report.phase is not GuardPhase.REFUSED:
                 return KeysDiffer(member, self._key_id, mine.member_id)
         for first, second in combinations(self._present.values(), 2):
             names = (first.member_id, second.member_id)
             if first.identity == second.identity:
                 return CopiedHome(names, "identity")
-            has_file = first.claim.file_id != NO_FILE_ID
-            if has_file and first.claim.file_id == second.claim.file_id:
+            has_file = first.report.file_id != NO_FILE_ID
+            if has_file and first.report.file_id == second.report.file_id:
                 return CopiedHome(names, "guard file")
         return None
 
     def why_left_out(self) -> Problem | None:
         """Check whether other guards were activated in a roster that excludes the local guard file."""
-        reports = {member: guard.claim for member, guard in self._others.items()}
+        reports = {member: guard.report for member, guard in self._others.items()}
         activated = [member for member, report in reports.items() if _phase_reached(report) is GuardPhase.ARMED]
         # A guard is inactive during a membership change, but its roster number shows that the key was activated.
         in_later_roster = [member for member, report in reports.items() if report.roster_id.number > FIRST_ROSTER]
@@ -260,13 +262,13 @@ class _GuardSnapshot:
         for member, report in self.in_phase(GuardPhase.BOUND).items():
             if report.roster_id != roster_id:
                 return self._unfinishable(OtherActivation(member, report.roster_id, roster_id))
-            if report.agrees != digest:
+            if report.agreed_digest != digest:
                 return self._unfinishable(OtherStart(member, report.hrs))
         return None
 
     def _contradiction(self) -> Problem | None:
         """Check that the members' initial watermarks are valid, and do not contradict what any member knows."""
-        reports = {member: guard.claim for member, guard in self._present.items()}
+        reports = {member: guard.report for member, guard in self._present.items()}
         for member, report in reports.items():
             if defect := watermark_defect(report.initial, self._key_id):
                 return UnusableStart(member, self._key_id, str(defect))
@@ -278,7 +280,11 @@ class _GuardSnapshot:
             member for member, report in reports.items() if report.initial.kind is WatermarkKind.NEVER_SIGNED
         ]
         # A bound guard's state file is no obstacle, because the guards will simply activate above its signature.
-        watermarks = {member: report.beyond for member, report in reports.items() if report.phase is GuardPhase.UNBOUND}
+        watermarks = {
+            member: report.state_file_signature
+            for member, report in reports.items()
+            if report.phase is GuardPhase.UNBOUND
+        }
         watermarks |= {member: report.initial for member, report in reports.items() if report.initial.hrs.height}
         with_sign_state = [member for member, watermark in watermarks.items() if watermark.kind is WatermarkKind.STATE]
         if not with_sign_state or not never_signed:
@@ -307,13 +313,13 @@ class _GuardSnapshot:
         unusable_guards = {**self.in_phase(GuardPhase.REFUSED), **self.in_phase(GuardPhase.DISABLED)}
         problems: list[Problem] = [AwaitingMembers(self._describe_missing())] if self._missing else []
         problems += [
-            MemberGuardUnusable(member, self.explain_unusable(claim)) for member, claim in unusable_guards.items()
+            MemberGuardUnusable(member, self.explain_unusable(report)) for member, report in unusable_guards.items()
         ]
         if not problems:
             return None
         if bound := self.in_phase(GuardPhase.BOUND):
             problems.append(ReadyToBegin(tuple(bound)))
-        elif merge_watermarks(guard.claim.initial for guard in self._present.values()) == UNKNOWN:
+        elif merge_watermarks(guard.report.initial for guard in self._present.values()) == UNKNOWN:
             problems.append(NotActivated(self._key_id))
         return all_of(problems)
 
@@ -321,7 +327,7 @@ class _GuardSnapshot:
         return tuple(f"{member} ({reason})" for member, reason in self._missing.items())
 
     def _roster_of(self, members: tuple[Member, ...]) -> RosterId:
-        return first_roster(self._key_id, self._local_guard.claim.key_hash, *members)
+        return first_roster(self._key_id, self._local_guard.report.key_hash, *members)
 
 
 def _phase_reached(report: GuardStatus) -> GuardPhase:
@@ -333,5 +339,5 @@ def _phase_reached(report: GuardStatus) -> GuardPhase:
     if report.phase is not GuardPhase.DISABLED or report.roster_id == NO_ROSTER:
         return report.phase
     # A guard announces the digest of its activation only until it is active.
-    announces_digest = bool(report.agrees)
+    announces_digest = bool(report.agreed_digest)
     return GuardPhase.BOUND if announces_digest else GuardPhase.ARMED

@@ -175,7 +175,7 @@ class BallotLeader:
         others = self._guards.others
         silent = {other.member for other in others if others.is_silent(other)}
         responsive = [member for member in self._connected_members if member in guards and member not in silent]
-        usable = [member for member in responsive if guards[member].claim.phase not in UNUSABLE]
+        usable = [member for member in responsive if guards[member].report.phase not in UNUSABLE]
         staying = [member for member in self._approvals.staying_members(roster, approved) if member in usable]
         # A guard file that replaces a lost one is not in the roster, and does not count toward the quorum.
         staying_with_original_guard = [member for member in staying if roster.has(guards[member].member)]
@@ -283,7 +283,7 @@ class BallotLeader:
                 f"only {len(participants)} of the {roster.needed} members needed for a membership change are "
                 f"available{hint}"
             )
-        self._approvals.check_start_height(roster, roster.renewed if approved is None else approved.plan)
+        self._approvals.check_start_height(roster, roster.unchanged_plan if approved is None else approved.plan)
 
         # Only a few keys run ballots at once. A closed guard skips that queue, because it cannot sign while it waits.
         is_guard_open = self._guards.local.closed is None
@@ -401,7 +401,7 @@ class BallotLeader:
 
         # If the approved plan cannot start, keep the current members, so that the closed guards can reopen.
         approved = ballot.approved
-        plan = roster.renewed
+        plan = roster.unchanged_plan
         if approved is not None and self._approvals.can_start(approved, roster):
             plan = approved.plan
 

@@ -426,7 +426,7 @@ class RosterChange:
 
     def _abandons_viable_plan(self, message: AskToAgree, roster: Roster) -> bool:
         """Return True if a leader needlessly keeps the old members instead of the plan that our guard closed for."""
-        keeps_old_members = plan_of(message.choice.roster) == roster.renewed
+        keeps_old_members = plan_of(message.choice.roster) == roster.unchanged_plan
         if not keeps_old_members:
             return False
         closed = self._guards.local.closed

@@ -78,26 +78,26 @@ class GuardSet:
         return self.local.closed is not None and roster is not None and roster.has(self.own.member)
 
     @property
-    def claim(self) -> GuardStatus:
+    def report(self) -> GuardStatus:
         """The local guard's status, as sent to the peers."""
         announcement = self.announcement
         key_hash = self.files.key_hash
         if self.local.refused or announcement.refused:
             return GuardStatus(self.key_id, key_hash, GuardPhase.REFUSED, reason=short_reason(str(self.refusal)))
         note = "" if announcement.unapplied_state is None else text_of(self.note)
-        status = self.local.claim(
+        status = self.local.report(
             self.key_id,
             key_hash,
             initial=announcement.initial,
-            agrees=announcement.proposed_digest,
+            agreed_digest=announcement.proposed_digest,
             announces_reclaim=announcement.announces_reclaim,
             note=note,
         )
-        # The `beyond` field tells the peers what the previous signer's state file in this home shows.
+        # The `state_file_signature` field tells the peers what the previous signer's state file in this home shows.
         if announcement.later_signature != UNKNOWN:
-            return replace(status, beyond=announcement.later_signature)
+            return replace(status, state_file_signature=announcement.later_signature)
         if announcement.has_unused_state and status.phase is GuardPhase.UNBOUND:
-            return replace(status, beyond=UNUSED_STATE)
+            return replace(status, state_file_signature=UNUSED_STATE)
         return status
 
     @property
@@ -113,7 +113,7 @@ class GuardSet:
     @property
     def own(self) -> ObservedGuard:
         """The local guard, as the peers see it."""
-        return ObservedGuard(self.files.member_id, self.files.identity, self.claim)
+        return ObservedGuard(self.files.member_id, self.files.identity, self.report)
 
     @property
     def peers(self) -> dict[str, ObservedGuard]:
@@ -128,4 +128,4 @@ class GuardSet:
     @property
     def highest_vote(self) -> HRS:
         """The highest vote reported by any guard."""
-        return max(guard.claim.hrs for guard in self.all.values())
+        return max(guard.report.hrs for guard in self.all.values())

@@ -284,7 +284,7 @@ class Approvals:
         members.sort(key=lambda member: member.id)
 
         plan = Plan(tuple(members), approval.needed, epoch, approval.lowers_to)
-        if not is_reset and plan == roster.renewed:
+        if not is_reset and plan == roster.unchanged_plan:
             return None  # The plan would change nothing.
         if shortage := self._member_shortage(roster, plan):
             return shortage
@@ -302,8 +302,8 @@ class Approvals:
         guard = self.guard_of(machine.id)
         if guard is None or guard.identity != machine.identity:
             return existing_entry or NewMemberOffline(machine.id)
-        if guard.member == existing_entry or guard.claim.phase in UNUSABLE:
-            return existing_entry or NewMemberUnusable(machine.id, guard.claim.reason)
+        if guard.member == existing_entry or guard.report.phase in UNUSABLE:
+            return existing_entry or NewMemberUnusable(machine.id, guard.report.reason)
 
         # The host needs a new entry, so it must have signed a join statement for this guard file and these shares.
         signed = self._joins.get(machine.identity)
@@ -348,7 +348,7 @@ class Approvals:
         if self._guards.is_closed:
             return  # Signing has stopped anyway.
         guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
-        watermarks = [Watermark(guard.claim.hrs) for guard in guards if guard is not None]
+        watermarks = [Watermark(guard.report.hrs) for guard in guards if guard is not None]
         issued = self._signatures.last
         highest_signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
         # The result is not needed. We call this only for the error that it may raise.
@@ -369,7 +369,7 @@ class Approvals:
     def is_available(self, member: Member) -> bool:
         """Return True if this exact guard file is connected and usable."""
         guard = self.guard_of(member.id)
-        return guard is not None and guard.member == member and guard.claim.phase not in UNUSABLE
+        return guard is not None and guard.member == member and guard.report.phase not in UNUSABLE
 
     def check(self, approved: ApprovedPlan, roster: Roster, now: float | None) -> None:
         """Raise `RosterError` unless the plan is validly approved as of `now`, or at any age if `now` is None.

@@ -217,8 +217,10 @@ def _watermark_updates(before: Status, after: Status) -> WatermarkUpdate | None:
         return None
     changes = [(old, new) for old, new in zip(before.guards, after.guards, strict=True) if new != old]
     for old, new in changes:
-        has_vote = bool(new.holds)  # `holds` is the digest of the accepted vote, and is empty if the HRS is blocked.
-        has_only_advanced = replace(old, sequence=new.sequence, hrs=new.hrs, holds=new.holds) == new
+        has_vote = bool(
+            new.vote_digest
+        )  # `vote_digest` is the digest of the accepted vote, and is empty if the HRS is blocked.
+        has_only_advanced = replace(old, sequence=new.sequence, hrs=new.hrs, vote_digest=new.vote_digest) == new
         if not has_vote or not has_only_advanced:
             return None
     return WatermarkUpdate(tuple(new for _, new in changes))

@@ -161,7 +161,7 @@ class LeaderPlacement:
 
     def reconsider(self) -> None:
         """Re-evaluate standing aside after a peer's update, or two replicas would pass leadership back and forth."""
-        if self._leadership.stands_aside:
+        if self._leadership.declines_to_campaign:
             self.update_successor()
 
     # --------------------------------------------------------------------------------------------------- periodic offer

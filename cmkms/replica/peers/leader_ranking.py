@@ -95,7 +95,7 @@ class LeaderRanking:
         has_working_guards = all(_has_active_guard(peer, key_id) for key_id in key_ids)
         seconds = published_seconds(peer)
         if seconds is None:
-            seconds = self._meter.low.seconds  # Presume that it is as fast as this replica.
+            seconds = self._meter.typical_time.seconds  # Presume that it is as fast as this replica.
         return Rank(Fitness(len(signable), has_working_guards), is_willing(peer), speed=-seconds)
 
     def _keys_to_serve(self, peers: Iterable[OtherReplica]) -> set[KeyId]:

@@ -155,19 +155,19 @@ class NodeAffinity:
             return Reason.UNWILLING
         if self._speed.was_just_replaced(member):
             return Reason.WAS_SLOW
-        if not self._saves_time(peer):
+        if not self._is_fast_enough_to_lead(peer):
             return Reason.SLOWER
         return None
 
-    def _saves_time(self, peer: OtherReplica) -> bool:
-        """Return True if a peer would sign its own node's requests no slower than by forwarding them here."""
+    def _is_fast_enough_to_lead(self, peer: OtherReplica) -> bool:
+        """Return False if a peer would sign its own node's requests clearly slower than by forwarding them here."""
         peer_time = peer.signing_time
         if peer_time is None:
             return True  # An earlier release publishes no time.
         # The peer's own slow writes inflate our round trip to it, so cap that at its round trip to a majority.
-        hop_seconds = min(self._meter.round_trip(peer.member), peer_time.quorum)
-        seconds_if_peer_leads = replace(peer_time, hop=0.0).seconds
-        seconds_if_peer_forwards = replace(self._meter.low, hop=hop_seconds).seconds
+        hop_seconds = min(self._meter.round_trip(peer.member), peer_time.quorum_seconds)
+        seconds_if_peer_leads = replace(peer_time, hop_seconds=0.0).seconds
+        seconds_if_peer_forwards = replace(self._meter.typical_time, hop_seconds=hop_seconds).seconds
         return seconds_if_peer_leads <= seconds_if_peer_forwards + MARGIN_SECONDS
 
 

@@ -63,11 +63,11 @@ class RollbackAlerts:
             self._send(member, message)
         return evidence
 
-    def check_statuses(self, other: OtherReplica, claims: Iterable[GuardStatus]) -> None:
-        for claim in claims:
-            key = self._keys.get(claim.chain_id)
-            if key is not None and claim.phase in {GuardPhase.BOUND, GuardPhase.ARMED}:
-                self._check(other.member, key, claim, SeenWatermark(claim.roster_id, claim.hrs))
+    def check_statuses(self, other: OtherReplica, reports: Iterable[GuardStatus]) -> None:
+        for report in reports:
+            key = self._keys.get(report.chain_id)
+            if key is not None and report.phase in {GuardPhase.BOUND, GuardPhase.ARMED}:
+                self._check(other.member, key, report, SeenWatermark(report.roster_id, report.hrs))
 
     def _check(
         self, member: str, key: OpenKey, reported: GuardStatus | Answered | Peeked, watermark: SeenWatermark | None

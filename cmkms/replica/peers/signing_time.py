@@ -55,11 +55,11 @@ class SigningTimeMeter:
         # These probes are rare, because a store's speed may always vary, and it may charge for each request.
         self._recheck_allowance = Allowance(burst=6, per_second=1 / 600)
         self.sessions: Mapping[str, Session] = {}
-        self.low = SigningTime(0.0, 0.0, 0.0, 0.0)
+        self.typical_time = SigningTime(0.0, 0.0, 0.0, 0.0)
         """The estimate from what has repeatedly been slow. A replica judges itself by this one."""
-        self.high = SigningTime(inf, inf, inf, inf)
+        self.worst_time = SigningTime(inf, inf, inf, inf)
         """The estimate from the worst of the latest measurements. The peers judge it by this one."""
-        self._published = self.high
+        self._published = self.worst_time
 
     def update(self, interval: float, *, repeat: bool) -> None:
         """Measure again, and publish the result if it has changed or `repeat` is set. Call every `interval` seconds."""
@@ -72,14 +72,14 @@ class SigningTimeMeter:
         served_count = self._ports.nodes.count_served()
         # When judging ourselves, count only the fastest round trip to a replica that forwards requests. That replica's
         # pauses would delay any other leader just as much.
-        self.low = self._estimate(relay_round_trips, served_count, pick=_LOW, pick_for_hop=min)
-        self.high = self._estimate(relay_round_trips, served_count, pick=_HIGH, pick_for_hop=_HIGH)
+        self.typical_time = self._estimate(relay_round_trips, served_count, pick=_LOW, pick_for_hop=min)
+        self.worst_time = self._estimate(relay_round_trips, served_count, pick=_HIGH, pick_for_hop=_HIGH)
 
-        has_changed = abs(self.high.seconds - self._published.seconds) > MARGIN_SECONDS / 4
+        has_changed = abs(self.worst_time.seconds - self._published.seconds) > MARGIN_SECONDS / 4
         if repeat or has_changed:
-            self._published = self.high
+            self._published = self.worst_time
             for member in self._others.names:
-                self._send(member, self.high)
+                self._send(member, self.worst_time)
 
     def received(self, other: OtherReplica, time: SigningTime) -> None:
         """Store a peer's signing time. If that peer leads, check that we can fairly compare our key store with its own.
@@ -90,11 +90,11 @@ class SigningTimeMeter:
         leader, _ = self._others.leader()
         if other.member != leader:
             return
-        is_unmeasured = self.high.store == inf
-        if is_unmeasured or is_much_lower(self.low.store, than=time.store):
+        is_unmeasured = self.worst_time.store_seconds == inf
+        if is_unmeasured or is_much_lower(self.typical_time.store_seconds, than=time.store_seconds):
             # We may only seem faster: the leader's store could be the same as ours, and have become slow since.
             self._probe(self._keys_in_stores, self._probe_allowance)
-        elif self.high.store > time.store + _OUTLIER_SECONDS:
+        elif self.worst_time.store_seconds > time.store_seconds + _OUTLIER_SECONDS:
             # We may only seem slower: a single slow request, often the first, would count for over a minute.
             self._probe(filter(_has_outlier, self._keys_in_stores), self._recheck_allowance)
 
@@ -140,8 +140,8 @@ class SigningTimeMeter:
         round_trips = {voter.member: self.round_trip(voter.member, pick) for voter in voters}
         store_seconds = [pick(key.durations) for key in self._keys_in_stores] or [0.0]  # A key in memory takes no time.
         return SigningTime(
-            hop=total_hop_seconds / node_count if node_count else inf,
-            quorum=self._others.majority_round_trip(round_trips),
-            host=max(pick(self._ports.recent.writes.local), pick(self._pauses)),
-            store=max((seconds for seconds in store_seconds if seconds < inf), default=inf),
+            hop_seconds=total_hop_seconds / node_count if node_count else inf,
+            quorum_seconds=self._others.majority_round_trip(round_trips),
+            host_seconds=max(pick(self._ports.recent.writes.local), pick(self._pauses)),
+            store_seconds=max((seconds for seconds in store_seconds if seconds < inf), default=inf),
         )

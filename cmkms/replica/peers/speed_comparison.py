@@ -80,7 +80,7 @@ class SpeedComparison:
     def faster_replica(self) -> str | None:
         """Return the replica whose advantage has lasted long enough, if any. It may be this replica itself."""
         # Allow for half a round trip, which is how long a report takes to arrive.
-        confirm_seconds = _CONFIRM_SECONDS + self._meter.low.quorum / 2
+        confirm_seconds = _CONFIRM_SECONDS + self._meter.typical_time.quorum_seconds / 2
         if self._clock() > self._leader_slower_since + confirm_seconds:
             return self._others.me
         if self.candidate is None:
@@ -94,7 +94,7 @@ class SpeedComparison:
     def _find_candidate(self) -> Candidate | None:
         """Return the best of the voters that are much faster than this replica, with any objection to it, or None."""
         times = self._published_times()
-        own_seconds = self._meter.low.seconds
+        own_seconds = self._meter.typical_time.seconds
         faster = [member for member, seconds in times.items() if is_much_lower(seconds, than=own_seconds)]
         if not faster:
             return None
@@ -122,14 +122,14 @@ class SpeedComparison:
         if peer.status is None:
             # A current release sends its time before its first status, so until then we cannot tell the releases apart.
             return False
-        if self._others.leadership.stands_aside:
+        if self._others.leadership.declines_to_campaign:
             return False
-        return is_much_lower(self._meter.high.seconds, than=self._seconds_of(leader))
+        return is_much_lower(self._meter.worst_time.seconds, than=self._seconds_of(leader))
 
     def _seconds_of(self, member: str) -> float:
         """Return a replica's signing time, or infinity if it is unknown."""
         if member == self._others.me:
-            return self._meter.high.seconds
+            return self._meter.worst_time.seconds
         peer = self._others.get(member)
         if peer is None:
             return inf

@@ -27,7 +27,7 @@ from cmkms.core.errors import CmkmsError
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.key import Unsignable
 from cmkms.core.votes.names import ChainId, KeyId, number_of
-from cmkms.keys.consensus import KeyInShares, KeyInStore, signs_of
+from cmkms.keys.consensus import KeyInShares, KeyInStore, signing_function_of
 from cmkms.keys.file import encode_key, parse_key
 from cmkms.keys.types import ED25519, WholeKey, signed_by
 from cmkms.problems import Problem, text_of
@@ -231,7 +231,7 @@ class KeyExchange:
                     self._send(other.member, KeyRequest(key_id, proof))
 
         if current_key.sharing is None:
-            sign = signs_of(current_key.consensus_key)
+            sign = signing_function_of(current_key.consensus_key)
             sign(_request_text(current_key.guards.own.identity, key_id), send_request)
         else:
             send_request(proof=b"")  # A share cannot sign a proof by itself; see `answer_request`.
@@ -263,7 +263,7 @@ class KeyExchange:
         if not pending.config.rpc:
             return RpcMissing()
         report = pending.on_chain.newest_report
-        if report is None or report.trouble:
+        if report is None or not report.is_current:
             pending.rpc.ask(LATEST_BLOCKS)  # The next call can then use a fresh report.
             return RpcNotCurrent() if report is None else RpcUnusable(report.trouble)
         return None

@@ -113,6 +113,7 @@ class NoiseKeyExchange:
         senders = [other for other in keys.member_peers if responses.get(other.identity)]
         seeds = [responses[other.identity] for other in senders]
         seeds_in_use = {responses[other.identity] for other in senders if keys.chain in other.served}
+        # In a tie, prefer a seed with which a peer is already serving a node.
         return max(seeds, key=lambda seed: (seeds.count(seed), seed in seeds_in_use), default=_NO_SEED)
 
     def _have_all_responded(self, keys: ValidatorKeys) -> bool:

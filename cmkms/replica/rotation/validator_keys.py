@@ -109,8 +109,8 @@ class ValidatorKeys:
 
 def last_vote(key: OpenKey) -> int:
     """Return the height of a key's last known vote, according to this replica or a majority of its peers, or 0."""
-    # A blocked (`sealed`) watermark has no sign-bytes, and so is not a vote.
-    peers_height = _reported_height(key, lambda report: 0 if report.sealed else report.hrs.height)
+    # A blocked (`is_blocked`) watermark has no sign-bytes, and so is not a vote.
+    peers_height = _reported_height(key, lambda report: 0 if report.is_blocked else report.hrs.height)
     return max(voted_height(key.guard.record, key.signatures.last), peers_height)
 
 
@@ -123,7 +123,7 @@ def watermark_height(key: OpenKey) -> int:
 
 def _reported_height(key: OpenKey, height_of: Callable[[GuardStatus], int]) -> int:
     """Return the greatest height that a majority of the connected peers have reached with this key."""
-    reports = [guard.claim for guard in key.guards.peers.values() if guard.claim.key_hash == key.files.key_hash]
+    reports = [guard.report for guard in key.guards.peers.values() if guard.report.key_hash == key.files.key_hash]
     if not reports:
         return 0
     highest_first = sorted(map(height_of, reports), reverse=True)

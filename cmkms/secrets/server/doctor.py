@@ -190,9 +190,11 @@ def _diagnose_server(url: str, status: ServerStatus | str, service: Service, dif
         return Finding("bad", url, f"{name}: {problems}")
     if status.trouble or status.catching_up:
         return Finding("doubt", url, f"{name}: {status.trouble or CatchingUp()}")
-    if status.apart > _CLOCK_SECONDS:
+    if status.clock_skew > _CLOCK_SECONDS:
         return Finding(
-            "bad", url, f"{name}: its clock differs from this host's by {duration(status.apart)}; run chrony on both"
+            "bad",
+            url,
+            f"{name}: its clock differs from this host's by {duration(status.clock_skew)}; run chrony on both",
         )
     age = max(0, time.time() - status.since)
     if age > _RENEWALS * service.interval:

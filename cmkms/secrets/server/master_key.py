@@ -158,7 +158,7 @@ class MasterKey(Sharing):
         self._answers: Answers | None = None
         # Do not retain old shares as a precaution, as signers do. The operators may not know each other, so a removed
         # server must not keep a usable share for another day.
-        self._holdings.keeps_a_spare = False
+        self._holdings.keeps_fallback = False
         self._override = threshold_override
         self._first_dealers = frozenset[str]()
         self._joining_until = 0.0

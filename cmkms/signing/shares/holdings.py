@@ -67,7 +67,7 @@ class Holdings:
         """The roster's signing threshold, or 0 until it is known."""
         self.peer_epochs: dict[str, tuple[StoredEpoch, ...]] = {}
         self._avoided_numbers: frozenset[int] = frozenset()
-        self.keeps_a_spare = True
+        self.keeps_fallback = True
         """Whether rule 4 applies, and a former holder keeps its share if the remaining guards could all be lying."""
 
     def serve(self, roster: Roster, members: tuple[str, ...], threshold: int) -> None:
@@ -255,14 +255,13 @@ class Holdings:
         After a change from 2 of 3 to 3 of 3, for example, the 2-of-3 shares are kept.
         """
         replaced = self.replaced_epochs
-        if not replaced or not self.keeps_a_spare:
+        if not replaced or not self.keeps_fallback:
             return None
         last_replaced = replaced[-1]
         successor = next((epoch for epoch in self._store.epochs if epoch.number > last_replaced.number), None)
-        if successor is None or has_a_spare(successor):
+        if successor is None or survives_lost_share(successor):
             return None
-        # Only an epoch that does survive the loss of a share is of any use as a fallback.
-        return next((epoch for epoch in reversed(replaced) if has_a_spare(epoch)), None)
+        return next((epoch for epoch in reversed(replaced) if survives_lost_share(epoch)), None)
 
     @property
     def epochs_to_delete(self) -> tuple[Epoch, ...]:
@@ -277,7 +276,7 @@ class Holdings:
         guards = set(self.guards)
         if not guards or not all(self._reports_newer_epoch(guard) for guard in guards):
             return False
-        if not self.keeps_a_spare:
+        if not self.keeps_fallback:
             return True
         # We have only the guards' word for it, so at least one of them must be honest. Assume that as many may lie as
         # our epochs can afford to lose shares, and always at least one.
@@ -303,7 +302,7 @@ class Holdings:
         return tuple(StoredEpoch(epoch.id, epoch.number, staged=not self.was_complete(epoch)) for epoch in epochs)
 
 
-def has_a_spare(epoch: Epoch) -> bool:
+def survives_lost_share(epoch: Epoch) -> bool:
     """Return True if the key would survive the loss of one share."""
     return epoch.threshold < len(epoch.holders)
 
@@ -311,4 +310,4 @@ def has_a_spare(epoch: Epoch) -> bool:
 def _covers(epoch: Epoch, members: set[str]) -> bool:
     """Return True if an epoch was dealt to exactly these members, or to a subset that can afford to lose a share."""
     holders = set(epoch.holders)
-    return holders == members or (holders < members and has_a_spare(epoch))
+    return holders == members or (holders < members and survives_lost_share(epoch))

@@ -19,7 +19,7 @@ from cmkms.config.key_reference import parse_key_reference
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.daemon import key_loader
 from cmkms.daemon.startup import load_keys
-from cmkms.keys.consensus import is_async, key_problem, signs_of
+from cmkms.keys.consensus import is_async, key_problem, signing_function_of
 from cmkms.keys.file import generate_key
 from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.stores import (
@@ -98,7 +98,9 @@ class Replica:
     def request(self, message=b"vote"):
         """Return a future that tells whether the signature is correct."""
         signed = asyncio.get_running_loop().create_future()
-        signs_of(self.key)(message, lambda signature: signed.set_result(signature == self._whole.sign(message)))
+        signing_function_of(self.key)(
+            message, lambda signature: signed.set_result(signature == self._whole.sign(message))
+        )
         return signed
 
     async def signs(self):

@@ -90,7 +90,7 @@ class World:
     def armed(self, name):
         """Return True if this replica's guard is active in the newest roster that any guard is active in."""
         keys = {process.host.name: process.open_key for process in self.cluster.running}
-        armed = {name: key.guards.claim.roster_id for name, key in keys.items() if key.guard.phase is GuardPhase.ARMED}
+        armed = {name: key.guards.report.roster_id for name, key in keys.items() if key.guard.phase is GuardPhase.ARMED}
         newest = max((roster_id.number for roster_id in armed.values()), default=0)
         return name in armed and armed[name].number == newest
 

@@ -31,7 +31,7 @@ class Machines:
         )
         judge._all = judge._names = present
         judge._size = len(present)
-        judge.expect(cluster.running[0].open_key.guards.claim.roster_id.hash, present)
+        judge.expect(cluster.running[0].open_key.guards.report.roster_id.hash, present)
         for host in self.hosts.values():
             host.never_signed = False
         assert cluster.ask(prevote(100), within=ANSWER_SECONDS).signed

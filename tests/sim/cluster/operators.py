@@ -9,7 +9,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, Step, end_of
-from cmkms.keys.guard_files import home_state
+from cmkms.keys.guard_files import read_home_state
 from cmkms.keys.state_file import SignState, initial_watermark, render_state
 from cmkms.replica.home.guard_recovery import import_state
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
@@ -51,7 +51,7 @@ def begin_as_told(cluster):
 
 def _state_of(host):
     try:
-        state = home_state(host.files)
+        state = read_home_state(host.files)
     except OperatorError:
         return UNKNOWN  # the file is incomplete
     return UNKNOWN if state is None else initial_watermark(state)

@@ -311,8 +311,8 @@ class TestHighThreshold:
 def misreport(cluster, name, initial):
     """Make a replica report `initial` about its guard from now on."""
     guard = cluster.process(name).open_key.guard
-    claim = guard.claim
-    guard.claim = lambda *args, **options: replace(claim(*args, **options), initial=initial)
+    claim = guard.report
+    guard.report = lambda *args, **options: replace(claim(*args, **options), initial=initial)
     cluster.run(2)
 
 

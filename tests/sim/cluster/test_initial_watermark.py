@@ -75,7 +75,7 @@ def test_excluded_replica_never_starts_second_activation(cluster):
     begin(cluster, "node-0", without=("node-2",))
     begin(cluster, "node-2", without=("node-0",))
     cluster.run(3)
-    rosters = {process.open_key.guards.claim.roster_id for process in cluster.running if process.open_key.is_active}
+    rosters = {process.open_key.guards.report.roster_id for process in cluster.running if process.open_key.is_active}
     assert len(rosters) <= 1
 
 

@@ -107,7 +107,7 @@ def _interrupt_removal(cluster, survivors=0):
 def _all_sign(cluster, number):
     rosters = {process.open_key.roster for process in cluster.running}
     armed = all(
-        process.open_key.roster and process.open_key.guards.claim.is_active_under(process.open_key.roster.id)
+        process.open_key.roster and process.open_key.guards.report.is_active_under(process.open_key.roster.id)
         for process in cluster.running
     )
     return len(rosters) == 1 and armed and rosters.pop().number > number and bool(cluster.leader)

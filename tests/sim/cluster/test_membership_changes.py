@@ -19,7 +19,7 @@ def five(tmp_path):
 def counts(cluster, name):
     """Return True if all replicas agree on the roster and this replica's guard is active in it."""
     asked = {process.open_key.roster.id for process in cluster.running if process.open_key.roster is not None}
-    return len(asked) == 1 and cluster.process(name).open_key.guards.claim.is_active_under(*asked)
+    return len(asked) == 1 and cluster.process(name).open_key.guards.report.is_active_under(*asked)
 
 
 class TestOfflineReplica:
@@ -117,7 +117,7 @@ def test_replica_that_missed_reset_catches_up(five):
     late = next(name for name in five.hosts if name != five.leader)
     lower(five)
     assert five.run(
-        5, until=lambda: any(process.open_key.guards.claim.roster_id.number == 2 for process in five.running)
+        5, until=lambda: any(process.open_key.guards.report.roster_id.number == 2 for process in five.running)
     )
     five.kill(late, machine=True)
     assert five.run(5, until=lambda: all(process.open_key.roster.number == 2 for process in five.running))

@@ -17,7 +17,7 @@ from tests.support.votes import CHAIN, prevote
 
 FIRST = "node-0"
 SECOND = "node-1"
-CACHES = {"_claim", "_claim_inputs", "_elected_hash", "_elected_cached_for"}
+CACHES = {"_report", "_report_inputs", "_elected_hash", "_elected_cached_for"}
 """Attributes of the guard that only memoize a value derived from its record."""
 OWNERS = ("cmkms.replica.key", "cmkms.replica.filters", "cmkms.replica.membership", "cmkms.core")
 """The packages whose objects make up a key's state."""

@@ -78,4 +78,4 @@ def test_guard_restored_after_its_replacement_disables_itself(tmp_path):
     cluster.start("node-0")
     cluster.run(2)
 
-    assert "was rolled back" in cluster.process("node-0").open_key.guards.claim.reason
+    assert "was rolled back" in cluster.process("node-0").open_key.guards.report.reason

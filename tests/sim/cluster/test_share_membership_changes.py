@@ -70,7 +70,7 @@ class SharingMachines(Machines):
         for name in members:
             key = self.cluster.process(name).open_key
             assert [*key.sharing.current.holders] == members
-            assert key.guards.claim.is_active_under(key.roster.id)
+            assert key.guards.report.is_active_under(key.roster.id)
 
 
 @pytest.mark.slow

@@ -70,7 +70,7 @@ def test_state_file_that_cannot_be_reached_is_not_taken_for_absent(cluster):
     path = cluster.hosts["node-0"].files.state_file
     path.symlink_to(path)
     cluster.run(1.5)
-    assert str(path) in cluster.process("node-1").replica.others.guards(CHAIN)["node-0"].claim.reason
+    assert str(path) in cluster.process("node-1").replica.others.guards(CHAIN)["node-0"].report.reason
     assert cluster.ask(precommit(100)).signed
 
 
@@ -80,7 +80,7 @@ def test_peers_report_rejected_state_file_until_it_is_applied(cluster):
     host.files.state_file.write_text('{"height": "2')
     cluster.run(0.5)
     others = [cluster.process(name) for name in ("node-1", "node-2")]
-    reported = [process.replica.others.guards(CHAIN)["node-0"].claim.reason for process in others]
+    reported = [process.replica.others.guards(CHAIN)["node-0"].report.reason for process in others]
     assert ["it is empty, truncated" in why for why in reported] == [True, True]
     guards = cluster.process("node-0").open_key.guards
     assert "it is empty, truncated" in str(guards.note)
@@ -89,7 +89,7 @@ def test_peers_report_rejected_state_file_until_it_is_applied(cluster):
     assert "node-0" not in plan(cluster, "node-1")["why"]
     cluster.judge.signed_elsewhere(copy_state(host, 200))
     cluster.run(1)
-    assert {process.replica.others.guards(CHAIN)["node-0"].claim.reason for process in others} == {""}
+    assert {process.replica.others.guards(CHAIN)["node-0"].report.reason for process in others} == {""}
     assert guards.note is None
 
 
@@ -142,7 +142,7 @@ def test_last_vote_is_repeated_with_one_conflicting_guard_and_one_offline(cluste
 def _reported_reason(cluster, host):
     """Return the problem that a peer reports for this host's guard."""
     other = next(process for process in cluster.running if process.host is not host)
-    return other.replica.others.guards(CHAIN)[host.name].claim.reason
+    return other.replica.others.guards(CHAIN)[host.name].report.reason
 
 
 @pytest.mark.parametrize("running", [True, False], ids=["while it runs", "before its start"])

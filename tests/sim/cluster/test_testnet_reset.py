@@ -68,7 +68,7 @@ def test_block_seen_just_before_reset_is_not_blamed_on_another_signer(tmp_path):
     cluster.run(2)
 
     assert not process.open_key.on_chain.signed_elsewhere
-    assert process.open_key.guards.claim.hrs.height == 1
+    assert process.open_key.guards.report.hrs.height == 1
 
 
 def test_conflicting_signer_is_still_detected_after_reset(tmp_path):
@@ -142,9 +142,11 @@ def test_membership_change_ignores_unfinished_votes_from_before_reset(tmp_path):
     assert cluster.ask(prevote(100, block=BLOCK_B)).signed
     lower(cluster)
     assert cluster.run(
-        5, until=lambda: any(process.open_key.guards.claim.roster_id.number == 2 for process in cluster.running)
+        5, until=lambda: any(process.open_key.guards.report.roster_id.number == 2 for process in cluster.running)
     )
-    late, *_ = (process.host.name for process in cluster.running if process.open_key.guards.claim.roster_id.number == 1)
+    late, *_ = (
+        process.host.name for process in cluster.running if process.open_key.guards.report.roster_id.number == 1
+    )
     cluster.kill(late, machine=True)
     cluster.run(2)
     driver, lost, *_ = (name for name in cluster.hosts if name != late)

@@ -187,7 +187,7 @@ class Adversary:
             self.ask(machine, "bind", members, NEVER_SIGNED)
         for machine in self.some(chosen):
             yield "a beginning"
-            self.claims += [one.claim(NEVER_SIGNED, b"") for one in self.machines.values() if one.guard is not None]
+            self.claims += [one.report(NEVER_SIGNED, b"") for one in self.machines.values() if one.guard is not None]
             self.ask(machine, "activate", members, self.some(self.claims[-3 * len(self.machines) :]))
             roster = Roster(CHAIN, KEY_HASH, 1, NO_ROSTER.hash, members, majority(len(members)))
             if machine.guard and machine.record.roster_id == roster.id and roster not in self.rosters:
@@ -218,7 +218,7 @@ class Adversary:
             approved = (self.approved(roster) if self.lie() else None) or approved
             shown = statements(self.some(closes, roster.needed), roster, ballot)
             with suppress(RosterError):
-                chosen = derive_successor(roster, ballot, shown, roster.renewed if self.lie() else approved.plan)
+                chosen = derive_successor(roster, ballot, shown, roster.unchanged_plan if self.lie() else approved.plan)
                 chosen = replace(chosen, begins=Watermark(NEVER)) if self.lie() else chosen
                 yield from self.elect(roster, Choice(ballot, chosen), closes, approved)
 

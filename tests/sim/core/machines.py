@@ -169,5 +169,5 @@ class Machine:
     def member(self):
         return Member(self.name, self.files.identity, self.record.file_id)
 
-    def claim(self, initial, agrees):
-        return self.guard.claim(CHAIN, KEY_HASH, initial=initial, agrees=agrees)
+    def report(self, initial, agreed_digest):
+        return self.guard.report(CHAIN, KEY_HASH, initial=initial, agreed_digest=agreed_digest)

@@ -61,7 +61,7 @@ def begin(machines):
     for machine in machines:
         machine.guard.bind(members, NEVER_SIGNED)
     for machine in machines:
-        machine.guard.activate(members, [one.claim(NEVER_SIGNED, b"") for one in machines])
+        machine.guard.activate(members, [one.report(NEVER_SIGNED, b"") for one in machines])
     return first(members)
 
 

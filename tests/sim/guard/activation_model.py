@@ -76,7 +76,7 @@ def identity(number):
 
 
 @cache
-def candidate(number, file_id, file, floor, agrees=b""):
+def candidate(number, file_id, file, floor, agreed_digest=b""):
     """Return the status that a replica reports for a file. It is cached so that it can be compared by identity."""
     phase = GuardPhase.UNBOUND
     roster_id = NO_ROSTER
@@ -87,13 +87,13 @@ def candidate(number, file_id, file, floor, agrees=b""):
         roster_id = bound.roster_id
         at = bound.initial.hrs
         floor = initial = bound.initial
-        agrees = activation_digest(bound.roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
+        agreed_digest = activation_digest(bound.roster_id, initial.hrs, initial.sign_bytes, initial.accepted_at)
     if file.armed:
         phase = GuardPhase.ARMED
         floor = UNKNOWN
-        agrees = b""
+        agreed_digest = b""
     made = f"{number}.{file_id}".encode().ljust(16)
-    claim = GuardStatus(CHAIN, KEY_HASH, phase, roster_id, made, 1, at, floor, agrees)
+    claim = GuardStatus(CHAIN, KEY_HASH, phase, roster_id, made, 1, at, floor, agreed_digest)
     return ObservedGuard(name(number), identity(number), claim)
 
 
@@ -113,11 +113,11 @@ def step(members, mine, others, known):
 
 def agreeing(other, digest):
     """Return `other` with its status agreeing to `digest`, if it is unbound."""
-    if other.claim.phase is not GuardPhase.UNBOUND:
+    if other.report.phase is not GuardPhase.UNBOUND:
         return other
     key = (id(other), digest)
     if key not in _AGREEING:
-        _AGREEING[key] = replace(other, claim=replace(other.claim, agrees=digest))
+        _AGREEING[key] = replace(other, report=replace(other.report, agreed_digest=digest))
     return _AGREEING[key]
 
 
@@ -185,22 +185,22 @@ def started_over(state, *, files, armed_lost):
 
 def fair_run(state, floors):
     """Exchange current statuses until nothing changes, and return the final state and each replica's last step."""
-    agrees = [b""] * len(state)
+    agreed_digest = [b""] * len(state)
     while True:
         seen = [
-            candidate(number, home.file_id, home.file, floors[number], agrees[number])
+            candidate(number, home.file_id, home.file, floors[number], agreed_digest[number])
             for number, home in enumerate(state)
         ]
-        before = (state, list(agrees))
+        before = (state, list(agreed_digest))
         steps = []
         for number, home in enumerate(state):
             others = tuple(guard for guard in seen if guard.member_id != name(number))
             done = step(len(state), seen[number], others, ())
             steps.append(done)
-            agrees[number] = done.digest if isinstance(done, Announce) else b""
+            agreed_digest[number] = done.digest if isinstance(done, Announce) else b""
             if isinstance(done, Bind):
                 state = (*state[:number], home.with_file(File.bound_to(done)), *state[number + 1 :])
             elif isinstance(done, Arm):
                 state = (*state[:number], home.with_file(replace(home.file, armed=True)), *state[number + 1 :])
-        if (state, agrees) == before:
+        if (state, agreed_digest) == before:
             return state, tuple(steps)

@@ -213,7 +213,7 @@ def test_rotated_key_starts_with_no_more_trust_than_its_predecessor(tmp_path, po
     site = RotationCluster(tmp_path)
     restart(site.cluster, power=power)
     site.rotate(site.names[0])
-    assert {process.replica.keys[NEXT].guards.claim.is_sure for process in site.cluster.running} == {not power}
+    assert {process.replica.keys[NEXT].guards.report.is_intact for process in site.cluster.running} == {not power}
 
 
 @DEPLOYMENTS

@@ -43,7 +43,7 @@ class Election(Search):
         self.stands = [Watermark(NEVER)]
         if self.before.one_can_equivocate:
             new_file = (*members(names[:-1]), member(names[-1], 1))
-            again = self.before.renewed
+            again = self.before.unchanged_plan
             self.approved = [again, replace(again, members=new_file), self.approved[0]]
             self.stands.append(HIGHER)
         rosters = [replace(moved_to(self.before, plan), begins=at) for plan in self.approved for at in self.stands]

@@ -137,10 +137,12 @@ def go_on(guards, known, proofs, plans):
         there = {guard.me for guard in guards}
         voters = {guard.me.id for guard in mine}
         alive = [plan for plan in plans(known) if len(there & {*plan.members}) >= plan.needed]
-        without = replace(known.renewed, members=tuple(member for member in known.members if member.id in voters))
+        without = replace(
+            known.unchanged_plan, members=tuple(member for member in known.members if member.id in voters)
+        )
         if (bound := _bound_by(closed)) is not None and not known.is_ballot_quorum(rules.plan_of(bound), voters):
             return []
-        plan = next(plan for plan in (*alive, known.renewed, without) if known.is_ballot_quorum(plan, voters))
+        plan = next(plan for plan in (*alive, known.unchanged_plan, without) if known.is_ballot_quorum(plan, voters))
         choice = propose(known, ballot, reported, plan)
         agreements = tuple(guard.agree(choice)[1] for guard in closed)
         voters = [guard.me.id for guard in closed if guard.vote(choice, agreements)]

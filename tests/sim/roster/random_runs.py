@@ -159,7 +159,7 @@ class Life:
             reported += [self.lie(name, roster, ballot, guard.stand) for name in self.liars]
             approved = self.random.choice(self.approved(roster))
             check_approved(approved, roster, None, {guard.me.id: guard.stand.hrs})
-            plan = self.random.choice((approved.plan, approved.plan, roster.renewed))
+            plan = self.random.choice((approved.plan, approved.plan, roster.unchanged_plan))
             choice = propose(roster, ballot, self.random.sample(reported, len(reported)), plan)
         after, _ = guard.agree(choice)
         self.agreed[choice].add(guard.me.id)
@@ -221,7 +221,8 @@ class Life:
                 self.approve(
                     roster,
                     replace(
-                        roster.renewed, members=tuple(new if member == lost else member for member in roster.members)
+                        roster.unchanged_plan,
+                        members=tuple(new if member == lost else member for member in roster.members),
                     ),
                 )
             ]

@@ -257,7 +257,7 @@ class Attacker:
     def _claims(self, record, **changes):
         process = self._cluster.hosts[self._name].process
         # Keep the real guard file ID and sequence number, because a guard that looks rolled back never counts again.
-        claim = replace(process.open_key.guards.claim, reason="because", **changes)
+        claim = replace(process.open_key.guards.report, reason="because", **changes)
         term = self._term()
         leader = self._random.choice(("", self._name, *self._honest))
         hears = tuple(self._honest)

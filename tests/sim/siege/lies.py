@@ -92,7 +92,7 @@ def lies(value):
 
 def samples(liar, others):
     """Return one example of each message that a replica sends only occasionally."""
-    claim = liar.open_key.guards.claim
+    claim = liar.open_key.guards.report
     height = liar.open_key.guard.record.hrs.height
     seen = NodeSeen(CHAIN, "tcp://n:1", "waits", 60)
     status = liar.replica.broadcast.status()

@@ -235,16 +235,16 @@ class Process(OfflineHost):
 
     @property
     def _claim(self):
-        return self.guard.claim(self.home.key_id, self.home.key_hash)
+        return self.guard.report(self.home.key_id, self.home.key_hash)
 
     def _audit(self, claim, has_marker):
         ledger = self.ledger
         record = self.home.record
-        if (claim.is_sure or has_marker) and not ledger.has_lost_nothing:
+        if (claim.is_intact or has_marker) and not ledger.has_lost_nothing:
             self._fail(UNFOUNDED_TRUST, "tells its peers or its next process that it has lost nothing")
         if not record.armed or not record.custody.is_ours:
             return
-        if ledger.has_lost_nothing and not (has_marker and (claim.is_sure or ledger.skipped)):
+        if ledger.has_lost_nothing and not (has_marker and (claim.is_intact or ledger.skipped)):
             self._fail(STALL, "does not tell its peers or its next process that it has lost nothing")
         needs_block = ledger.standing is not SIGNING and ledger.has_node and not ledger.tips.unsigned_from
         if ledger.has_filters and self.filters.awaits_block != needs_block:
@@ -335,7 +335,7 @@ class Process(OfflineHost):
         if highest and highest <= self.home.record.hrs:
             self.ledger = replace(self.ledger, standing=INTACT)
             held = self._held_at(highest)
-            if highest > record.hrs and len(held) == 1 and self._claim.holds not in held:
+            if highest > record.hrs and len(held) == 1 and self._claim.vote_digest not in held:
                 self._fail(STALL, f"blocks the vote that its peers hold at {highest}")
 
     def visit(self, vote, seconds):
@@ -352,7 +352,7 @@ class Process(OfflineHost):
 
     @property
     def _claims(self):
-        claims = [peer.claim for peer in self.peer_guards.values()]
+        claims = [peer.report for peer in self.peer_guards.values()]
         return [one for one in claims if one.phase is GuardPhase.ARMED and one.roster_id == self.roster.id]
 
     @property
@@ -362,10 +362,10 @@ class Process(OfflineHost):
     @property
     def _sure_watermarks(self):
         """`_audit` has checked each of these reports against its sender's ledger."""
-        return [claim.hrs for claim in self._claims if claim.is_sure] if self.peer_guards else []
+        return [claim.hrs for claim in self._claims if claim.is_intact] if self.peer_guards else []
 
     def _held_at(self, hrs):
-        return {claim.holds for claim in self._claims if claim.hrs == hrs}
+        return {claim.vote_digest for claim in self._claims if claim.hrs == hrs}
 
     def _vouched_watermark(self):
         """Return the watermark from which a majority vouches for a restored guard, or None."""
@@ -383,7 +383,7 @@ class Process(OfflineHost):
         self._interrupt(INTACT)
 
     def activate(self):
-        self.guard.activate(reported=[peer.claim for peer in self.peer_guards.values()])
+        self.guard.activate(reported=[peer.report for peer in self.peer_guards.values()])
         self._interrupt(None if self.home.record.hrs == NEVER else HANDED_OVER)
 
     def transfer(self, holder):

@@ -154,7 +154,7 @@ def test_guard_that_missed_several_changes_needs_proof_if_any_of_them_lowered_th
         world = changed(world, members[1:], members := world.everyone[:size])
     world = world.run(hosts.Process.install, world.hosts[1].membership.proofs, on=[0])
     hosts.forget()
-    assert world.hosts[0].report.claim.is_sure is (3 not in sizes)
+    assert world.hosts[0].report.report.is_intact is (3 not in sizes)
 
 
 def test_command_prints_a_counterexample(capsys):

@@ -52,7 +52,7 @@ def set_peers(operator, members):
 
 def start(operator):
     files = operator.loaded().files
-    alone = files.alone
+    alone = files.is_standalone
     opened = open_alone(files, DISK, never_signed=not files.state_file.exists()) if alone else open_offline(files, DISK)
     opened.close()
     return opened

@@ -26,8 +26,8 @@ class StoredGuard:
         self.record = replace(self.record, custody=custody)
 
 
-def peer(at=BEFORE, counter=2, holder=Holder.OURS, *, is_sure=True):
-    trust = encode_verification(is_sure=is_sure)
+def peer(at=BEFORE, counter=2, holder=Holder.OURS, *, is_intact=True):
+    trust = encode_verification(is_intact=is_intact)
     initial = with_custody(trust, Custody(counter, holder), announces_reclaim=False)
     return GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, hrs=at, initial=initial)
 
@@ -50,7 +50,7 @@ def needs_reclaim(imported, *peers, own=UNPROVEN):
         pytest.param(peer(counter=3), True, id="behind, after a reclaim that we missed"),
         pytest.param(peer(counter=0), False, id="about to follow a reclaim"),
         pytest.param(peer(IMPORTED), True, id="level, without the doubt"),
-        pytest.param(peer(IMPORTED, is_sure=False), False, id="level, with a doubt"),
+        pytest.param(peer(IMPORTED, is_intact=False), False, id="level, with a doubt"),
         pytest.param(peer(AFTER), False, id="ahead"),
     ],
 )
@@ -67,7 +67,7 @@ def test_guard_that_becomes_unproven_without_an_import_reclaims_nothing():
 def test_need_outlasts_the_peers_catch_up_but_not_the_doubt():
     imported = ImportedVote(UNPROVEN)
     assert needs_reclaim(imported, peer())
-    assert needs_reclaim(imported, peer(IMPORTED, is_sure=False))
+    assert needs_reclaim(imported, peer(IMPORTED, is_intact=False))
     assert not needs_reclaim(imported, peer(), own=PROVEN)
 
 

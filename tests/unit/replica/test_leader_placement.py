@@ -31,7 +31,7 @@ def fitter(own, *others, healthy=True, unserved=()):
             return False
 
     keys = {key_id: SimpleNamespace(key_id=key_id, was_able=True, has_usable_guard=healthy) for key_id in own}
-    meter = SimpleNamespace(low=SigningTime(0.0, 0.0, 0.1, 0.0))
+    meter = SimpleNamespace(typical_time=SigningTime(0.0, 0.0, 0.1, 0.0))
     return LeaderRanking(keys, Known(others), unserved, meter).fitter_peer()
 
 

@@ -246,8 +246,8 @@ def test_no_further_guard_closes_while_slow_ballots_are_in_progress():
 
 def test_remembered_guard_reports_are_decoded_exactly():
     """The two reports differ only beyond the prefix by which an encoding is looked up."""
-    first = GuardStatus("c-1", bytes(32), GuardPhase.ARMED, reason="x" * 200, holds=bytes(32))
-    for claim in (first, replace(first, holds=b"\1" * 32), first):
+    first = GuardStatus("c-1", bytes(32), GuardPhase.ARMED, reason="x" * 200, vote_digest=bytes(32))
+    for claim in (first, replace(first, vote_digest=b"\1" * 32), first):
         status = Status(0, "", (), 0, (), (claim,))
         frame = encode(status)
         assert decode(frame) == status

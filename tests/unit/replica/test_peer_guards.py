@@ -23,7 +23,7 @@ class Reports:
 
     def _claim(self, height, phase):
         member = {"roster_id": self.open_key.roster.id, "file_id": self.open_key.roster.member("node-1").file_id}
-        return replace(self.open_key.guards.claim, phase=phase, sequence=height, hrs=end_of(height), **member)
+        return replace(self.open_key.guards.report, phase=phase, sequence=height, hrs=end_of(height), **member)
 
     def status(self, height, phase=GuardPhase.ARMED):
         self._lone.handlers.received("node-1", Status(3, "node-1", IDS, 0, (), (self._claim(height, phase),)))
@@ -36,7 +36,7 @@ class Reports:
 
     @property
     def heights(self):
-        return [guard.claim.hrs.height for guard in self.open_key.guards.peers.values()]
+        return [guard.report.hrs.height for guard in self.open_key.guards.peers.values()]
 
 
 @pytest.fixture

@@ -29,8 +29,8 @@ SIGHTED = HRS(5, 0, Step.PRECOMMIT)
 TAKEN = Custody(1, Holder.TAKEN)
 
 
-def guard(hrs=BELOW, *, is_sure=True, custody=NEVER_TRANSFERRED, roster_id=ROSTER.id):
-    initial = with_custody(encode_verification(is_sure=is_sure), custody, announces_reclaim=False)
+def guard(hrs=BELOW, *, is_intact=True, custody=NEVER_TRANSFERRED, roster_id=ROSTER.id):
+    initial = with_custody(encode_verification(is_intact=is_intact), custody, announces_reclaim=False)
     return GuardStatus(CHAIN, b"", GuardPhase.ARMED, roster_id, hrs=hrs, initial=initial)
 
 
@@ -42,7 +42,7 @@ class Sighting:
         self.guards = SimpleNamespace(
             key_id=CHAIN,
             roster=roster,
-            claim=own,
+            report=own,
             peers={name: ObservedGuard(name, b"", claim) for name, claim in zip("bc", peers, strict=False)},
             membership=Membership(),
             others=SimpleNamespace(clock=self._now),
@@ -65,7 +65,7 @@ class Sighting:
     def respond(self, **changes):
         """Let each peer that was asked for its watermark repeat its report, apart from `changes`."""
         for name, peek in self.peeks.items():
-            claim = self.guards.peers[name].claim
+            claim = self.guards.peers[name].report
             peeked = Peeked(
                 peek.rpc, 0, CHAIN, claim.roster_id, claim.file_id, 0, usable=True, hrs=claim.hrs, sign_bytes=None
             )
@@ -88,8 +88,8 @@ class Sighting:
         pytest.param([guard(), guard()], "foreign", id="a majority is below it"),
         pytest.param([guard(), guard(SIGHTED), guard(SIGHTED)], None, id="a majority has it"),
         pytest.param([guard(), guard(SIGHTED)], "unknown", id="a minority has it"),
-        pytest.param([guard(SIGHTED), guard(SIGHTED, is_sure=False)], "unknown", id="an unverified guard has it"),
-        pytest.param([guard(), guard(is_sure=False)], "unknown", id="a guard may have lost it"),
+        pytest.param([guard(SIGHTED), guard(SIGHTED, is_intact=False)], "unknown", id="an unverified guard has it"),
+        pytest.param([guard(), guard(is_intact=False)], "unknown", id="a guard may have lost it"),
         pytest.param([guard(), guard(roster_id=NO_ROSTER)], None, id="no majority of this roster"),
         pytest.param([guard(), guard(SIGHTED, custody=TAKEN)], "foreign", id="a peer has detected it first"),
         pytest.param([guard(), guard(SIGHTED, custody=Custody(1, Holder.EXPORTED))], "unknown", id="an export"),

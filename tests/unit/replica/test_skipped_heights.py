@@ -31,8 +31,8 @@ class Guards:
         self.sent = []
         self.others = Peers([SimpleNamespace(member="b")])
         self.roster = SimpleNamespace(min_reports=2)
-        self.claim = SimpleNamespace(roster_id=1, custody=None)
-        self.all = dict(enumerate(SimpleNamespace(claim=SimpleNamespace(is_sure=is_sure)) for is_sure in sure))
+        self.report = SimpleNamespace(roster_id=1, custody=None)
+        self.all = dict(enumerate(SimpleNamespace(report=SimpleNamespace(is_intact=is_intact)) for is_intact in sure))
         self.local = SimpleNamespace(verifier=SimpleNamespace(apply=self.events.append))
         self.proof = SimpleNamespace(update=lambda: None, needs_operator=True)
         filters = SimpleNamespace(note_repeat=lambda height: self.events.append(("repeated", height)))
@@ -71,8 +71,8 @@ def test_peer_reports_take_effect_once_they_include_an_honest_replica(members, r
     [
         ("others", {"now": 599}, [Confirmed(9)]),
         ("others", {"now": 600}, []),
-        ("claim", {"custody": "reclaimed"}, []),
-        ("claim", {"roster_id": 2}, []),
+        ("report", {"custody": "reclaimed"}, []),
+        ("report", {"roster_id": 2}, []),
     ],
 )
 def test_first_confirmation_lapses_with_time_custody_or_roster(owner, change, expected):
@@ -88,11 +88,11 @@ def test_inactive_key_ignores_confirmations():
     assert guards.hear("bc", by_operator=True) == []
 
 
-@pytest.mark.parametrize("is_sure", [True, False])
-def test_repeated_request_is_reported_only_if_a_guard_has_a_use_for_it(is_sure):
-    guards = Guards(*[True, is_sure])
+@pytest.mark.parametrize("is_intact", [True, False])
+def test_repeated_request_is_reported_only_if_a_guard_has_a_use_for_it(is_intact):
+    guards = Guards(*[True, is_intact])
     guards.heights.note_repeated_request(7)
-    assert guards.events + guards.sent == ([] if is_sure else [("repeated", 7), UnsignedHeight(CHAIN, 8)])
+    assert guards.events + guards.sent == ([] if is_intact else [("repeated", 7), UnsignedHeight(CHAIN, 8)])
 
 
 @pytest.mark.parametrize(

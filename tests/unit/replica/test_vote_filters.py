@@ -52,22 +52,22 @@ def test_reset_discards_a_refusal_and_what_the_endpoints_were():
 
 
 @pytest.mark.parametrize(
-    ("block", "withheld"),
+    ("block", "height_to_confirm"),
     [
         pytest.param({}, None, id="new"),
         pytest.param({"made": 1.0}, 8, id="old"),
         pytest.param({"commit_round": 1}, 8, id="from a later round"),
     ],
 )
-def test_confirmation_is_requested_until_a_block_proves_the_next_height(block, withheld):
+def test_confirmation_is_requested_until_a_block_proves_the_next_height(block, height_to_confirm):
     scene = Scene(MAYBE_RESTORED, NO_VOTE)
     scene.check()
-    assert scene.block(**block).filters.withheld == withheld
+    assert scene.block(**block).filters.height_to_confirm == height_to_confirm
 
 
 def test_intact_guard_never_requests_a_confirmation():
     scene = Scene(INTACT, VOTE)
-    assert (scene.ask(), scene.filters.withheld) == ("already-voted", None)
+    assert (scene.ask(), scene.filters.height_to_confirm) == ("already-voted", None)
 
 
 def test_first_height_is_skipped_if_any_node_says_that_the_chain_can_launch_anyway():

@@ -18,7 +18,7 @@ def activate_before_all_are_bound(product):
     waits = _GuardSnapshot.why_waiting
 
     def for_nobody(look):
-        return "" if look._local_guard.claim.phase is GuardPhase.BOUND else waits(look)
+        return "" if look._local_guard.report.phase is GuardPhase.BOUND else waits(look)
 
     def begin(guard, members=(), reported=()):
         guard._arm(members or guard.members)

@@ -91,8 +91,16 @@ ROSTER = RosterId(3, b"g" * 32)
 PLACE = HRS(9, 1, Step.PREVOTE)
 REPLICAS = ("node-0", "node-1", "node-2")
 FLOOR = InitialWatermark(WatermarkKind.STATE, PLACE, SIGN_BYTES, 1_800_000_000)
-CLAIM = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, ROSTER, FILE_ID, 5, PLACE, UNKNOWN, holds=DIGEST)
-UNBOUND = replace(CLAIM, phase=GuardPhase.UNBOUND, initial=FLOOR, agrees=DIGEST, reason="wäre", beyond=FLOOR, holds=b"")
+CLAIM = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, ROSTER, FILE_ID, 5, PLACE, UNKNOWN, vote_digest=DIGEST)
+UNBOUND = replace(
+    CLAIM,
+    phase=GuardPhase.UNBOUND,
+    initial=FLOOR,
+    agreed_digest=DIGEST,
+    reason="wäre",
+    state_file_signature=FLOOR,
+    vote_digest=b"",
+)
 VIEW = bytes.fromhex(
     "01000100000009746573746e65742d31000000000000000300000000000000090000000000000001020000000a7369676e2d62797465730000"
     "00097369676e617475726500020000000000000005000000066e6f64652d300000000000000004000000066e6f64652d31"
@@ -219,7 +227,9 @@ def test_number_that_cannot_be_incremented_is_rejected():
 LONGEST_CHAIN_ID = "c" * 50
 LONGEST_ID = "m" * 32
 LONGEST_FLOOR = InitialWatermark(WatermarkKind.STATE, NEVER, bytes(232), 0)
-LONGEST_CLAIM = replace(UNBOUND, chain_id=LONGEST_CHAIN_ID, initial=LONGEST_FLOOR, beyond=UNKNOWN, reason="r" * 500)
+LONGEST_CLAIM = replace(
+    UNBOUND, chain_id=LONGEST_CHAIN_ID, initial=LONGEST_FLOOR, state_file_signature=UNKNOWN, reason="r" * 500
+)
 LONGEST_MEMBERS = (HelloMember(LONGEST_ID, "ab" * 32),) * 16
 LONGEST_HELLO = Hello(1, 1, "r" * 32, LONGEST_ID, FILE_ID, 400, LONGEST_MEMBERS, (LONGEST_CLAIM,) * MAX_GUARDS)
 

@@ -79,8 +79,8 @@ def report(custody, **verification):
 
 @pytest.mark.parametrize("custody", SOME[1:])
 def test_report_carries_the_custody(custody):
-    claim = report(custody, is_sure=True)
-    assert (claim.custody, claim.is_ours, claim.is_sure) == (custody, custody.is_ours, custody.is_ours)
+    claim = report(custody, is_intact=True)
+    assert (claim.custody, claim.is_ours, claim.is_intact) == (custody, custody.is_ours, custody.is_ours)
     assert claim.reports_transfer
 
 

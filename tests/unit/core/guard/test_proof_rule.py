@@ -61,7 +61,7 @@ def test_only_proof_ends_a_doubt(kind, name):
     happen, ended = EVIDENCE[name]
     scene = happen(unfiltered(kind, NO_VOTE))
     is_allowed = scene.check(NEXT) is None
-    assert is_allowed == scene.claim.is_sure == (kind in ended)
+    assert is_allowed == scene.report.is_intact == (kind in ended)
 
 
 @EITHER_DOUBT
@@ -121,11 +121,11 @@ def test_faulty_filter_can_neither_admit_a_vote_nor_vouch_for_the_guard(kind, is
     accepted = Accepted(advances=True)
     filters = SimpleNamespace(
         skipped=None,
-        withheld=None,
+        height_to_confirm=None,
         follow=lambda *_: accepted,
         prepare=lambda *_: accepted,
         objection=lambda *_: SimpleNamespace(rule=accepted, is_final=is_final),
     )
     scene = Scene(kind, NO_VOTE, filters=filters)
     assert isinstance(scene.check(), Refused | Blocked)
-    assert (scene.tick().claim.is_sure, scene.marker.at) == (False, None)
+    assert (scene.tick().report.is_intact, scene.marker.at) == (False, None)

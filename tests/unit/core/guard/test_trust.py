@@ -125,7 +125,7 @@ class TestTransitions:
     def test_guard_that_may_have_lost_votes_leaves_no_marker_even_after_a_new_block(self):
         scene = Scene(MAYBE_RESTORED, NO_VOTE).block().reconnect().wait(5)
         scene.verifier.close()
-        assert (scene.marker.at, scene.claim.is_sure) == (None, False)
+        assert (scene.marker.at, scene.report.is_intact) == (None, False)
 
     def test_guard_that_a_command_opened_needs_no_marker(self):
         verifier = GuardVerifier(CHAIN, CLOCKS, OFFLINE)
@@ -205,9 +205,9 @@ class TestOtherGuards:
     @pytest.mark.parametrize("mark", [NEVER, LAST])
     def test_majority_that_has_lost_nothing_makes_the_guard_intact(self, mark):
         scene = Scene(MAYBE_RESTORED, mark=mark).peer("b", mark).peer("c", NEVER).tick()
-        assert (scene.kind, scene.claim.is_sure, scene.announcements, scene.raised) == (INTACT, True, 1, None)
+        assert (scene.kind, scene.report.is_intact, scene.announcements, scene.raised) == (INTACT, True, 1, None)
 
-    @pytest.mark.parametrize("flaw", [{"is_sure": False}, {"roster_id": NO_ROSTER}, {"file_id": bytes(16)}])
+    @pytest.mark.parametrize("flaw", [{"is_intact": False}, {"roster_id": NO_ROSTER}, {"file_id": bytes(16)}])
     def test_only_members_that_have_lost_nothing_count(self, flaw):
         assert Scene(MAYBE_RESTORED).peer("b", LAST).peer("c", LAST, **flaw).tick().kind is MAYBE_RESTORED
 
@@ -267,7 +267,7 @@ class TestReport:
     )
     def test_peers_learn_what_the_guard_withholds(self, scene, expected):
         (scene := scene()).ask()
-        assert (scene.claim.is_sure, scene.claim.skipped, scene.claim.awaits_proof) == expected
+        assert (scene.report.is_intact, scene.report.skipped, scene.report.awaits_proof) == expected
 
     @pytest.mark.parametrize(
         "prove",
@@ -280,27 +280,27 @@ class TestReport:
     def test_withheld_height_is_reported_until_there_is_proof(self, prove):
         scene = Scene(MAYBE_RESTORED, sentry(1), mark=NEVER)
         scene.ask(hrs(1, 0, 2))
-        assert scene.tick(is_served=False).block(1).block(2).claim.skipped == 1
-        assert not prove(scene.tick().show(NO_VOTE)).claim.awaits_proof
+        assert scene.tick(is_served=False).block(1).block(2).report.skipped == 1
+        assert not prove(scene.tick().show(NO_VOTE)).report.awaits_proof
 
     @pytest.mark.parametrize(("node", "expected"), [(NO_VOTE, False), (VOTE, True)])
     def test_old_height_is_not_reported_once_a_new_block_covers_the_next_one(self, node, expected):
         (scene := Scene(MAYBE_RESTORED, node).block()).ask()
-        assert scene.claim.awaits_proof is expected
+        assert scene.report.awaits_proof is expected
 
     def test_height_after_a_block_from_a_later_round_is_reported(self):
         (scene := Scene(MAYBE_RESTORED, NO_VOTE).block(commit_round=1)).show([VoteObservation((9, 0))]).ask(NEXT)
-        assert (scene.claim.skipped, scene.block(9).claim.awaits_proof) == (9, False)
+        assert (scene.report.skipped, scene.block(9).report.awaits_proof) == (9, False)
 
     def test_confirmation_ends_the_report_of_a_skipped_height(self):
         (scene := Scene(INTACT, mark=GAP)).ask()
-        assert (scene.then(Confirmed(8)).claim.skipped, scene.filters.ruling) == (0, None)
+        assert (scene.then(Confirmed(8)).report.skipped, scene.filters.ruling) == (0, None)
 
     def test_no_proof_is_needed_once_the_only_endpoint_turns_out_to_be_the_own_node(self):
         scene = Scene(MAYBE_RESTORED, SILENT, mark=GAP)
         assert (scene.ask_patiently(), scene.show(OWN).ask()) == ("no-proof", "skip-one-height")
-        assert not scene.claim.awaits_proof
+        assert not scene.report.awaits_proof
 
     def test_guard_that_the_others_sign_without_reports_that_it_needs_proof(self):
         scene = Scene(UNPROVEN, SILENT)
-        assert (scene.ask(), scene.ask(NEXT), scene.claim.skipped) == ("awaiting-sentry", "awaiting-sentry", 9)
+        assert (scene.ask(), scene.ask(NEXT), scene.report.skipped) == ("awaiting-sentry", "awaiting-sentry", 9)

@@ -252,7 +252,7 @@ class TestReconnection:
             scene.block()
         scene.tick(is_served=False).wait(2).tick()
         assert scene.show(sentry(9, made=scene.time - 1)).ask(NEXT) == "awaiting-proof"
-        assert scene.claim.skipped == 9
+        assert scene.report.skipped == 9
         assert scene.block(9).ask(hrs(10, 0, 2)) == "new-block"
 
     def test_earlier_block_still_covers_the_lost_votes(self):

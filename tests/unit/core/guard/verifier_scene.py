@@ -100,7 +100,7 @@ class Scene(OfflineHost):
         return self.filters.state
 
     @property
-    def claim(self):
+    def report(self):
         return GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, initial=self.verifier.report())
 
     @property
@@ -108,11 +108,11 @@ class Scene(OfflineHost):
         case = self.filters.case(self.record, self.filters.ruling.hrs)
         return sorted(case.silent_sentries) if self.filters.height_of(Action.WAIT) else []
 
-    def peer(self, name, at, holds=None, *, is_sure=True, **more):
-        initial = encode_verification(is_sure=is_sure)
+    def peer(self, name, at, holds=None, *, is_intact=True, **more):
+        initial = encode_verification(is_intact=is_intact)
         digest = digest_of(holds) if holds else b""
         claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, self.roster.id, member(name).file_id, 1, at, initial)
-        self.peer_guards[name] = ObservedGuard(name, member(name).identity, replace(claim, holds=digest, **more))
+        self.peer_guards[name] = ObservedGuard(name, member(name).identity, replace(claim, vote_digest=digest, **more))
         return self
 
     def then(self, *events):

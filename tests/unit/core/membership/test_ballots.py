@@ -155,7 +155,7 @@ class TestPromiseStatement:
         new = closes("a", ABC, 3, AT)
         b = closes("b", ABC, 3, AT)
         with pytest.raises(RosterError):
-            derive_successor(ABC, 3, statements([old, b], ABC, 3), ABC.renewed)
+            derive_successor(ABC, 3, statements([old, b], ABC, 3), ABC.unchanged_plan)
         for said in ([old, new, b], [new, old, b]):
             assert [statement.ballot for statement in statements(said, ABC, 3)] == [3, 3]
 

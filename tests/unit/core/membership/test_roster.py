@@ -80,12 +80,12 @@ class TestSuccessorSelection:
         assert derive_successor(ABC, 4, [replace(a, voted=newer), replace(b, voted=older)], ABD) == newer.roster
 
     def test_change_can_fall_back_to_the_same_members(self):
-        again = derive_successor(ABC, 2, stated(a=at(5), b=at(5)), ABC.renewed)
+        again = derive_successor(ABC, 2, stated(a=at(5), b=at(5)), ABC.unchanged_plan)
         assert (again.members, again.number) == (ABC.members, 2)
         assert again.id != ABC.id
 
     def test_watermark_reset_applies_to_all_guards(self):
-        roster = derive_successor(ABC, 2, stated(a=at(900), b=at(900)), replace(ABC.renewed, lowers_to=NEVER))
+        roster = derive_successor(ABC, 2, stated(a=at(900), b=at(900)), replace(ABC.unchanged_plan, lowers_to=NEVER))
         assert (roster.begins, roster.lowered) == (Watermark(NEVER), True)
 
 
@@ -95,7 +95,7 @@ class TestLostGuard:
     def test_new_file_may_vote_if_quorum_is_all_members(self):
         all_sign = first("abc", 3)
         a, b, c = stated(a=at(6, b"x"), b=at(6, b"x"), c=Watermark(NEVER))
-        roster = derive_successor(all_sign, 2, [a, b, replace(c, is_replacement=True)], all_sign.renewed)
+        roster = derive_successor(all_sign, 2, [a, b, replace(c, is_replacement=True)], all_sign.unchanged_plan)
         assert roster.begins == at(6, b"x")
 
     def test_new_file_may_not_vote_if_quorum_is_two_of_three(self):
@@ -146,7 +146,7 @@ class TestWatermarkAfterChange:
         assert watermark_after_install(at(6, b"y"), [self.SECOND]) == at(6, b"x")
 
     def test_guard_that_missed_a_watermark_reset_is_reset_too(self):
-        lowered = following(replace(ABC.renewed, lowers_to=NEVER), Watermark(NEVER))
+        lowered = following(replace(ABC.unchanged_plan, lowers_to=NEVER), Watermark(NEVER))
         third = following(ABD, at(2, b"x"), lowered)
         assert watermark_after_install(at(900, b"y"), [lowered, third]) == at(2, b"x")
 
@@ -160,7 +160,7 @@ class TestLegacyChange:
 
     def test_change_must_be_completed_if_a_majority_may_have_switched(self):
         a, b, c = stated(a=at(5), b=at(5), c=at(5))
-        for other in (ACD, ABC.renewed):
+        for other in (ACD, ABC.unchanged_plan):
             with pytest.raises(RosterError, match="a membership change to a, b, d; approve"):
                 derive_successor(ABC, 2, [self.moved(a, ABD), b], other)
         assert derive_successor(ABC, 2, [self.moved(a, ABD), b, c], ACD).members == ACD.members

@@ -36,15 +36,15 @@ MEMBERS = tuple(Member(name, identity(name), file_id(name)) for name in NAMES)
 ROSTER = first_roster(CHAIN, KEY_HASH, *MEMBERS)
 
 
-def unbound(name, floor=NEVER_SIGNED, agrees=b""):
-    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.UNBOUND, NO_ROSTER, file_id(name), 1, NEVER, floor, agrees)
+def unbound(name, floor=NEVER_SIGNED, agreed_digest=b""):
+    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.UNBOUND, NO_ROSTER, file_id(name), 1, NEVER, floor, agreed_digest)
     return ObservedGuard(name, identity(name), claim)
 
 
 def bound(name, at=NEVER, sign_bytes=None, roster_id=ROSTER):
     floor = InitialWatermark(WatermarkKind.STATE if at != NEVER else WatermarkKind.NEVER_SIGNED, at, sign_bytes, 0)
-    agrees = activation_digest(roster_id, at, sign_bytes, 0)
-    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.BOUND, roster_id, file_id(name), 2, at, floor, agrees)
+    agreed_digest = activation_digest(roster_id, at, sign_bytes, 0)
+    claim = GuardStatus(CHAIN, KEY_HASH, GuardPhase.BOUND, roster_id, file_id(name), 2, at, floor, agreed_digest)
     return ObservedGuard(name, identity(name), claim)
 
 
@@ -54,7 +54,7 @@ def armed(name, roster_id=ROSTER):
 
 
 def with_new_file(guard):
-    return replace(guard, claim=replace(guard.claim, file_id=b"another nonce..."))
+    return replace(guard, report=replace(guard.report, file_id=b"another nonce..."))
 
 
 def step(mine, *others, known=()):
