@@ -126,10 +126,15 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
         return self.can_sign and not self.is_danger
 
     @property
+    def is_at_start_of_height(self) -> bool:
+        """Whether the next thing that can be signed is the first proposal of a height."""
+        return (self.next.round, self.next.step) == (0, Step.PROPOSE)
+
+    @property
     def prospects(self) -> str:
         """A phrase that gives the fault tolerance and, before the first signature, the starting height."""
-        is_start_of_height = (self.next.round, self.next.step) == (0, Step.PROPOSE)
-        starts = f"starting at height {self.next.height}, " if is_start_of_height and self.next.height > 0 else ""
+        shows_start = self.is_at_start_of_height and self.next.height > 0
+        starts = f"starting at height {self.next.height}, " if shows_start else ""
         if self.spare is None:
             return f"{starts}as far as this replica can tell"
         if len(self.participants) == 1:

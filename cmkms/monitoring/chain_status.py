@@ -12,7 +12,6 @@ from msgspec import Struct, field
 
 from cmkms.common.reports import KeyState, ProofReason, Stage
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.votes.hrs import Step
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_health import ChainHealth, Code
 from cmkms.monitoring.missed_blocks import MissRun
@@ -307,11 +306,11 @@ class ChainStatus(ChainHealth, frozen=True):
         """The height of the last signature or, if that is unknown, of the last vote that a quorum has recorded."""
         if self.last_signed:
             return self.last_signed.height
-        is_new_height = (self.next.round, self.next.step) == (0, Step.PROPOSE)
-        return max(self.next.height - 1, 0) if is_new_height else self.next.height
+        return max(self.next.height - 1, 0) if self.is_at_start_of_height else self.next.height
 
     def needs_proof(self, replica: str) -> bool:
-        return self.proof is not None and any(one.replica == replica and one.needs_proof for one in self.proof.guards)
+        guards = self.proof.guards if self.proof is not None else ()
+        return any(guard.replica == replica and guard.needs_proof for guard in guards)
 
     @property
     def is_on_standby(self) -> bool:

@@ -84,6 +84,11 @@ class ClusterView(Struct, frozen=True):
     passed: HRS = NEVER
     """The HRS that a quorum of guards has reached. Nothing new can be signed at or below it."""
 
+    @property
+    def is_quorum_offline(self) -> bool:
+        """Whether the members that this replica cannot reach would be enough to sign."""
+        return sum(member.is_offline for member in self.participants) >= self.needed
+
 
 @lru_cache(maxsize=32)
 def fault_tolerance(

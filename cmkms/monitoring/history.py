@@ -46,7 +46,7 @@ from cmkms.monitoring.summaries import mask_chain_id, mask_variable_parts, name_
 from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
 
-_SHOWN: Final = 12
+_SHOWN_ENTRIES: Final = 12
 """Entries shown on the status page."""
 _SHOWN_SECONDS: Final = 24 * 3600
 """How long a topic's latest entry stays on the status page, however busy the other topics are."""
@@ -170,7 +170,7 @@ class History:
 
     @property
     def latest(self) -> tuple[HistoryEntry, ...]:
-        return self._log.latest(_SHOWN, rfc3339(self._clock() - _SHOWN_SECONDS))
+        return self._log.latest(_SHOWN_ENTRIES, rfc3339(self._clock() - _SHOWN_SECONDS))
 
     def note(self, kind: Kind, text: str, topic: Topic = LOCAL) -> None:
         """Add an entry. An event that a peer can cause needs a topic other than the default."""
@@ -182,6 +182,7 @@ class History:
         return position
 
     def _revise(self, position: int, entry: HistoryEntry) -> bool:
+        """Replace an entry, or return False if it has been evicted."""
         is_kept = self._log.revise(position, entry)
         self._unwritten_topics.add(entry.topic)
         return is_kept
@@ -241,7 +242,9 @@ class History:
 
     @property
     def maintained_until(self) -> str:
+        """The end of the current maintenance window as an RFC 3339 timestamp, or empty if there is none."""
         window = self.maintenance
+        # An announcement that ends a window has `until == said`, which may be slightly ahead of our clock.
         return rfc3339(window.until) if window.until > max(window.said, self._clock()) else ""
 
     @property
@@ -376,9 +379,9 @@ class History:
         topic = self._topic_of(request.at, if_local=REQUESTS)
         if event.result == "refused" and event.reason == "regression":
             # One of two nodes may lag permanently, which is harmless, so record only the start of a series.
-            last = self._last_regression.get((topic, chain_id), -_LAG_REPEAT_SECONDS)
+            previous_at = self._last_regression.get((topic, chain_id), -_LAG_REPEAT_SECONDS)
             self._last_regression[topic, chain_id] = request.when
-            if request.when - last < _LAG_REPEAT_SECONDS:
+            if request.when - previous_at < _LAG_REPEAT_SECONDS:
                 return
         # A node retries unanswered requests, so record each vote only once. Blocked heights share a single entry.
         vote = None if event.reason == "sealed" else (event.kind, event.height, event.round)

@@ -137,13 +137,13 @@ class _Sink:
         hidden = _VOTE_FIELDS if is_vote else ()
         if is_vote:
             event = f"{event} {fields['type']} {fields['height']}/{fields['round']}"
-        shown = [f"{key}={_quoted(_escape(str(value)))}" for key, value in fields.items() if key not in hidden]
-        name = f"[{level:8}]"
+        pairs = [f"{key}={_quoted(_escape(str(value)))}" for key, value in fields.items() if key not in hidden]
+        level_tag = f"[{level:8}]"
         event = _escape(shorten(event))
         if self._colors:
-            name = f"\x1b[{_COLORS[level]}m{name}\x1b[0m"
+            level_tag = f"\x1b[{_COLORS[level]}m{level_tag}\x1b[0m"
             event = f"\x1b[1m{event}\x1b[0m"
-        line = " ".join([self._now(), name, event, *shown])
+        line = " ".join([self._now(), level_tag, event, *pairs])
         return line if stack is None else f"{line}\n{_CONTROL_IN_TRACEBACK.sub('?', str(stack))}"
 
     def _now(self) -> str:

@@ -196,7 +196,7 @@ def _find_delay(commit: Commit, signed: CompletedRequest | None, evidence: Evide
     start = commit.time - min(_LEAD_SECONDS, commit.block_seconds)
     latest_end = commit.time + max(_CATCH_UP_SECONDS, commit.block_seconds)
     end = min(signed.received_at if signed else evidence.now, latest_end)
-    lateness = end - commit.time
+    seconds_late = end - commit.time
     negligible_seconds = min(max(commit.block_seconds / 4, _QUICK_SECONDS), STALL_SECONDS)
     evidence = _relevant_evidence(evidence, signed, start - _LOOK_BACK_SECONDS, end)
 
@@ -208,10 +208,10 @@ def _find_delay(commit: Commit, signed: CompletedRequest | None, evidence: Evide
 
     timeline = evidence.timeline(start, end)
     signing_seconds = sum(timeline.seconds.values())
-    if signing_seconds >= max(negligible_seconds, lateness / 2):
+    if signing_seconds >= max(negligible_seconds, seconds_late / 2):
         slowest = timeline.slowest_stage
         return CAUSE_OF[slowest], timeline.details.get(slowest) or _describe_delay(timeline, end, evidence)
-    if lateness >= negligible_seconds:
+    if seconds_late >= negligible_seconds:
         return _find_earlier_stall(start, evidence)
     return None
 

@@ -153,6 +153,8 @@ class _Streak(NamedTuple):
 
 
 class _Provisional(NamedTuple):
+    """A miss whose cause is not settled yet. `run` has the cause so far, or is None until one has been sought."""
+
     seen_at: float
     run: MissRun | None = None
 
@@ -186,6 +188,7 @@ class MissedBlocks:
 
     def forget_blocks(self) -> None:
         self.shown: Mapping[int, Block] = {}
+        """The blocks of the last poll, by height, without those that say nothing about this validator."""
         self._tip = Tip()
         self._observed_at = 0.0
         self.included = Tip()
@@ -266,7 +269,10 @@ class MissedBlocks:
             self.nil_heights += 1
 
     def observe(self, blocks: Mapping[int, Block], now: float, max_age: float) -> None:
-        """Take note of the blocks from a poll. If the last one was within `max_age` seconds, a higher block is new."""
+        """Record the blocks from a poll.
+
+        If the previous poll was at most `max_age` seconds ago, a block above its tip is known to be new.
+        """
         if not blocks:
             return
         times = {height: block.time for height, block in blocks.items() if block.time is not None}
@@ -280,15 +286,15 @@ class MissedBlocks:
             self._tip_delays.append(now - tip.time)
         self.block_seconds = estimate_block_seconds(times)
         signed = {height: block for height, block in blocks.items() if block.presence is Presence.SIGNED}
-        included = max((height for height, block in signed.items() if not block.is_hearsay), default=0)
-        if included > self.included.height:
+        included_height = max((height for height, block in signed.items() if not block.is_hearsay), default=0)
+        if included_height > self.included.height:
             was_watching = self._tip.height > 0 and now - self._observed_at <= max_age
-            if was_watching and included > self._tip.height:
+            if was_watching and included_height > self._tip.height:
                 # We saw the block appear, so we can date it without this host's clock, which may be wrong.
-                age = (newest - included) * self.block_seconds
+                age = (newest - included_height) * self.block_seconds
             else:
-                age = abs(self._wall() - times.get(included, 0.0))
-            self.included = Tip(included, now - age)
+                age = abs(self._wall() - times.get(included_height, 0.0))  # Without a time, it counts as very old.
+            self.included = Tip(included_height, now - age)
         self._note_proposals(signed)
         self.shown = {height: block for height, block in blocks.items() if block.presence is not Presence.UNKNOWN}
         self._tip = tip

@@ -77,7 +77,9 @@ def is_reset(before: Tip, after: Tip) -> bool:
 def estimate_block_seconds(times: Mapping[int, float]) -> float:
     """Estimate the block time from the times of recent heights. The median keeps a halt from skewing it."""
     recent = sorted(times.items())[-_TIMED_BLOCKS:]
-    seconds_per_block = [(later - earlier) / (high - low) for (low, earlier), (high, later) in pairwise(recent)]
+    seconds_per_block = [
+        (next_time - time) / (next_height - height) for (height, time), (next_height, next_time) in pairwise(recent)
+    ]
     if not seconds_per_block:
         return _DEFAULT_BLOCK_SECONDS
     return min(max(0.0, median(seconds_per_block)), _MAX_BLOCK_SECONDS)
@@ -162,6 +164,11 @@ class OnChain(Struct, frozen=True):
     def misses_left(self) -> int:
         """How many more blocks the validator can miss without being jailed."""
         return 0 if self.is_jailed else max(self.may_miss - self.missed, 0)
+
+    @property
+    def is_jail_near(self) -> bool:
+        """Whether the validator has used more than half of the misses that the chain tolerates."""
+        return self.missed > self.may_miss / 2
 
     def describe_missed(self) -> str:
         """Describe the chain's count of missed blocks, or return an empty string if it keeps none."""

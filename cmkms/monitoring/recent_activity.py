@@ -72,8 +72,9 @@ class RecentActivity:
         self._complete_since = clock()
         """The time since which this replica has heard of every request."""
         self._heard_at = {me: inf}
+        """When each replica last reported its requests. The local ones are always known."""
         self._peer_ages: dict[str, tuple[float, ...]] = {}
-        self._reported_at = clock()
+        self._last_peer_report_at = clock()
 
     def add_chain(self, chain_id: ChainId) -> None:
         self.blocks.setdefault(chain_id, MissedBlocks(self._wall))
@@ -155,14 +156,14 @@ class RecentActivity:
         """Handle a peer's periodic report of its requests and its median write time."""
         self.writes.record_median(member, sync_seconds)
         self._heard_at[member] = self.clock()
-        previous_report_at = self._reported_at
-        self._reported_at = self.clock()
-        if self._reported_at - previous_report_at > _SILENT_SECONDS:
-            self._note_silence(previous_report_at, self._reported_at)
+        previous_report_at = self._last_peer_report_at
+        self._last_peer_report_at = self.clock()
+        if self._last_peer_report_at - previous_report_at > _SILENT_SECONDS:
+            self._note_silence(previous_report_at, self._last_peer_report_at)
         # The ages arrived in the preceding message. Earlier releases send none, so their requests count as new.
         ages = chain(self._peer_ages.pop(member, ()), repeat(0.0))
         for event, age in zip(events, ages, strict=False):
-            self._record(member, event, self._reported_at - age, self._wall() - age)
+            self._record(member, event, self._last_peer_report_at - age, self._wall() - age)
 
     def _note_silence(self, start: float, end: float) -> None:
         """Do not count heights as missed for a period in which no peer reported, because one may have signed them."""

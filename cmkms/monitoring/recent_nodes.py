@@ -65,4 +65,5 @@ class RecentNodes:
             signed_at.pop(evicted, None)
 
     def remove_links(self, chain_id: ChainId, member: str) -> None:
-        self.links[chain_id] = {key: link for key, link in self.links[chain_id].items() if key[0] != member}
+        links = self.links[chain_id].items()
+        self.links[chain_id] = {(replica, address): link for (replica, address), link in links if replica != member}

@@ -68,7 +68,8 @@ class RecentRequests:
 
     def unanswered_since(self, chain_id: ChainId, default: float) -> float:
         """Return when the first unanswered request since the last signature began, or `default` if there is none."""
-        return self._unanswered.get(chain_id, (default,))[0]
+        first_at, _ = self._unanswered.get(chain_id, (default, default))
+        return first_at
 
     def quiet_seconds(self, chain_id: ChainId) -> float:
         """Return the seconds since a node last sent a request."""
@@ -76,12 +77,12 @@ class RecentRequests:
         return self._clock() - requests[-1].when if requests else inf
 
     def last_signed(self, chain_id: ChainId) -> CompletedRequest | None:
-        return next((one for one in reversed(self.of(chain_id)) if one.event.is_signed), None)
+        return next((request for request in reversed(self.of(chain_id)) if request.event.is_signed), None)
 
     def unanswered_seconds(self, chain_id: ChainId) -> float:
-        """Return how long the nodes have been waiting for a signature, in seconds."""
-        since, last = self._unanswered.get(chain_id, (0.0, 0.0))
-        return last - since if self._clock() - last <= _NODE_RETRY_SECONDS else 0.0
+        """Return how long the nodes have been waiting for a signature, or 0 if they have stopped retrying."""
+        first_at, last_at = self._unanswered.get(chain_id, (0.0, 0.0))
+        return last_at - first_at if self._clock() - last_at <= _NODE_RETRY_SECONDS else 0.0
 
     def abandoned(self, chain_id: ChainId) -> CompletedRequest | None:
         """Return the last request if it got no signature, and its node is no longer repeating it."""

@@ -239,7 +239,7 @@ def status_json(status: NodeStatus) -> str:
     """
     body = to_builtins(status)
     chains = body["chains"]
-    head = {
+    go_fields = {
         "is_leader": body.pop("is_leader"),
         "leader_addr": body.pop("leader_addr") or None,
         "leader_id": body.pop("leader_id") or None,
@@ -247,5 +247,5 @@ def status_json(status: NodeStatus) -> str:
     }
     fuses = [chain["guard"]["fuse"] | {"chain_id": chain["chain_id"]} for chain in chains if chain["guard"]["fuse"]]
     body |= {"can_sign": status.can_sign, "fuse": fuses[0] if fuses else None}
-    present = {key: value for key, value in head.items() if value is not None}
-    return json.encode(present | body).decode()
+    leading = {key: value for key, value in go_fields.items() if value is not None}
+    return json.encode(leading | body).decode()

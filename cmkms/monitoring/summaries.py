@@ -29,9 +29,9 @@ def merge_subjects(problems: Iterable[tuple[str, str]]) -> tuple[str, ...]:
 
 def name_some(names: Sequence[str]) -> str:
     """List the first few names and count the rest, as in "a, b, c and 5 more"."""
-    few = names if len(names) <= _MAX_NAMED else names[: _MAX_NAMED - 1]
-    more = len(names) - len(few)
-    return ", ".join(few) + (f" and {more} more" if more else "")
+    listed = names if len(names) <= _MAX_NAMED else names[: _MAX_NAMED - 1]
+    omitted_count = len(names) - len(listed)
+    return ", ".join(listed) + (f" and {omitted_count} more" if omitted_count else "")
 
 
 def group_by_message(problems: Iterable[tuple[str, str]]) -> dict[str, list[str]]:

@@ -82,7 +82,7 @@ class Spans:
 
 def _merge(new: Span, old: Span) -> Span:
     """Return a span that covers both, with the detail of whichever has one."""
-    # If both have a detail, prefer the local one, because a peer's text is shown as a quotation.
+    # Rank first by having a detail, and then by being local, because a peer's text is shown as a quotation.
     described = max(new, old, key=lambda span: (bool(span.detail), span.is_local))
     return described._replace(start=min(new.start, old.start), end=max(new.end, old.end))
 
@@ -168,21 +168,21 @@ class Evidence(NamedTuple):
                 seconds[blamed] = seconds.get(blamed, 0.0) + time - previous_edge
             open_spans[stage] += change
             previous_edge = time
-        longest_first = dict(sorted(seconds.items(), key=lambda item: -item[1]))
+        longest_first = {stage: seconds[stage] for stage in sorted(seconds, key=lambda stage: -seconds[stage])}
         return Timeline(longest_first, {span.stage: span.detail for span in spans if span.detail})
 
     def timeline_of(self, request: CompletedRequest) -> Timeline:
         return self._replace(requests=(request,)).timeline(request.asked_at, request.received_at)
 
-    def without_quick_heights(self, limit: float) -> Evidence:
-        """Keep only the stalls, and the heights at which the signer cost the node `limit` seconds or more in all."""
+    def without_quick_heights(self, min_seconds: float) -> Evidence:
+        """Keep only the stalls, and the heights at which the signer cost the node at least `min_seconds` in all."""
         seconds_by_height = defaultdict[int, float](float)
         for request in first_responses(self.requests):
             seconds_by_height[request.event.height] += request.received_at - request.began_at
 
         def is_slow(request: CompletedRequest) -> bool:
             has_stalled = request.received_at - request.asked_at >= STALL_SECONDS
-            return has_stalled or seconds_by_height[request.event.height] >= limit
+            return has_stalled or seconds_by_height[request.event.height] >= min_seconds
 
         slow = [*filter(is_slow, self.requests)]
 
