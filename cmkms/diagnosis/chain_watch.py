@@ -56,7 +56,7 @@ class ChainWatch:
         self._on_miss = on_miss
         self._schedule = RefreshSchedule()
         self._link_watch = LinkWatch(chain_id, recent)
-        self._polls: object = None
+        self._last_reports: object = None
         """The endpoints' reports at the last tick, which serve only to detect a change."""
         self._signed_height: int | None = None
         """The last signed height at the last tick, or None before the first tick."""
@@ -72,18 +72,18 @@ class ChainWatch:
         """Whether it has done so for a while, with every replica online."""
 
     def tick(
-        self, now: float, in_use: OpenKey, keys: Sequence[OpenKey], links: Sequence[NodeLink], chains: int
+        self, now: float, in_use: OpenKey, keys: Sequence[OpenKey], links: Sequence[NodeLink], chain_count: int
     ) -> None:
-        """Do whatever is due at the monotonic time `now`. The replica is watching `chains` chains in all."""
+        """Do whatever is due at the monotonic time `now`. The replica watches `chain_count` chains in all."""
         report = validator_report(in_use, keys, self._retirement) if in_use.config.rpc else None
         # Nothing changes on most ticks, and there may be a hundred chains, so skip what work we can.
         has_signed = self._update_signed_height(now, keys)
-        polls = None if report is None else (report, in_use.rpc.reports)
-        have_polls_changed = polls != self._polls
-        self._polls = polls
-        if polls is not None and have_polls_changed:
-            self._note_blocks([in_use, *_other_keys(in_use, keys, self._retirement)], chains)
-        has_changed = has_signed or have_polls_changed
+        reports = None if report is None else (report, in_use.rpc.reports)
+        have_reports_changed = reports != self._last_reports
+        self._last_reports = reports
+        if reports is not None and have_reports_changed:
+            self._note_blocks([in_use, *_other_keys(in_use, keys, self._retirement)], chain_count)
+        has_changed = has_signed or have_reports_changed
 
         self._note_stages(keys)
         if now >= self._measured_at + _LINK_SECONDS:
@@ -97,7 +97,7 @@ class ChainWatch:
             self._note_misses(report)
         may_poll = has_changed or self._is_urgent(now) or now >= self._schedule.quiet_until
         if report is not None and may_poll:
-            self._poll_if_due(now, in_use, keys, report, chains)
+            self._poll_if_due(now, in_use, keys, report, chain_count)
 
     def _update_signed_height(self, now: float, keys: Sequence[OpenKey]) -> bool:
         """Record the last height that any of the keys has signed, and return True if it has changed."""
@@ -114,11 +114,13 @@ class ChainWatch:
         """Return True if a fresh miss may be the start of a streak, which should be reported quickly."""
         return not self._blocks.is_settled and self._blocks.missing(now) is None
 
-    def _poll_if_due(self, now: float, in_use: OpenKey, keys: Sequence[OpenKey], report: OnChain, chains: int) -> None:
+    def _poll_if_due(
+        self, now: float, in_use: OpenKey, keys: Sequence[OpenKey], report: OnChain, chain_count: int
+    ) -> None:
         blocks = self._blocks
         others = in_use.guards.others
         rank = sum(peer < others.me for peer in others.names)  # The replicas take turns in the order of their IDs.
-        pace = Pace(blocks.block_seconds, chains, rank, replicas=len(others.names) + 1)
+        pace = Pace(blocks.block_seconds, chain_count, rank, replicas=len(others.names) + 1)
         missed, _ = blocks.tally(None)
         activity = Activity(
             in_use.address,
@@ -164,7 +166,10 @@ class ChainWatch:
             recent.record_link(report)
 
     def _note_unserved(self, now: float, in_use: OpenKey) -> None:
-        """Record why no replica is serving a node, so that the blocks that are missed meanwhile get a cause."""
+        """Record why no replica is serving a node, so that the blocks that are missed meanwhile get a cause.
+
+        If nothing explains it, the node counts as idle instead.
+        """
         recent = self._recent
         chain_id = self._chain_id
         has_seen_activity = bool(self._blocks.shown) or recent.requests.quiet_seconds(chain_id) < math.inf
@@ -183,28 +188,30 @@ class ChainWatch:
         self._measured_at = now
         self._was_unserved = stall is not None
 
-    def _note_blocks(self, keys: Sequence[OpenKey], chains: int) -> None:
+    def _note_blocks(self, keys: Sequence[OpenKey], chain_count: int) -> None:
         """Record the blocks of each key's highest endpoint, unless another endpoint contradicts it."""
         node_height = max(self._recent.nodes.heights[self._chain_id].values(), default=self._signed_height_at_start)
         blocks_by_key = []
         for key in keys:
-            shown = key.rpc.blocks
-            contradicted = find_contradicted(shown, node_height)
+            blocks_by_endpoint = key.rpc.blocks
+            contradicted = find_contradicted(blocks_by_endpoint, node_height)
             key.on_chain.disregard(contradicted)
             if self._followed_endpoint in contradicted:
                 self._followed_endpoint = None
                 self._blocks.forget_blocks()
-            tips = {name: max(blocks) for name, blocks in shown.items() if blocks and name not in contradicted}
+            tips = {
+                name: max(blocks) for name, blocks in blocks_by_endpoint.items() if blocks and name not in contradicted
+            }
             if tips:
                 self._followed_endpoint = max(tips, key=tips.__getitem__)
-                blocks_by_key.append(shown[self._followed_endpoint])
+                blocks_by_key.append(blocks_by_endpoint[self._followed_endpoint])
         blocks = combine_blocks(blocks_by_key)
         if blocks and not self._has_blocks:
             # Skip the heights that the previous process has accounted for. Stop at the chain's tip, though: if the key
             # has signed above it, the blocks in between will be missed.
             self._blocks.start_after(min(self._signed_height_at_start - 1, max(blocks)))
             self._has_blocks = True
-        self._blocks.observe(blocks, self._recent.clock(), Pace(self._blocks.block_seconds, chains).max_age)
+        self._blocks.observe(blocks, self._recent.clock(), Pace(self._blocks.block_seconds, chain_count).max_age)
 
     def _note_misses(self, report: OnChain | None) -> None:
         blocks = self._blocks

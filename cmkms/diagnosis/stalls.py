@@ -45,8 +45,7 @@ def why_unserved(key: OpenKey, failed_disks: Container[str], links: Collection[L
         return Stall(Stage.PROCESSING, "this cluster was not the key's signer, so the node may have used another")
     view = key.situation
     nodes = key.nodes
-    is_quorum_offline = sum(member.is_offline for member in view.participants) >= view.needed
-    if is_quorum_offline:
+    if view.is_quorum_offline:
         return _stall_of_cluster(view, failed_disks)  # The node may be connected to one of the others.
     if complaint := max((link.complaint for link in links), default=""):  # The node asked for another chain.
         return Stall(Stage.CHAIN_ID, complaint)
@@ -79,7 +78,7 @@ def _held_by_guards(key: OpenKey) -> Stall | None:
 def _stall_of_cluster(view: ClusterView, failed_disks: Container[str]) -> Stall | None:
     """Return the stall for whatever keeps the cluster from signing, or None if it can sign."""
     key_problems = [member.key for member in view.participants if not member.is_offline]
-    if not view.shared and all(key_problems):
+    if not view.shared and all(key_problems):  # No online member can use its whole key, so a new leader would not help.
         return Stall(Stage.KEY_STORE, text_of(next(iter(key_problems), None)))
     if (obstacle := why_unable(view)) is None:
         return None
@@ -87,5 +86,5 @@ def _stall_of_cluster(view: ClusterView, failed_disks: Container[str]) -> Stall 
         return Stall(Stage.KEY_STORE, obstacle.diagnosis)
     if isinstance(view.precondition, QuorumAwaitsBlock):
         return Stall(Stage.VERIFICATION, "the guards were waiting for a new block")
-    working_disks = sum(member.replica not in failed_disks for member in view.participants)
-    return Stall(Stage.FAILED_DISK if working_disks < view.needed else Stage.QUORUM, obstacle.diagnosis)
+    working_disk_count = sum(member.replica not in failed_disks for member in view.participants)
+    return Stall(Stage.FAILED_DISK if working_disk_count < view.needed else Stage.QUORUM, obstacle.diagnosis)

@@ -80,7 +80,8 @@ def _listing_order(chain: ChainStatus, verdict: Verdict) -> tuple[int, ...]:
     """Sort by outcome and tone, then put chains with a problem first, and then those with less fault tolerance."""
     # A tombstoned validator's other signer is still a danger to the other chains.
     outcome = Outcome.DANGER if chain.is_danger else verdict.outcome
-    return [*Outcome].index(outcome), _TONES.index(verdict.tone), not verdict.reasons, chain.spare or 0
+    problem_rank = 0 if verdict.reasons else 1
+    return [*Outcome].index(outcome), _TONES.index(verdict.tone), problem_rank, chain.spare or 0
 
 
 def matching_rows(facts: Facts) -> Iterator[tuple[Cause | Reported, Sequence[Concern]]]:
@@ -195,10 +196,10 @@ def _with_all_problems(worst: Verdict, ranked: Sequence[tuple[ChainStatus, Verdi
     """List every chain's problems in the summary, and name the chains to which its advice applies."""
     by_chain = {chain.chain_id: verdict for chain, verdict in ranked}
     main_problems = [(chain_id, verdict.why) for chain_id, verdict in by_chain.items() if verdict.why]
-    shown = {reason for verdict in by_chain.values() for reason in verdict.reasons}
+    main_reasons = {reason for verdict in by_chain.values() for reason in verdict.reasons}
     others: list[tuple[str, str]] = []
     for chain_id, verdict in by_chain.items():
-        others += ((chain_id, other) for other in verdict.others if other not in shown)
+        others += ((chain_id, other) for other in verdict.others if other not in main_reasons)
     # The first group has the worst chain, and any others that need the same advice.
     chains_by_advice = group_by_message((chain_id, verdict.advice) for chain_id, verdict in by_chain.items())
     joint_advice, advised = next(iter(chains_by_advice.items()))

@@ -44,5 +44,5 @@ def test_doctor_warns_about_pending_upgrade_to_unsupported_python(tmp_path, monk
     apt.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/bin:/usr/bin")
     monkeypatch.setattr(host.sys, "base_prefix", "/usr")
-    found = [finding.text for finding in host._next_python()]
+    found = [finding.text for finding in host._diagnose_next_python()]
     assert [("Upgrade cmkms first" in text) for text in found] == [True] * warned

@@ -217,7 +217,7 @@ class Cluster:
 
     def without_rpc(self, age):
         known = replace(unchecked(NOW - age, NOW), is_overdue=age > 60)
-        return self.view(on_chain=None).chain(on_chain=None, rpc=(), inclusion=known, signed_at=ago(age))
+        return self.view(newest_signed=None).chain(on_chain=None, rpc=(), inclusion=known, signed_at=ago(age))
 
     def status(self):
         problems = (ProblemStatus(one.code, one.remedy, one.diagnosis, one.instruction) for one in self._local)
@@ -247,7 +247,7 @@ class Cluster:
             leader="kms-1" if self.peers else "",
             nodes={name: seen for name, part in self._parts.items() if not part.is_offline},
             passed=HRS(HEIGHT, 0, Step.PREVOTE),
-            on_chain=self._report.newest_signed,
+            newest_signed=self._report.newest_signed,
             chain_id=CHAIN,
             standing=self._report,
         )
@@ -466,7 +466,7 @@ STATES = {
             inclusion.ChainHalted(HEIGHT - 1), "not-due"
         ),
         "A reboot during a halt, without sentries": lambda c: _needs_confirmation(c).node("away").lose_sentries(),
-        "A skipped height": lambda c: c.asked(HEIGHT + 1).unverified().view(skipped=HEIGHT + 1).stall(),
+        "A skipped height": lambda c: c.asked(HEIGHT + 1).unverified().view(skipped_height=HEIGHT + 1).stall(),
         "The node gave up": lambda c: c.asked(HEIGHT + 1).stall().warn(signing.NodeGaveUp(HEIGHT + 1)),
         "The node gave up before the confirmation": lambda c: (
             c.asked(HEIGHT + 1).stall().warn(signing.NodeGaveUpBeforeConfirmation(CHAIN, HEIGHT + 1, HEIGHT + 1))

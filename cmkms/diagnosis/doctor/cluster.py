@@ -99,10 +99,10 @@ def diagnose_guard(loaded: LoadedKey) -> Finding:
     return Finding("bad", chain, f"guard: {problem}. What to do: {hint}", code)
 
 
-def _diagnose_peer(peer: PeerStatus, notes: str, release: str) -> Finding:
+def _diagnose_peer(peer: PeerStatus, notes: str, own_release: str) -> Finding:
     if not peer.connected:
         return Finding("bad", peer.id, peer.absence)
-    if peer.release not in {"", release}:
+    if peer.release and peer.release != own_release:
         notes += "; upgrade the older one"
     return Finding("doubt" if notes else "good", peer.id, notes or f"connected, cmkms {peer.release}")
 
@@ -132,7 +132,7 @@ def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
     sentries = []
     problems = []
     chain_id = loaded.config.chain_id
-    is_needed = False
+    chain_needs_key = False
     addresses = {loaded.key.address, *retired_addresses(loaded.files.home, chain_id)}
     for node in map(NodeRpc, loaded.config.rpc):
         observer = RpcObserver(node, loaded.config.id, loaded.key.address, addresses)
@@ -148,11 +148,11 @@ def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
         elif not blocks.is_own:
             sentries.append(node.name)
         if blocks and blocks.needs_key:
-            is_needed = True
+            chain_needs_key = True
         if (count := len(observer.backends.ids)) > 1:
             yield Finding.of("doubt", "rpc", LoadBalancer(node.name, count, observer.backends.has_own_node, chain_id))
     yield _summarize_sentries(chain_id, sentries, problems)
-    if is_needed and (sentries or problems):
+    if chain_needs_key and (sentries or problems):
         yield Finding.of("doubt", "rpc", KeyNeeded(chain_id))
 
 
@@ -163,13 +163,13 @@ def _discover_backends(observer: RpcObserver) -> None:
             return
 
 
-def _summarize_sentries(name: str, sentries: list[str], problems: list[str]) -> Finding:
+def _summarize_sentries(chain_id: str, sentries: list[str], problems: list[str]) -> Finding:
     if problems:
-        return Finding.of("doubt", "rpc", SentriesUnusable(". ".join(problems), name))
+        return Finding.of("doubt", "rpc", SentriesUnusable(". ".join(problems), chain_id))
     if sentries:
         verb = "reports" if len(sentries) == 1 else "report"
-        return Finding("good", "rpc", f"{' and '.join(sentries)} {verb} what the {name} key has signed")
-    return Finding.of("doubt", "rpc", NoSentry(name))
+        return Finding("good", "rpc", f"{' and '.join(sentries)} {verb} what the {chain_id} key has signed")
+    return Finding.of("doubt", "rpc", NoSentry(chain_id))
 
 
 def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Finding]:

@@ -62,7 +62,7 @@ def diagnose_home(config: NodeConfig) -> Iterator[Finding]:
             yield Finding.of("doubt", chain.chain_id, WholeKeyLeftOver(path))
     if not faults:
         yield Finding("good", "home", f"{home.path} is private")
-        yield from _file_systems(config)
+        yield from _diagnose_file_systems(config)
 
 
 def check_own_pin(config: NodeConfig) -> None:
@@ -73,20 +73,20 @@ def check_own_pin(config: NodeConfig) -> None:
 
 
 def diagnose_chains(config: NodeConfig, loaded: list[LoadedKey]) -> Iterator[Finding]:
-    """Try to load each chain's key, appending those that succeed to `loaded`."""
+    """Try to load each chain's key, appending those that succeed to `loaded`, and check its store's size limit."""
     for chain, loading in load_all_keys(config):
         try:
             opened = loading.result()
             loaded.append(opened)
-            missing = None if may_have_been_active(opened.files) else missing_state(opened.files)
+            state_problem = None if may_have_been_active(opened.files) else missing_state(opened.files)
         except KeyNotGeneratedError as error:
             yield Finding("doubt", chain.chain_id, str(error))
         except (OperatorError, UnavailableError) as error:
             yield Finding("bad", chain.chain_id, str(error))
         else:
             yield Finding("good", chain.chain_id, f"loaded the key for validator {opened.key.address}")
-            if missing:
-                yield Finding("bad", chain.chain_id, str(missing))
+            if state_problem:
+                yield Finding("bad", chain.chain_id, str(state_problem))
         try:
             if is_missing(config.home.shares_marker(chain.id)):
                 check_size_limit(KeyStores(config.home.path, config.key_stores), chain, chain.key)
@@ -105,7 +105,7 @@ def why_not_started(files: GuardFiles) -> Problem | None:
     return all_of(report.problems)
 
 
-def _file_systems(config: NodeConfig) -> Iterator[Finding]:
+def _diagnose_file_systems(config: NodeConfig) -> Iterator[Finding]:
     """Check each directory's file system, since a chain's directory may be a mount point or a symlink."""
     folders = (config.home.path, config.home.data_dir, *(config.home.chain_dir(chain.id) for chain in config.chains))
     unsafe = {
@@ -163,4 +163,7 @@ def untrusted_file_system(path: Path) -> str | None:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code), str(path))
     untrusted = _UNTRUSTED.get(buffer.f_type & _F_TYPE_MASK)
-    return f"{untrusted[0]}: {untrusted[1]}" if untrusted else None
+    if untrusted is None:
+        return None
+    name, description = untrusted
+    return f"{name}: {description}"

@@ -42,7 +42,7 @@ def diagnose_machine(config: NodeConfig) -> Iterator[Finding]:
     yield _diagnose_disk(config)
     if not _is_optimized():
         yield Finding.of("doubt", "python", PythonUnoptimized())
-    yield from _next_python()
+    yield from _diagnose_next_python()
     if ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES)) == _TIME_ERROR:
         yield Finding.of("doubt", "clock", ClockUnsynchronized())
     else:
@@ -55,9 +55,9 @@ def _is_optimized() -> bool:
     return "--enable-optimizations" in arguments or "'--prefix=/usr'" in arguments
 
 
-def _next_python() -> Iterator[Finding]:
+def _diagnose_next_python() -> Iterator[Finding]:
     """Warn if the next system upgrade would install a Python that this release cannot run on."""
-    if sys.base_prefix != "/usr":
+    if sys.base_prefix != "/usr":  # This is not the system's Python, so an upgrade leaves it alone.
         return
     try:
         ran = subprocess.run(

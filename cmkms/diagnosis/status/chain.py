@@ -61,7 +61,7 @@ class ChainStatuses:
         self._environment = environment
         self._clock = environment.clock
         self._wall = environment.wall
-        self._since = WeakKeyDictionary[OpenKey, tuple[bool, float]]()
+        self._can_sign_since = WeakKeyDictionary[OpenKey, tuple[bool, float]]()
         """Whether each chain could sign at its last evaluation, and when that last changed."""
         self._excused_at = WeakKeyDictionary[OpenKey, float]()
         """When each chain was last known to need no vote from this cluster."""
@@ -147,17 +147,17 @@ class ChainStatuses:
         return ChainView(
             **asdict(replace(cluster, participants=participants)),
             nodes=nodes,
-            on_chain=on_chain.newest_signed if on_chain else None,
+            newest_signed=on_chain.newest_signed if on_chain else None,
             signed_elsewhere=key.on_chain.signed_elsewhere,
             rivals=key.conflicting_cluster.foreign_peers,
             chain_id=chain_id,
-            skipped=key.skipped_heights.blocking_height,
+            skipped_height=key.skipped_heights.blocking_height,
             refused=persistent_refusal(without_lost_races(recent.requests.of(chain_id), nodes), self._clock()),
             unanswered_seconds=recent.requests.unanswered_seconds(chain_id),
             nil_heights=blocks.nil_heights,
             standing=on_chain or OnChain(),
             awaits_cut_over=_awaits_cut_over(key),
-            quiet=recent.requests.quiet_seconds(chain_id),
+            quiet_seconds=recent.requests.quiet_seconds(chain_id),
             stall=recent.stall(chain_id),
             missing=missing,
             was_reset=blocks.was_reset,
@@ -167,10 +167,10 @@ class ChainStatuses:
         """Record any change in `can_sign`, and add the time of the last one."""
         now = self._wall()
         opened_at = now - (self._clock() - key.opened_at)
-        could_sign, since = self._since.get(key, (False, opened_at))
+        could_sign, since = self._can_sign_since.get(key, (False, opened_at))
         if health.can_sign != could_sign:
             since = now
-        self._since[key] = health.can_sign, since
+        self._can_sign_since[key] = health.can_sign, since
         return replace(health, since=rfc3339(since))
 
     def _nodes(self, key: OpenKey, view: ChainView) -> tuple[ValidatorNode, ...]:
@@ -211,7 +211,7 @@ class ChainStatuses:
             standstills=[standstill for standstill in key.rpc.standstills.values() if standstill.tip == tip],
             # Of several nodes, the one that is furthest ahead counts.
             last_vote=max(latest_by_node.values(), key=lambda vote: vote.hrs, default=None),
-            own_nodes=len(key.config.validator_addrs) + len(key.config.rpc),
+            own_node_count=len(key.config.validator_addrs) + len(key.config.rpc),
             max_age=Pace(blocks.block_seconds, len(self._recent.blocks)).max_age,
             signed_at=_signing_times(key, requests),
         )
@@ -251,6 +251,7 @@ def _warning_code(view: ChainView, inclusion: Inclusion, warnings: Sequence[Prob
 
 
 def _signing_times(key: OpenKey, requests: Sequence[CompletedRequest]) -> dict[int, float]:
+    """Return the monotonic time of the last signature at each recent height."""
     times = {request.event.height: request.when for request in requests if request.event.is_signed}
     if key.signatures.last is not None:
         times.setdefault(key.signatures.last.hrs.height, key.opened_at)  # A restarted replica has seen no request.
@@ -287,5 +288,5 @@ def _awaits_cut_over(key: OpenKey) -> bool:
     """
     if key.is_active or key.guard.joins:
         return False
-    unused = [guard for guard in key.guards.all.values() if guard.report.phase is GuardPhase.UNBOUND]
-    return len(unused) >= len(key.guards.others.members)
+    unbound = [guard for guard in key.guards.all.values() if guard.report.phase is GuardPhase.UNBOUND]
+    return len(unbound) >= len(key.guards.others.members)

@@ -27,15 +27,15 @@ def render_health(view: ChainView, found: Obstacles, *, task: Problem | None, wa
     hears = tuple(sorted(view.hears.items()))
     spare = fault_tolerance(found.participants, view.needed, view.shared, hears)
     blocker = _blocker(view, found)
-    # The order of these codes is part of the released JSON format. What an operator sees is ranked in the table.
+    # The precedence of these codes is part of the released JSON format. `rules.py` ranks what an operator sees.
     if isinstance(blocker, VoteHeld) and view.stall is not None:
         health = ChainHealth(code=blocker.code, cause=code_of(CAUSE_OF[view.stall.stage]))
     elif blocker is not None:
-        health = _describing(blocker)
+        health = _health_about(blocker)
     elif view.missing is not None and not exclusion(view.standing):
-        health = replace(_describing(task), code=Code.MISSING_BLOCKS, cause=code_of(view.missing.cause))
+        health = replace(_health_about(task), code=Code.MISSING_BLOCKS, cause=code_of(view.missing.cause))
     elif task or found.notice:
-        health = _describing(task or found.notice)
+        health = _health_about(task or found.notice)
     elif spare == 0 and len(found.participants) > 1:
         health = ChainHealth(code=Code.NO_SPARE)
     elif warning_code:
@@ -61,12 +61,13 @@ def render_health(view: ChainView, found: Obstacles, *, task: Problem | None, wa
 
 
 def _blocker(view: ChainView, found: Obstacles) -> Problem | None:
+    """Return the alarm or obstacle that determines the chain's code, if there is one."""
     if view.unloaded_key or view.is_on_standby:
         return found.obstacle  # An alarm would be about a key or chain that the nodes are not using.
     return found.alarm or found.obstacle
 
 
-def _describing(problem: Problem | None) -> ChainHealth:
+def _health_about(problem: Problem | None) -> ChainHealth:
     """Return a health in which only the fields about `problem` are set."""
     if problem is None:
         return ChainHealth()

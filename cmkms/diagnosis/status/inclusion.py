@@ -48,7 +48,7 @@ class Observations(NamedTuple):
         report: The validator's on-chain status, or None if no endpoint has been polled yet.
         standstills: What the endpoints that are stuck at the report's height show about it.
         last_vote: The latest request for a vote, on any replica.
-        own_nodes: The number of validator nodes and endpoints in the configuration.
+        own_node_count: The number of validator nodes and endpoints in the configuration.
         max_age: For how many seconds a precommit in a block counts as recent.
         signed_at: The monotonic time of the last signature at each recent height.
     """
@@ -57,7 +57,7 @@ class Observations(NamedTuple):
     report: OnChain | None
     standstills: Sequence[Standstill]
     last_vote: SignEvent | None
-    own_nodes: int
+    own_node_count: int
     max_age: float
     signed_at: Mapping[int, float]
 
@@ -82,8 +82,8 @@ def evaluate_inclusion(seen: Observations, now: float) -> Inclusion:
 
 
 def _is_inclusion_recent(seen: Observations, now: float) -> bool:
-    height, time = seen.blocks.included
-    if time is None or now - time > seen.max_age:
+    height, included_at = seen.blocks.included
+    if included_at is None or now - included_at > seen.max_age:
         return False
     if seen.last_vote is None or not seen.last_vote.is_signed:
         return True
@@ -138,23 +138,23 @@ def _why_stopped(tip: int, stopped: Sequence[Standstill], seen: Observations) ->
     if peers_height := max(standstill.peers_height for standstill in stopped):
         return LeftBehind(tip, peers_height)
     vote = seen.last_vote
-    shown_vote = max(standstill.voted for standstill in stopped)
+    vote_on_chain = max(standstill.voted for standstill in stopped)
     # A refusal matters only if it is above the tip, and after any vote by this key that the chain already has.
     start_of_next_height = (tip + 1, 0, 0)
-    needed_after = max(start_of_next_height, (shown_vote.height, shown_vote.round, int(shown_vote.step)))
+    needed_after = max(start_of_next_height, (vote_on_chain.height, vote_on_chain.round, int(vote_on_chain.step)))
     if vote is not None and vote.result == "refused" and vote.hrs > needed_after:
         return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail)
-    witnesses = [standstill for standstill in stopped if _proves_halt(standstill, seen.own_nodes)]
+    witnesses = [standstill for standstill in stopped if _proves_halt(standstill, seen.own_node_count)]
     if not witnesses:
         return SentryIsolated(tip, max(standstill.peers for standstill in stopped))
     return AwaitsVote(tip + 1) if any(standstill.awaits_vote for standstill in witnesses) else ChainHalted(tip)
 
 
-def _proves_halt(standstill: Standstill, own_nodes: int) -> bool:
+def _proves_halt(standstill: Standstill, own_node_count: int) -> bool:
     """Return True if an endpoint sees enough of the network to rule out that it is merely cut off."""
     if standstill.needs_key:
         return True  # A chain that needs our votes cannot have gone on without us.
     # Otherwise it needs more peers than the operator's other nodes could account for, since those are cut off with it.
     if standstill.is_own:
         return standstill.is_idle or standstill.peers > _MAX_SENTRIES
-    return standstill.peers > min(own_nodes - 1, _MAX_OWN_PEERS)
+    return standstill.peers > min(own_node_count - 1, _MAX_OWN_PEERS)

@@ -77,13 +77,13 @@ class ChainView(ClusterView, frozen=True):
 
     nodes: Mapping[str, tuple[NodeSeen, ...]] = {}
     """Each replica's view of the chain's nodes."""
-    on_chain: int | None = None
+    newest_signed: int | None = None
     """The latest height with an on-chain signature by this key: 0 if none is recent, and None without RPC."""
     signed_elsewhere: int = 0
     """A recent height at which the key signed outside this cluster, or 0."""
     rivals: tuple[str, ...] = ()
     """Replicas of another cluster that sign with this key."""
-    skipped: int = 0
+    skipped_height: int = 0
     """The height that the guards skipped if the node has not requested a higher height since, otherwise 0."""
     chain_id: str = ""
     refused: SignEvent | None = None
@@ -96,7 +96,7 @@ class ChainView(ClusterView, frozen=True):
     """The validator's on-chain status, such as whether it is in the validator set or jailed."""
     awaits_cut_over: bool = False
     """Whether all replicas are connected but inactive, so that any signatures must come from the old signer."""
-    quiet: float = 0.0
+    quiet_seconds: float = 0.0
     """Seconds since a node last sent a request."""
     stall: Stall | None = None
     """Why a vote is currently stalled, according to the replica that knows best."""
@@ -106,6 +106,11 @@ class ChainView(ClusterView, frozen=True):
     """Why the validator's current key is not open on this replica. The rest of the view is then about another key."""
     is_on_standby: bool = False
     """Whether the nodes are running the other side of a hard fork."""
+
+    @property
+    def has_rpc(self) -> bool:
+        """Whether an RPC endpoint currently shows the chain."""
+        return self.newest_signed is not None
 
     @property
     def served(self) -> int:
@@ -193,10 +198,7 @@ def _with_node_troubles(view: ChainView) -> tuple[Participant, ...]:
 
 def _may_be_served(view: ChainView) -> bool:
     """Return True if disconnected replicas may be serving the nodes: one just left, or they form a quorum."""
-    return (
-        any(member.just_disconnected for member in view.participants)
-        or sum(member.is_offline for member in view.participants) >= view.needed
-    )
+    return any(member.just_disconnected for member in view.participants) or view.is_quorum_offline
 
 
 def _alarm(view: ChainView, address: str | None) -> Problem | None:
@@ -208,8 +210,8 @@ def _alarm(view: ChainView, address: str | None) -> Problem | None:
     if address is None:
         return None
     # If another signer had the node, the chain would show its votes. If the chain shows none, the node has hung.
-    do_blocks_lack_votes = view.missing is not None and view.on_chain == 0
-    has_rpc_had_time = view.on_chain is not None and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)
+    do_blocks_lack_votes = view.missing is not None and view.newest_signed == 0
+    has_rpc_had_time = view.has_rpc and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)
     if do_blocks_lack_votes or has_rpc_had_time:
         return NodeHangs(address)
     offline = tuple(member.replica for member in view.participants if member.is_offline)
@@ -224,11 +226,10 @@ def _notice(view: ChainView) -> Problem | None:
         return _old_signer(view)
     if view.nil_heights >= NIL_HEIGHTS:
         return NodeVotesNil(view.nil_heights)
-    has_rpc = view.on_chain is not None
-    if view.missing or has_rpc:
+    if view.missing or view.has_rpc:
         return None  # The blocks say more than the node's silence.
     connection_ages = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
-    quiet_while_connected = min(view.quiet, max(connection_ages, default=0))
+    quiet_while_connected = min(view.quiet_seconds, max(connection_ages, default=0))
     return NodeQuiet(QUIET_SECONDS / 60) if quiet_while_connected >= QUIET_SECONDS else None
 
 
@@ -252,7 +253,7 @@ def _jailed(report: OnChain) -> Problem:
 
 def _old_signer(view: ChainView) -> Problem | None:
     """Return any evidence that the cutover from the old signer has not happened yet."""
-    if view.on_chain:
+    if view.newest_signed:
         return OldSignerSigns()
     address = node_served_elsewhere(view.nodes)
     return None if address is None else NodeUsesOldSigner(address)
@@ -273,8 +274,8 @@ def _why_height_refused(view: ChainView) -> Problem | None:
     """Return why the guards would refuse the node's request even with all replicas online, or None."""
     refused = view.refused
     watermark = view.passed
-    if view.skipped:
-        return HeightSkipped(view.chain_id, view.skipped)
+    if view.skipped_height:
+        return HeightSkipped(view.chain_id, view.skipped_height)
     if refused is None:
         return None
     if refused.reason == "ceiling":
@@ -285,10 +286,11 @@ def _why_height_refused(view: ChainView) -> Problem | None:
     if refused.reason not in {"regression", OTHER_NODE}:
         return None
     if (refused.height, refused.round) >= (watermark.height, watermark.round):
-        return None
+        return None  # The node is not behind the watermark, so the refusal concerns only this one vote.
     if refused.height == watermark.height:
         return RoundBehind(refused.height, refused.round, watermark.round, watermark.round + 1)
-    if refused.height > 1 and not _do_blocks_show_reset(view):
+    has_chain_restarted = refused.height <= 1 or _do_blocks_show_reset(view)
+    if not has_chain_restarted:
         return NodeBehind(refused.height, watermark.height)
     reset = StandaloneChainReset if len(view.participants) == 1 else ChainReset
     return reset(refused.chain_id, refused.height, watermark.height)
@@ -298,6 +300,6 @@ def _do_blocks_show_reset(view: ChainView) -> bool:
     """Return True if the sentries have shown the chain starting over, or show it far below the watermark."""
     if view.was_reset:
         return True
-    if view.on_chain is None or not view.standing.height:
+    if not view.has_rpc or not view.standing.height:
         return False  # The chain's height is unknown.
     return is_reset(before=Tip(view.passed.height), after=Tip(view.standing.height))

@@ -66,7 +66,7 @@ def do_others_miss_too(blocks: MissedBlocks, missing: Missing, report: OnChain |
     """Return True if the other validators miss about as many blocks, and jail is known to be far away."""
     if report is None or not report.is_current or report.incomplete:
         return False
-    if report.missed > report.may_miss / 2:
+    if report.is_jail_near:
         return False
     is_streak = missing.of_last is None
     if is_streak and missing.blocks > _SHARED_STREAK:
@@ -75,7 +75,7 @@ def do_others_miss_too(blocks: MissedBlocks, missing: Missing, report: OnChain |
     comparable = [block for block in recent.values() if block.validators > 1]
     if not comparable:
         return False
-    # Each recent miss appears once, as the run that it belongs to.
+    # List the run of each recently missed block, so that a run appears once for each of its blocks.
     our_misses = [run for run in blocks.runs for height in recent if run.first <= height <= run.last]
     # Some causes, such as a slow disk, cannot be blamed on the chain, however many blocks the others miss.
     our_fault = [run for run in our_misses if not (CAUSES[run.cause].may_be_shared or run.is_unproven)]
@@ -87,12 +87,12 @@ def do_others_miss_too(blocks: MissedBlocks, missing: Missing, report: OnChain |
 
 def _miss_rate_of_others(blocks: Sequence[Block]) -> float:
     """Return the average share of the other validators that a block lacks."""
-    # `absent` has a bit for each validator. One that is absent from every block is offline, and says nothing.
+    # `absent` has a bit for each validator. One that is absent from every block is offline, so it does not count.
     offline = reduce(and_, (block.absent for block in blocks))
     total = 0.0
     for block in blocks:
-        absent = (block.absent & ~offline).bit_count()
+        absent_count = (block.absent & ~offline).bit_count()
         if block.presence is Presence.MISSED:
-            absent -= 1  # That one is this validator.
-        total += absent / (block.validators - 1)
+            absent_count -= 1  # That one is this validator.
+        total += absent_count / (block.validators - 1)
     return total / len(blocks)

@@ -47,7 +47,8 @@ def _could_sign_now(key: OpenKey, view: ChainView, abandoned: CompletedRequest) 
     if is_committed or event.height < view.next_hrs.height:
         return False
     if event.result != "refused":
-        return abandoned.waited >= UNANSWERED_SECONDS  # A node that is merely stopped leaves a request behind too.
+        # A node that is merely stopped leaves a request behind too, but without having waited long for it.
+        return abandoned.waited >= UNANSWERED_SECONDS
     # The only refusal that can be lifted is that of a skipped height, by an operator's confirmation.
     confirmed = key.skipped_heights.confirmed
     return event.reason == "sealed" and confirmed is not None and confirmed <= event.height
@@ -62,7 +63,10 @@ def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | No
     active = [member for member, guard in key.guards.all.items() if guard.report.phase is GuardPhase.ARMED]
     return ProofEvidence(
         tuple(_guard_evidence(key, member, environment) for member in sorted(active)),
-        {name: _describe(reports.get(name), standstills.get(name), environment.wall()) for name in key.rpc.names},
+        {
+            name: _describe_endpoint(reports.get(name), standstills.get(name), environment.wall())
+            for name in key.rpc.names
+        },
         _unknown_vote(key) or "",
     )
 
@@ -70,12 +74,12 @@ def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | No
 def _unknown_vote(key: OpenKey) -> str | None:
     """Describe a vote by this key that an endpoint shows and no guard has recorded, if there is one."""
     recorded = key.guards.highest_vote
-    shown = [standstill.voted for standstill in key.rpc.standstills.values()]
-    latest_shown = max([key.filters.shown_vote or NEVER, *shown])
-    if latest_shown > recorded:
-        return latest_shown.words
-    signed = max((report.signed for report in key.rpc.reports.values()), default=0)
-    return f"precommit in block {signed}" if signed > recorded.height else None
+    endpoint_votes = [standstill.voted for standstill in key.rpc.standstills.values()]
+    latest_vote = max([key.filters.shown_vote or NEVER, *endpoint_votes])
+    if latest_vote > recorded:
+        return latest_vote.words
+    signed_height = max((report.signed for report in key.rpc.reports.values()), default=0)
+    return f"precommit in block {signed_height}" if signed_height > recorded.height else None
 
 
 def _guard_evidence(key: OpenKey, member: str, environment: Environment) -> GuardEvidence:
@@ -102,14 +106,14 @@ def _guard_evidence(key: OpenKey, member: str, environment: Environment) -> Guar
     )
 
 
-def _describe(report: OnChain | None, standstill: Standstill | None, now: float) -> str:
+def _describe_endpoint(report: OnChain | None, standstill: Standstill | None, now: float) -> str:
     if report is None:
         return "no response yet"
     if not report.has_responded:
         return f"unusable: {report.trouble}"
     clauses = [f"last block {report.height}" if report.height else "no block yet"]
-    if report.height and (made := unix(report.block_time)) is not None:
-        clauses[0] += f", {duration(max(0.0, now - made))} old"
+    if report.height and (block_time := unix(report.block_time)) is not None:
+        clauses[0] += f", {duration(max(0.0, now - block_time))} old"
     if standstill is not None and standstill.problem is None and standstill.tip == report.height:
         vote = "no vote by this key" if standstill.voted == NEVER else f"this key's {standstill.voted.words}"
         clauses.append(f"at height {standstill.height} with {standstill.peers} of its peers, and shows {vote}")

@@ -48,10 +48,10 @@ def _notes(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[OpenKey]
     replaced = [key_id for key_id in keys.in_state(KeyState.SIGNING) if key_id != keys.in_use.key_id]
     retired = [entry for entry in map(keys.entry, keys.in_state(KeyState.RETIRED)) if not entry.is_discarded]
     if replaced:
-        since = max((keys.last_height(key_id) for key_id in replaced if key_id in keys.served), default=0) + 1
+        first_height = max((keys.last_height(key_id) for key_id in replaced if key_id in keys.served), default=0) + 1
         yield (
-            f"a new key has been signing since height {since}; the old one will be retired once it leaves the "
-            "validator set"
+            f"a new key has been signing since height {first_height}; the old one will be retired once it leaves "
+            "the validator set"
         )
     elif retired:
         yield _retired_note(max(retired, key=lambda entry: entry.last_height), served)

@@ -139,7 +139,8 @@ def _warning_codes(status: NodeStatus, chain: ChainStatus) -> Iterator[str]:
 def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | None]]:
     yield "cmkms_build_info", {"version": status.version, "python": platform.python_version()}, 1
     yield "cmkms_maintenance_until_seconds", {}, unix(status.maintenance) or 0
-    yield "cmkms_disk_ok", {}, not any(one.code in {DiskFull.code, DiskUnwritable.code} for one in status.problems)
+    has_disk_problem = any(problem.code in {DiskFull.code, DiskUnwritable.code} for problem in status.problems)
+    yield "cmkms_disk_ok", {}, not has_disk_problem
     yield "cmkms_raft_is_leader", {}, status.is_leader
     yield "cmkms_raft_has_leader", {}, bool(status.leader_id)
     yield "cmkms_raft_term", {}, status.term

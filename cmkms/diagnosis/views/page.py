@@ -76,9 +76,9 @@ class Page:
 
     def _replica(self, row: Row, page: str) -> dict[str, Any]:
         # A disconnected replica has no `node`, and its last measurement is out of date.
-        sync = self._recent.writes.sync_seconds.get(row.id, 0.0) if row.node else 0.0
-        disk = short_duration(sync) if sync else _DASH
-        return {"row": row, "page": page, "disk": disk, "slow": sync >= SLOW_SYNC_SECONDS}
+        sync_seconds = self._recent.writes.sync_seconds.get(row.id, 0.0) if row.node else 0.0
+        disk = short_duration(sync_seconds) if sync_seconds else _DASH
+        return {"row": row, "page": page, "disk": disk, "slow": sync_seconds >= SLOW_SYNC_SECONDS}
 
     def _chain(self, chain: ChainStatus, status: NodeStatus) -> dict[str, Any]:
         """Return the template's values for one chain: its block strip, details and latency plot."""

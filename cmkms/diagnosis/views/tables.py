@@ -88,8 +88,7 @@ def _on_chain(chain: ChainStatus, now: float) -> Iterator[Detail]:
             "on chain", ", ".join(filter(None, (f"at height {report.height}", signature, report.describe_age(now))))
         )
         if text := report.incomplete or report.describe_missed():
-            is_jail_near = report.missed > report.may_miss / 2
-            yield Detail("slashing", text, Priority.LOW, "doubt" if report.incomplete or is_jail_near else "")
+            yield Detail("slashing", text, Priority.LOW, "doubt" if report.incomplete or report.is_jail_near else "")
     does_chain_count_misses = report is not None and report.window
     if chain.heights_missed and not does_chain_count_misses:
         yield Detail("missed", f"{chain.heights_missed} of the last {chain.heights_counted} heights", Priority.LOW)
@@ -177,8 +176,10 @@ def replica_rows(status: NodeStatus) -> tuple[Row, ...]:
 def _row(status: NodeStatus, replica: PeerStatus, *, reaches_node: bool) -> Row:
     is_leader = replica.id == status.leader_id and bool(status.peers)
     if not replica.connected and not replica.reported_by:
-        seen = replica.last_seen_seconds
-        state = "NOT CONNECTED, never seen" if seen is None else f"NOT CONNECTED for {duration(seen)}"
+        absent_seconds = replica.last_seen_seconds
+        state = (
+            "NOT CONNECTED, never seen" if absent_seconds is None else f"NOT CONNECTED for {duration(absent_seconds)}"
+        )
         # Without their addresses, replicas that have the same problem share one note.
         why = replica.detail.replace(replica.address, "its address") if replica.address else replica.detail
         return Row(replica.id, is_leader, state, "bad", "", (why,) if why else ())
@@ -231,8 +232,8 @@ def _guard_state(replica: str, guard: PeerGuardStatus, chain: ChainStatus | None
     is_suffering = chain.missing is not None or not chain.can_sign
     if guard.may_have_lost_votes and (is_suffering or chain.needs_proof(replica)):
         return "unverified"
-    is_left_out = any(member.guard for member in chain.participants if member.replica == replica)
-    return "not voting" if guard.state == "armed" and is_left_out else guard.state
+    has_guard_problem = any(member.guard for member in chain.participants if member.replica == replica)
+    return "not voting" if guard.state == "armed" and has_guard_problem else guard.state
 
 
 def _height(status: NodeStatus, replica: PeerStatus) -> int:
@@ -261,5 +262,5 @@ def _describe_nodes(status: NodeStatus, replica: PeerStatus) -> str:
     return f"{_serves(replica.nodes)} through a relay"
 
 
-def _serves(nodes: int) -> str:
-    return f"serves {nodes} node{'s' if nodes > 1 else ''}" if nodes else "standby"
+def _serves(node_count: int) -> str:
+    return f"serves {node_count} node{'s' if node_count > 1 else ''}" if node_count else "standby"

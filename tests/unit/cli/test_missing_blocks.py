@@ -101,7 +101,7 @@ def test_vote_that_waits_for_a_sentry_is_not_blamed_on_the_quorum(guard):
 
 def test_node_that_ignores_every_replica_is_hung_if_the_chain_shows_no_signature():
     nodes = {"a": (NodeSeen("testnet-1", "tcp://node:26659", "waits", 15),)}
-    view = ChainView((Participant("a"),), 1, nodes=nodes, on_chain=0)
+    view = ChainView((Participant("a"),), 1, nodes=nodes, newest_signed=0)
     assert evaluate_chain(view).code == Code.NODE_TAKEN
     assert evaluate_chain(replace(view, missing=MISSING.missing)).code == Code.NODE_HANGS
 
@@ -159,4 +159,4 @@ def test_advice_names_a_sentry_or_a_relay_only_if_it_is_involved(cause, changed,
 def test_reset_above_height_1_needs_a_current_sentry_far_below_the_watermark(report, code):
     refused = SignEvent("c-1", "prevote", 31, 0, 2, b"", "node", "refused", "regression")
     view = ChainView((Participant("a"),), 1, passed=HRS(5000, 0, Step.PRECOMMIT), refused=refused)
-    assert evaluate_chain(replace(view, standing=report, on_chain=report.newest_signed)).code == code
+    assert evaluate_chain(replace(view, standing=report, newest_signed=report.newest_signed)).code == code

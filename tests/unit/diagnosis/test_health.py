@@ -162,7 +162,7 @@ def test_validator_whose_votes_do_not_count_is_reported_although_the_replicas_ca
 @pytest.mark.parametrize(("signed", "is_warned"), [(20, True), (0, False), (None, False)])
 def test_inactive_cluster_warns_while_the_old_signer_signs(signed, is_warned):
     verdict = evaluate_chain(
-        ChainView(parts, 2, precondition=Inactive(), is_able=False, awaits_cut_over=True, on_chain=signed)
+        ChainView(parts, 2, precondition=Inactive(), is_able=False, awaits_cut_over=True, newest_signed=signed)
     )
     assert (verdict.code, verdict.notice) == (Code.NOT_READY, str(OldSignerSigns()) if is_warned else "")
 
@@ -195,7 +195,7 @@ def test_silent_node_without_new_on_chain_signatures_is_reported_as_hung():
     waited = dict.fromkeys("abc", (structs.replace(WAITED, seconds=300),))
     view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), nodes=waited)
     assert find_obstacles(view).alarm == HAS_ANOTHER
-    assert evaluate_chain(structs.replace(view, on_chain=20)).code == Code.NODE_HANGS
+    assert evaluate_chain(structs.replace(view, newest_signed=20)).code == Code.NODE_HANGS
 
 
 def test_cannot_sign_if_requests_go_unanswered():
@@ -207,7 +207,7 @@ def test_cannot_sign_if_requests_go_unanswered():
 
 def test_unknown_on_chain_signature_indicates_another_signer():
     """A signature above the watermark is not enough, because it may be our own from before a restore."""
-    view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), on_chain=21)
+    view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), newest_signed=21)
     assert not evaluate_chain(view).alarm
     verdict = evaluate_chain(structs.replace(view, signed_elsewhere=21))
     assert (verdict.can_sign, verdict.code, verdict.is_danger) == (True, Code.ANOTHER_SIGNER, True)

@@ -127,6 +127,8 @@ def test_long_block_warns_but_passes_the_check():
 @pytest.mark.parametrize("state", ["A long block", "A halted chain"])
 def test_quiet_node_is_not_suspected_while_no_vote_is_due(state):
     """After two minutes without a block, the sentry's report counts as out of date."""
-    status = ALL_STATES[state](Cluster()).node("served", seconds=200).view(quiet=200, on_chain=None).status()
+    status = (
+        ALL_STATES[state](Cluster()).node("served", seconds=200).view(quiet_seconds=200, newest_signed=None).status()
+    )
     assert status.chains[0].code == "node-quiet"
     assert summary(status) == verdict_in(state)
