@@ -171,10 +171,10 @@ def most_common_answer(answers: Mapping[str, _T], common: Callable[[_T], object]
     for url, value in zip(answers, values, strict=True):
         group_id = values.index(value)  # A value may be unhashable, so use the position where it first occurs.
         groups.setdefault(group_id, {})[url] = answers[url]
-    return max(groups.values(), key=servers, default={})
+    return max(groups.values(), key=count_servers, default={})
 
 
-def servers(answers: Mapping[str, ServerAnswer]) -> int:
+def count_servers(answers: Mapping[str, ServerAnswer]) -> int:
     """Count the distinct servers behind these responses. One server may have several URLs."""
     return len({answer.operator for answer in answers.values()})
 
@@ -218,7 +218,7 @@ class KeyAssembler:
         answers = self._without_other_master_keys(answers)
 
         agreeing = most_common_answer(answers, lambda part: part.about_key)
-        if not self._check_agreement(agreeing, "on the master key"):
+        if not self._do_enough_agree(agreeing, "on the master key"):
             return None
         agreed = next(iter(agreeing.values()))
         self.holders = agreed.holders
@@ -251,7 +251,7 @@ class KeyAssembler:
             answers, lambda part: (part.image_digest, part.public_env, self._comparable_env(key, part.encrypted_env))
         )
         subject = f"on the release of {self._app_id} (their configuration files may differ)"
-        if not self._check_agreement(same_release, subject):
+        if not self._do_enough_agree(same_release, subject):
             return None
         dissenting = {url: part for url, part in answers.items() if url not in same_release}
         self._record_wrong(dissenting, "has a different release")
@@ -278,9 +278,9 @@ class KeyAssembler:
             return None
         return key
 
-    def _check_agreement(self, agreeing: Mapping[str, Part], about: str) -> bool:
+    def _do_enough_agree(self, agreeing: Mapping[str, Part], about: str) -> bool:
         """Return True if enough servers agree, and otherwise record the reason."""
-        count = servers(agreeing)
+        count = count_servers(agreeing)
         if count < self._needed_servers:
             self.failure_reason = f"only {count} of the key servers agree {about}; {self._needed_servers} are needed"
         return count >= self._needed_servers
@@ -301,7 +301,10 @@ class KeyAssembler:
         return partial_key if self._is_valid_key(partial_key, self._app_id, public_share) else b""
 
     def _comparable_env(self, key: bytes, encrypted: str) -> bytes | str:
-        """Decrypt an environment for comparison, since encrypting the same plaintext twice gives different bytes."""
+        """Decrypt an environment for comparison, since encrypting the same plaintext twice gives different bytes.
+
+        One that cannot be decrypted is compared as it is.
+        """
         try:
             return self._decrypt(self._app_id, key, from_base64(encrypted))
         except (ValueError, OperatorError):

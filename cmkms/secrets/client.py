@@ -34,9 +34,9 @@ from cmkms.secrets.answers import (
     KeyAssembler,
     Part,
     ServerStatus,
+    count_servers,
     most_common_answer,
     needed_answers,
-    servers,
 )
 from cmkms.secrets.config import Operator, http_address, is_local, read_operators
 from cmkms.secrets.curve import G2, MASTER_KEY_BYTES
@@ -181,7 +181,7 @@ class KMSClient:
         master_key_of = attrgetter("master_public_key")
         agreeing, polling = _run_sync(self._poll_until_agreed("GET", "/pubkey", KeyAnswer, master_key_of))
         if agreeing is None:
-            count = servers(most_common_answer(polling.answers, master_key_of))
+            count = count_servers(most_common_answer(polling.answers, master_key_of))
             shortfall = (
                 f"only {count} of the key servers agree on the master public key; {self._needed_servers} are needed"
             )
@@ -306,9 +306,8 @@ class KMSClient:
             self._poll_until_agreed("POST", "/releases", PublicationAccepted, _any_answer, body)
         )
         if not agreeing:
-            shortfall = (
-                f"only {servers(polling.answers)} key servers accepted the releases; {self._needed_servers} are needed"
-            )
+            count = count_servers(polling.answers)
+            shortfall = f"only {count} key servers accepted the releases; {self._needed_servers} are needed"
             raise _query_error(f"{shortfall}, and the releases will take effect if the others can fetch them", polling)
         return len({answer.operator for answer in agreeing})
 
@@ -352,7 +351,7 @@ class KMSClient:
         return max(now, last_number + 1)
 
     async def _fetch_inventory(self, app_id: str, key: SigningKey) -> Inventory | None:
-        """Return what most key servers have stored for an application, or None if their release cannot report that."""
+        """Return what most key servers have stored for an application, or None if they are too old to report it."""
         request = InventoryRequest.create(app_id, key)
         body = msgspec.json.encode(request)
         common = attrgetter("common")
@@ -365,8 +364,8 @@ class KMSClient:
 
         def is_enough(polling: Polling[InventoryAnswer], answers: Mapping[str, InventoryAnswer]) -> bool:
             # A server from an earlier release lacks this route, but still counts as having responded.
-            earlier_releases = sum(isinstance(error, NotFoundError) for error in polling.errors.values())
-            return servers(answers) + earlier_releases >= self._needed_servers
+            outdated_server_count = sum(isinstance(error, NotFoundError) for error in polling.errors.values())
+            return count_servers(answers) + outdated_server_count >= self._needed_servers
 
         async with new_http(self._ca_file, proxies=True) as http:
             polling = Polling(self._urls, partial(ask, http), self.patience)
@@ -378,7 +377,7 @@ class KMSClient:
 
     def _too_few_responses_error(self, polling: Polling[Any]) -> CmkmsError:
         return _query_error(
-            f"only {servers(polling.answers)} key servers responded; {self._needed_servers} are needed", polling
+            f"only {count_servers(polling.answers)} key servers responded; {self._needed_servers} are needed", polling
         )
 
     # -------------------------------------------------------------------------------------------------------- internals
@@ -430,7 +429,7 @@ class KMSClient:
 
         def decide(answers: Mapping[str, _Same]) -> list[_Same] | None:
             agreeing = most_common_answer(answers, common)
-            if servers(agreeing) < self._needed_servers:
+            if count_servers(agreeing) < self._needed_servers:
                 return None
             return list(agreeing.values())
 
@@ -536,7 +535,7 @@ class KMSClient:
         refusal = read_json_as(answer.body, dict[str, str])
         reason = inert(refusal["error"])
         operator = refusal.get("operator", "")
-        # The only error that a server signs is that it has no share.
+        # The only error that a server signs is that it has no share. Without a nonce, that could be a replay.
         if nonce and self._has_signed(operator, answer, nonce):
             return _NoShareError(f"{url}: {reason}", operator)
         if answer.status == httpx.codes.NOT_FOUND:

@@ -179,7 +179,9 @@ _TRIAL: Final = _File(
 
 def read_operators(path: Path | None) -> Mapping[str, Operator]:
     """Read only the key servers, or raise `ConfigError`. Clients do not have the files that `path` refers to."""
-    return _operators(read_table(path, _File) if path else _TRIAL, path, DEV_CHAIN)
+    content = read_table(path, _File) if path else _TRIAL
+    # A client does not know the chain, so it lets any local server without a `public_key` have its trial key.
+    return _operators(content, path, DEV_CHAIN)
 
 
 def _operators(content: _File, path: Path | None, chain_id: int) -> Mapping[str, Operator]:

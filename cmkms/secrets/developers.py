@@ -63,7 +63,7 @@ class Developers:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def judge(self, new: Service, last: Service | None) -> Service:
+    def accept_config(self, new: Service, last: Service | None) -> Service:
         """Return the accepted part of a new configuration, and pin its developer keys. May raise `DiskError`."""
         already_pinned = self._read()
         previous_releases = last.releases if last else {}
@@ -95,8 +95,8 @@ class Developers:
     def accept(self, app_id: str, key: bytes) -> None:
         """Pin `key` for an application. An empty key removes the need for signatures. May raise `CmkmsError`."""
         pinned = self._read()
-        known_key = pinned.pop(app_id, key)  # If none is pinned, there must at least be a new one.
-        if not known_key:
+        old_or_new_key = pinned.pop(app_id, key)
+        if not old_or_new_key:
             raise OperatorError(f"{app_id} has no developer key, here or in the configuration file; check the name")
         if key:
             pinned[app_id] = key

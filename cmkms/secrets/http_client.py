@@ -21,7 +21,7 @@ from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, signe
 
 _NO_PROXY: Final = dict.fromkeys(("all://localhost", "all://127.0.0.1", "all://[::1]"))
 """Loopback addresses, which always bypass the proxy."""
-_TIME_DIGITS: Final = 4
+_MAX_RETRY_AFTER_DIGITS: Final = 4
 """Maximum number of digits in a `Retry-After` value. Longer values are ignored."""
 
 
@@ -51,7 +51,7 @@ class HttpAnswer(Struct, frozen=True):
     def retry_error(self, reason: str) -> UnavailableError:
         """Return the error for a temporary failure, including the server's `Retry-After` if it sent one."""
         retry_after = self.headers.get("retry-after", "")
-        is_seconds = retry_after.isdecimal() and len(retry_after) <= _TIME_DIGITS
+        is_seconds = retry_after.isdecimal() and len(retry_after) <= _MAX_RETRY_AFTER_DIGITS
         return BusyError(reason, max(1, int(retry_after))) if is_seconds else UnavailableError(reason)
 
 

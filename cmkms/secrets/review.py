@@ -166,17 +166,17 @@ def _compare_with_served(
     served = {outline.image_digest: outline for outline in current.served}
     images = by_image(releases)
     yield from (f"image {image} will no longer get its secrets" for image in served if image not in images)
-    has_secrets = any(release.encrypted_env for release in releases)
+    will_have_secrets = any(release.encrypted_env for release in releases)
     for image, release in images.items():
         if not release.keys and current.methods == {"challenge"}:
             yield f"image {image} cannot authenticate: its release has no keys, and the key servers accept no tokens"
         # Compare with the same image or, for a new image, with the latest one, which it probably succeeds.
         if current.served:
             old = served.get(image, current.served[-1])
-            is_omitted = "encrypted_env" not in release.model_fields_set
+            omits_env = "encrypted_env" not in release.model_fields_set
             # A new image may go without secrets, provided that another release in the publication has some.
-            needs_secrets = old.has_secrets and (image in served or not has_secrets)
-            if needs_secrets and is_omitted:
+            needs_secrets = old.has_secrets and (image in served or not will_have_secrets)
+            if needs_secrets and omits_env:
                 raise OperatorError(
                     f"{release.app_id} has secrets, but image {image} would start without them. Pass them with --env "
                     f"FILE; {_WITHOUT_SECRETS}"

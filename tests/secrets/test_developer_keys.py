@@ -58,20 +58,20 @@ def handed_over(by, to):
     ],
 )
 def test_developer_key_is_replaced_only_by_signed_handover(read, server, by, extra, counts):
-    before = server.judge(read("a", DEVELOPER), None)
+    before = server.accept_config(read("a", DEVELOPER), None)
     assert (served(before), before.unapproved_developers) == (["sha256:a"], {})
-    after = server.judge(read("c", by, handed_over=extra), before)
+    after = server.accept_config(read("c", by, handed_over=extra), before)
     held = list(after.unapproved_developers)
     assert (served(after), held) == ((["sha256:c"], []) if counts else (["sha256:a"], ["bank"]))
-    again = server.judge(read("c", by, handed_over=extra), None)  # simulates a restart
+    again = server.accept_config(read("c", by, handed_over=extra), None)  # simulates a restart
     assert served(again) == (["sha256:c"] if counts else [])
 
 
 def test_operator_can_accept_a_new_developer_key(read, server):
-    before = server.judge(read("a", DEVELOPER), None)
+    before = server.accept_config(read("a", DEVELOPER), None)
     server.accept("bank", bytes(SUCCESSOR.verify_key))
-    assert served(server.judge(read("b", SUCCESSOR), before)) == ["sha256:b"]
-    assert list(server.judge(read("c", DEVELOPER), before).unapproved_developers) == ["bank"]
+    assert served(server.accept_config(read("b", SUCCESSOR), before)) == ["sha256:b"]
+    assert list(server.accept_config(read("c", DEVELOPER), before).unapproved_developers) == ["bank"]
 
 
 def test_accepting_a_misspelled_application_is_refused(server):

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cmkms.secrets import KMSClient
 from cmkms.secrets.config import DEV_CHAIN, TokenRules, read_service
-from cmkms.secrets.server.doctor import count_shares, diagnose_servers
+from cmkms.secrets.server.doctor import count_ready_and_needed, diagnose_servers
 from tests.secrets.key_servers import holders, served
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -75,10 +75,10 @@ def test_doctor_reports_each_problem_with_its_remedy(urls, tmp_path):
 def test_doctor_counts_shares_as_a_client_would(urls):
     client = KMSClient(urls)
     reported = dict(client.get_status())
-    assert count_shares(reported) == (2, 2)
-    assert count_shares(reported | {"http://127.0.0.1:1": "no answer"}) == (2, 2)
+    assert count_ready_and_needed(reported) == (2, 2)
+    assert count_ready_and_needed(reported | {"http://127.0.0.1:1": "no answer"}) == (2, 2)
     reported |= {"http://127.0.0.1:1": "no answer", "http://127.0.0.1:2": "no answer"}
-    assert count_shares(reported) == (2, 3)
+    assert count_ready_and_needed(reported) == (2, 3)
     [*_, found] = diagnose_servers(reported, read_service(None, DEV_CHAIN))
     assert found.text.startswith("cannot retrieve their secrets: 2 of 5 key servers have a share, but 3 are needed")
 
@@ -90,7 +90,7 @@ def test_servers_without_the_issuers_keys_do_not_count(tmp_path):
     with served(servers) as urls:
         reported = KMSClient(urls).get_status()
     [*_, found] = diagnose_servers(reported, servers[0].service)
-    assert (count_shares(reported), found.kind) == ((1, 2), "bad")
+    assert (count_ready_and_needed(reported), found.kind) == ((1, 2), "bad")
     assert found.text.startswith("cannot retrieve their secrets with a token")
 
 

@@ -13,7 +13,7 @@ from cmkms.secrets import KMSClient
 from cmkms.secrets.inventory import InventoryRequest
 from cmkms.secrets.publications import ReleaseChange
 from cmkms.secrets.releases import Release
-from cmkms.secrets.server.doctor import count_shares, diagnose_servers
+from cmkms.secrets.server.doctor import count_ready_and_needed, diagnose_servers
 from cmkms.secrets.server.published import PublishedReleases
 from tests.secrets.publishing import (
     DEVELOPER,
@@ -162,7 +162,7 @@ def test_doctor_does_not_count_a_server_that_differs(servers, urls, difference, 
 def test_status_shows_a_missed_publication(servers, urls):
     for server, count in zip(servers, (2, 2, 3), strict=True):
         accept(server, 1)
-        assert count_shares(KMSClient(urls).get_status()) == (count, 2)
+        assert count_ready_and_needed(KMSClient(urls).get_status()) == (count, 2)
 
 
 def test_doctor_promises_no_spare_if_a_server_is_too_old_to_report_its_releases(servers, urls):

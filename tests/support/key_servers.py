@@ -26,7 +26,9 @@ class Operators(SharingCluster):
             self.now += BEAT
             for server, master in list(self.live.items()):
                 master.tick(dict.fromkeys(self.lists.get(server, self.listed)), self.renew)
-                callers = {other for (here, other), link in self.links.items() if here == server and link.is_unknown}
+                callers = {
+                    other for (here, other), link in self.links.items() if here == server and link.awaits_our_poll
+                }
                 for other in sorted((master.others | callers) & {*self.homes}):
                     if server in self.live and self._ask(server, other):
                         each()

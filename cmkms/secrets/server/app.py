@@ -49,9 +49,9 @@ from cmkms.secrets.server.attestation import (
     ProofError,
     RequestSignature,
     SealingKey,
-    check_challenge,
-    check_token,
-    check_unproven,
+    release_for_challenge,
+    release_for_token,
+    release_for_unproven,
 )
 from cmkms.secrets.server.key_server import Server
 from cmkms.secrets.server.link import MAX_QUESTION_BYTES, open_question
@@ -168,6 +168,7 @@ class _Routes:
         """A limiter with no burst, so it refuses every request and staggers the retry times."""
 
     def all(self) -> list[Route]:
+        # Each group of callers has a limit of its own, so that one cannot use up another's.
         applications = _RateLimit(self._rate, self._burst)
         everybody = _RateLimit(self._rate, self._burst)
         key_servers = _RateLimit(rate=500, burst=1000)
@@ -269,12 +270,12 @@ class _Routes:
     async def app_sign(self, request: Request) -> Response:
         """Handle `POST /app/sign`: verify the signed request, and return a partial key without any environment."""
         body = await _read_body(request, _MAX_BODY_BYTES)
-        eigenx.check_signed(body)
+        eigenx.reject_unsigned(body)
         query = _parse_json(_SignRequest, body)
         async with self._serve_in_turn(request, query.app_id):
             sealing = SealingKey(query.rsa_pubkey_tmp)
             releases = self._require_releases(query.app_id)
-            release = check_challenge(releases, digest="", at=query.attest_time, sealing=sealing, signed=query)
+            release = release_for_challenge(releases, digest="", at=query.attest_time, sealing=sealing, signed=query)
         part = self._partial_key_response(release, sealing)
         _log.info("issued a partial key", app=release.app_id, proof=query.public_key, address=_address(request))
         return self._signed_reply(part, sealing.digest)
@@ -504,8 +505,8 @@ def _page_context(status: Mapping[str, Any], differing: set[str]) -> dict[str, A
         lines.append(
             f"The shares (set {status['epoch']}) are {age} old and are renewed every {status['renew_seconds']} s."
         )
-    shown_lines = [line for line in lines if line]
-    return {**status, "title": title, "is_good": is_good, "lines": shown_lines, "ShareState": ShareState}
+    lines = [line for line in lines if line]
+    return {**status, "title": title, "is_good": is_good, "lines": lines, "ShareState": ShareState}
 
 
 # ------------------------------------------------------------------------------------------------------------- requests
@@ -551,14 +552,14 @@ async def _verify_attestation(
         raise ProofError(400, "attestation: expected base64") from None
     match method:
         case "jwt":
-            release = await check_token(server.service.tokens, server.token_keys, releases, attestation, sealing)
+            release = await release_for_token(server.service.tokens, server.token_keys, releases, attestation, sealing)
         case "challenge":
             signed = _parse_json(_Challenge, attestation)
             if not isinstance(query.attest_time, int):
                 raise ProofError(400, "attest_time: expected the integer Unix time that was signed")
-            release = check_challenge(releases, signed.image_digest, query.attest_time, sealing, signed)
+            release = release_for_challenge(releases, signed.image_digest, query.attest_time, sealing, signed)
         case "none" if is_trial:
-            release = check_unproven(releases, attestation)
+            release = release_for_unproven(releases, attestation)
         case "none":
             reason = "attestation_method none is accepted only on chain 31337"
             raise ProofError(400, f"{reason}; use an attestation, or a key listed in the release (--key-file)")

@@ -32,16 +32,17 @@ from cmkms.secrets.server.token_keys import TokenKeys
 CHALLENGE_SECONDS: Final = 300
 """Maximum age of a signed request, which is also the tolerated clock skew."""
 
-_RSA_BITS: Final = (2048, 8192)
+_MIN_RSA_BITS: Final = 2048
+_MAX_RSA_BITS: Final = 8192
 """Accepted RSA key sizes. Shorter keys can be broken, and longer keys only waste CPU time."""
 
 _LEEWAY_SECONDS: Final = 60
 """Tolerated clock skew relative to the token issuer."""
 _NO_DEBUGGER: Final = ("disabled-since-boot", "disabled-permanently", "disabled-fully-and-permanently")
 """The RFC 9711 `dbgstat` values that rule out debugging since boot. Plain `disabled` does not."""
-_SPACE: Final = "CONFIDENTIAL_SPACE"
-_SUPPORT: Final = "submods.confidential_space.support_attributes"
-_SUPPORTED: Final = "STABLE"
+_CONFIDENTIAL_SPACE: Final = "CONFIDENTIAL_SPACE"
+_SUPPORT_CLAIM: Final = "submods.confidential_space.support_attributes"
+_STABLE: Final = "STABLE"
 """The attribute of Google images that receive updates, as opposed to `EXPERIMENTAL` or outdated ones."""
 
 
@@ -66,8 +67,8 @@ class SealingKey:
                 "rsa_pubkey_tmp: expected a base64-encoded PEM public key; check that it is not truncated or a "
                 "placeholder",
             ) from None
-        if not isinstance(key, RSAPublicKey) or not _RSA_BITS[0] <= key.key_size <= _RSA_BITS[1]:
-            raise ProofError(400, f"rsa_pubkey_tmp: expected an RSA key of at least {_RSA_BITS[0]} bits")
+        if not isinstance(key, RSAPublicKey) or not _MIN_RSA_BITS <= key.key_size <= _MAX_RSA_BITS:
+            raise ProofError(400, f"rsa_pubkey_tmp: expected an RSA key of at least {_MIN_RSA_BITS} bits")
         self._key = key
         self.digest = hashlib.sha256(pem).hexdigest()
         """The nonce that an attestation must contain."""
@@ -91,7 +92,7 @@ class RequestSignature(Struct):
     signature: str
 
 
-def check_challenge(
+def release_for_challenge(
     releases: Sequence[Release], digest: str, at: int, sealing: SealingKey, signed: RequestSignature
 ) -> Release:
     """Verify a signed request and return its release. May raise `ProofError`.
@@ -114,7 +115,7 @@ def check_challenge(
     return _release_for(releases_with_key, digest) if digest else releases_with_key[-1]
 
 
-def check_unproven(releases: Sequence[Release], attestation: bytes) -> Release:
+def release_for_unproven(releases: Sequence[Release], attestation: bytes) -> Release:
     """Accept an unsigned attestation on the development chain. Any image digest in it must match a release."""
     try:
         content = read_json(attestation)
@@ -133,8 +134,8 @@ def _release_for(releases: Sequence[Release], digest: Any) -> Release:
     for release in releases:
         if release.image_digest == normalized_digest:
             return release
-    shown = normalized_digest or "(none in the attestation)"
-    raise ProofError(403, f"attestation: {releases[-1].app_id} has no release for image digest {shown}")
+    digest_text = normalized_digest or "(none in the attestation)"
+    raise ProofError(403, f"attestation: {releases[-1].app_id} has no release for image digest {digest_text}")
 
 
 # --------------------------------------------------------------------------------------------------------------- tokens
@@ -179,7 +180,7 @@ async def _verified_claims(rules: TokenRules, keys: TokenKeys, attestation: byte
         raise ProofError(401, f"attestation: {error}") from None
 
 
-async def check_token(
+async def release_for_token(
     rules: TokenRules | None, keys: TokenKeys, releases: Sequence[Release], attestation: bytes, sealing: SealingKey
 ) -> Release:
     """Verify a JWT attestation, such as one from Confidential Space, and return its release.
@@ -209,8 +210,10 @@ async def check_token(
 
 def _warn_if_unstable(claims: dict[str, Any], release: Release, app_id: str) -> None:
     """Warn about a Confidential Space image that gets no updates, unless the release has its own rule for that."""
-    is_supported = claims.get("swname") != _SPACE or _SUPPORTED in _as_set(_claim_at(claims, _SUPPORT))
-    if is_supported or _SUPPORT in release.claims:
+    if claims.get("swname") != _CONFIDENTIAL_SPACE:
+        return
+    is_stable = _STABLE in _as_set(_claim_at(claims, _SUPPORT_CLAIM))
+    if is_stable or _SUPPORT_CLAIM in release.claims:
         return
     if _unstable_image_log_filter.should_log(app_id, time.monotonic()):
         _log.warning(

@@ -159,7 +159,7 @@ def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
 def _verify_app(app: str, access: Access, service: Service) -> Iterator[Finding]:
     """Compare what a key server grants an application with what the operator's file allows."""
     allowed = access.as_written(app, service)
-    is_unapproved = access.listed != access.developer
+    awaits_approval = access.listed != access.developer  # The server has not accepted its own file's developer key.
     has_same_developer = bool(allowed.developer) and allowed.developer == access.developer
     if service.unread_file and has_same_developer:
         # We cannot read the signed releases, so assume that they are the ones that the server has.
@@ -171,10 +171,10 @@ def _verify_app(app: str, access: Access, service: Service) -> Iterator[Finding]
         for grant, secrets in access.grants.items()
         if allowed_grants.get(grant) != secrets
     ]
-    has_same_entry = access.listed == allowed.listed
+    has_same_entry = access.listed == allowed.listed  # The server's file lists the same developer key as this one.
     has_unlisted_developer = bool(access.developer) and access.developer != allowed.developer
     if excess_grants:
-        remedy = f"; {_describe_unapproved(access)}" if is_unapproved and has_same_entry else f". {_INSTALL}"
+        remedy = f"; {_describe_unapproved(access)}" if awaits_approval and has_same_entry else f". {_INSTALL}"
         yield Finding(
             "bad", app, f"secrets that this file does not allow still go to {', '.join(excess_grants)}{remedy}"
         )
@@ -182,7 +182,7 @@ def _verify_app(app: str, access: Access, service: Service) -> Iterator[Finding]
         yield Finding("bad", app, f"a developer key that this file does not list can still publish. {_INSTALL}")
     elif not has_same_entry:
         yield Finding("doubt", app, f"its entry in [developers] differs from the installed one. {_INSTALL}")
-    elif is_unapproved:
+    elif awaits_approval:
         yield Finding("doubt", app, _describe_unapproved(access))
     else:
         yield from _warn_if_overridden(app, allowed)

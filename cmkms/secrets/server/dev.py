@@ -30,14 +30,14 @@ def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
         raise OperatorError(f"{env_file}: no such file; create it with one NAME=VALUE secret per line")
     open_private_dir(folder)
     home = open_home(folder / "node-1")
-    release = _Release(folder, app_id, env_file, port)
+    release = _ReleaseWriter(folder, app_id, env_file, port)
     with lock_home(home, node_id=1):  # A server that is already running must keep its configuration.
         release.write()
     threading.Thread(target=release.follow, daemon=True).start()
     return run(Options(node_id=1, chain_id=DEV_CHAIN, home=home.path, config=release.config, make_at=0), create_app)
 
 
-class _Release:
+class _ReleaseWriter:
     """Maintains the application's release in the key server's configuration file."""
 
     def __init__(self, folder: Path, app_id: str, env_file: Path, port: int) -> None:

@@ -24,7 +24,7 @@ from cmkms.signing.shares.shamir import usual_threshold
 
 _CLOCK_SECONDS: Final = 30
 """Clock skew at which we report a problem. Tokens tolerate one minute, and signed requests five."""
-_RENEWALS: Final = 3
+_MISSED_RENEWALS: Final = 3
 """The number of missed resharings that triggers a warning. A server restart can cause a single miss."""
 _SETTLE_SECONDS: Final = 4.0
 """How long healthy servers can differ, while they switch to new shares or fetch a publication."""
@@ -45,10 +45,10 @@ def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
 
 
 def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding]:
-    """Report the changes in a new configuration, with a warning that each operator must check any new developer key."""
+    """Report the changes in a new configuration, as warnings if they replace or remove a developer's key."""
     for change in changes(old, new):
-        doubtful = change.is_developer_key and change.edit is not Edit.ADDED
-        yield Finding("doubt" if doubtful else "good", f"differs from {path}", str(change))
+        drops_developer_key = change.is_developer_key and change.edit is not Edit.ADDED
+        yield Finding("doubt" if drops_developer_key else "good", f"differs from {path}", str(change))
 
 
 async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | None:
@@ -62,7 +62,7 @@ async def diagnose_issuer(service: Service, ca_file: Path | None) -> Finding | N
     return Finding("good", "tokens", f"the keys for {service.tokens.issuer} are readable")
 
 
-def survey(client: KMSClient) -> Mapping[str, ServerStatus | str]:
+def settled_statuses(client: KMSClient) -> Mapping[str, ServerStatus | str]:
     """Return each key server's status, after giving servers that differ a moment to converge."""
     deadline = time.monotonic() + _SETTLE_SECONDS
     while True:
@@ -132,7 +132,7 @@ def _diagnose_availability(
     """Say whether enough key servers are usable for applications to retrieve their secrets."""
     outliers = find_outliers(reported)
     refuses_tokens = any(status.refuses_tokens for status in reported.values() if isinstance(status, ServerStatus))
-    usable, needed = count_shares(reported)
+    usable, needed = count_ready_and_needed(reported)
     tally = f"{usable} of {len(reported)} key servers have a share"
     if outliers:
         tally += " and agree"
@@ -156,8 +156,8 @@ def _diagnose_availability(
     return Finding("good", "applications", f"{effect}: {tally}, and {needed} are needed")
 
 
-def count_shares(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
-    """Return the number of key servers that can serve any application together, and the number that it needs."""
+def count_ready_and_needed(reported: Mapping[str, ServerStatus | str]) -> tuple[int, int]:
+    """Return how many key servers agree and can serve every kind of application, and how many an application needs."""
     outliers = find_outliers(reported)
     consistent = [
         status for url, status in reported.items() if isinstance(status, ServerStatus) and url not in outliers
@@ -197,7 +197,7 @@ def _diagnose_server(url: str, status: ServerStatus | str, service: Service, dif
             f"{name}: its clock differs from this host's by {duration(status.clock_skew)}; run chrony on both",
         )
     age = max(0, time.time() - status.since)
-    if age > _RENEWALS * service.interval:
+    if age > _MISSED_RENEWALS * service.interval:
         holders = ", ".join(f"{holder} {state}" for holder, state in status.holders.items())
         reason = status.why or f"see its log ({holders})"
         return Finding("doubt", url, f"{name}: the shares are {duration(age)} old and overdue for renewal: {reason}")

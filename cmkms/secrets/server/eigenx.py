@@ -42,7 +42,7 @@ def pubkey_fields(operator: str, master_key: bytes) -> dict[str, Any]:
     return {"operatorAddress": operator, "commitments": [], "masterPublicKey": _point(master_key), "isActive": True}
 
 
-def check_signed(body: bytes) -> None:
+def reject_unsigned(body: bytes) -> None:
     """Raise `ProofError` for EigenX's unauthenticated `/app/sign`, which would give anyone an application's key."""
     if b'"AppID"' in body:
         raise ProofError(

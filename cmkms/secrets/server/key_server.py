@@ -183,6 +183,7 @@ class Server:
         self._home = home
         self._log = log
         self._file_versions: object = None
+        """The versions of the watched files at the last reload, or None before the first."""
         self._next_reload_at = math.inf
         """When to reload the configuration file even if it has not changed."""
         self._file_error_filter = RepeatFilter()
@@ -193,7 +194,7 @@ class Server:
         self._registry_operators: Mapping[str, Operator] = {}
         """The key servers listed in the registry. Empty until its first response."""
         try:
-            self.service = self._developers.judge(self._read_service(), None)
+            self.service = self._developers.accept_config(self._read_service(), None)
         except ConfigError as error:
             own_entry = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
             raise ConfigError(f"{error}\nThis server's entry is:\n{own_entry}") from None
@@ -236,8 +237,8 @@ class Server:
     @property
     def trouble(self) -> Problem | None:
         """Any problem other than a missing share. It is public, so it names no application."""
-        issuer = self.token_keys.trouble(self.service.tokens)
-        candidates = (*self._problems.values(), issuer, self.catch_up.trouble)
+        issuer_problem = self.token_keys.trouble(self.service.tokens)
+        candidates = (*self._problems.values(), issuer_problem, self.catch_up.trouble)
         problems = tuple(problem for problem in candidates if problem)
         return Degraded(problems) if problems else None
 
@@ -270,9 +271,8 @@ class Server:
 
     def _fall_back_to_trial_key(self, own_entry: Operator) -> None:
         """Handle an entry that lists another key than ours: use the trial key if that is the one, or else raise."""
-        lists_trial_key = self.chain_id == DEV_CHAIN and own_entry.public_key == bytes(
-            _trial_key(self._options).verify_key
-        )
+        trial_key = _trial_key(self._options)
+        lists_trial_key = self.chain_id == DEV_CHAIN and own_entry.public_key == bytes(trial_key.verify_key)
         if not lists_trial_key:
             raise ConfigError(
                 f"{self._options.config}: the public_key for key server {self.id} does not match the key in this home "
@@ -281,11 +281,11 @@ class Server:
         self._log.warning(
             "--p2p-private-key is ignored, because the other servers identify this one by a public test key"
         )
-        self.key = _trial_key(self._options)
+        self.key = trial_key
 
     def _accept_changes(self, service: Service) -> Service:
         """Return the accepted part of a changed configuration, and log any developer keys that were refused."""
-        service = self._developers.judge(service, self.service)
+        service = self._developers.accept_config(service, self.service)
         self.published.apply_config(service)
         if service.unapproved_developers:
             self._report_problem(DeveloperKeyChanged())
@@ -483,7 +483,7 @@ class Server:
 
     def _start_polls(self) -> None:
         """Poll each server that shares the master key or is waiting for us to poll it, unless a poll is running."""
-        callers = {caller for caller, link in self._links.items() if link.is_unknown}
+        callers = {caller for caller, link in self._links.items() if link.awaits_our_poll}
         for server in (self.master.others | callers) & set(self.known_operators):
             if server not in self._polls:
                 self._polls[server] = begin_job(self._poll(self.known_operators[server]), self._fatal)

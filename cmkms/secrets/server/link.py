@@ -31,8 +31,8 @@ _MAX_QUEUED: Final = 64
 """Messages queued for a key server that is not polling. A DKG or resharing sends four to each server."""
 
 _SIGNATURE_BYTES: Final = 64
-_NAME_BYTES: Final = 16
-_NO_LINK: Final = bytes(_NAME_BYTES)
+_LINK_ID_BYTES: Final = 16
+_NO_LINK: Final = bytes(_LINK_ID_BYTES)
 
 
 class Question(Struct, frozen=True):
@@ -42,7 +42,7 @@ class Question(Struct, frozen=True):
     sender: Annotated[str, name(32)]
     recipient: Annotated[str, name(32)]
     nonce: Annotated[bytes, exactly(16)]
-    link: Annotated[bytes, exactly(_NAME_BYTES)]
+    link: Annotated[bytes, exactly(_LINK_ID_BYTES)]
     received: Annotated[int, U64]
 
     def seal(self, key: SigningKey) -> bytes:
@@ -85,7 +85,7 @@ def _check_signature(operator: Operator, signed: bytes, signature: bytes) -> Non
 class Answer(Struct, frozen=True):
     """A batch of messages on this `link`, numbered from `first`. More may follow."""
 
-    link: Annotated[bytes, exactly(_NAME_BYTES)]
+    link: Annotated[bytes, exactly(_LINK_ID_BYTES)]
     first: Annotated[int, U64]
     messages: Annotated[tuple[bytes, ...], Many("B", _BATCH, Sized[bytes]("H", _MAX_MESSAGE_BYTES))]
 
@@ -101,12 +101,12 @@ class Link:
         self._on_up = up
         self._on_down = down
         self._handle = handle
-        self._local_id = os.urandom(_NAME_BYTES)
+        self._local_id = os.urandom(_LINK_ID_BYTES)
         self._remote_id = _NO_LINK
         self._total_received = 0
         self._queue = deque[bytes](maxlen=_MAX_QUEUED)
         self._total_sent = 0
-        self.is_unknown = False
+        self.awaits_our_poll = False
         """Whether the other server polled with an unknown link ID. It gets no messages until we poll it in return."""
 
     def send(self, data: bytes) -> None:
@@ -117,7 +117,7 @@ class Link:
 
     def ask(self, chain_id: int, sender: str, recipient: str) -> Question:
         """Return the next poll to send, which acknowledges the messages received so far."""
-        self.is_unknown = False
+        self.awaits_our_poll = False
         return Question(chain_id, sender, recipient, os.urandom(16), self._remote_id, self._total_received)
 
     def answer(self, question: Question) -> Answer:
@@ -129,7 +129,7 @@ class Link:
                 self._queue.popleft()
                 first_number += 1
         else:
-            self.is_unknown = True
+            self.awaits_our_poll = True
         return Answer(self._local_id, first_number, tuple(islice(self._queue, _BATCH)))
 
     def receive(self, answer: Answer) -> None:
@@ -148,7 +148,7 @@ class Link:
     def reset(self) -> None:
         """Take the link down because the other server is unresponsive. A new link ID makes both sides start over."""
         if self._remote_id != _NO_LINK:
-            self._local_id = os.urandom(_NAME_BYTES)
+            self._local_id = os.urandom(_LINK_ID_BYTES)
             self._go_down()
 
     def _go_down(self) -> None:

@@ -98,7 +98,7 @@ class FileList(SavedPeers):
         return None
 
     def recipients(self, there: Iterable[str]) -> tuple[str, ...]:
-        """Return the servers that receive shares, given those that are connected.
+        """Return the servers that receive shares, given those that are connected (`there`).
 
         Offline servers are left out only if the connected ones could still tolerate one more failure.
         """
@@ -232,7 +232,7 @@ class MasterKey(Sharing):
         """The servers to connect to: those that are listed, plus any that still hold shares."""
         holders = {holder for epoch in self._store.epochs for holder in epoch.holders}
         if self._me not in self.peer_list.members and not holders:
-            return set()
+            return set()  # This server is not listed, and has no share to pass on.
         return {*self.peer_list.members, *holders} - {self._me}
 
     def status(self) -> MasterKeyStatus:
@@ -267,7 +267,7 @@ class MasterKey(Sharing):
         if not any(self._holdings.epochs_of(server) for server in connected):
             return AllSharesLost()
         if not self._store.epochs:
-            return self.reported_loss
+            return self.reported_loss  # Without a share of our own, we do not know the threshold.
         holders_by_epoch = {epoch.number: self._holdings.connected_holders(epoch) for epoch in self._store.epochs}
         reported_epochs = {stored.number for server in connected for stored in self._holdings.epochs_of(server)}
         if reported_epochs - holders_by_epoch.keys():

@@ -56,6 +56,7 @@ class PublishedReleases:
             # Restore any revocation that an earlier build has dropped from the log.
             revocation = self._revocations.get(app, {}).get(log.newest.number, log.revocation)
             self._logs[app] = replace(log, revocation=revocation)
+        # If the two files disagree about a revocation, the next `save` brings them into line.
         self._is_saved = self._logs == stored and self._revocations == self._revocations_of(self._logs)
 
     @property
@@ -172,7 +173,7 @@ class PublishedReleases:
             if publication.app_id != app_id or publication in stored:
                 continue
             with suppress(OperatorError):  # It is malformed, or fails verification.
-                if can_vouch(holders) and publication.parsed:
+                if can_vouch(holders) and publication.parsed:  # `parsed` raises if the releases are invalid.
                     new[publication] = signer
                 else:
                     new[publication] = self._verify(publication, service)

@@ -70,6 +70,7 @@ def _proven_revocation(
         for other in (local, *peers):
             if other is None or not other.revocation:
                 continue
+            # The revocation must concern the same former key, or a publication that is at least as recent.
             is_relevant = other.signer == log.signer or other.newest.number >= number
             if is_relevant and other.revocation.is_signed_by(developer, app_id):
                 return other.revocation

@@ -41,7 +41,7 @@ from cmkms.secrets.toml_tables import read_table
 
 kms_client = typer.Typer()
 
-_PROGRAM: Final = {"ignore_unknown_options": True, "allow_interspersed_args": False}
+_PASS_THROUGH_OPTIONS: Final = {"ignore_unknown_options": True, "allow_interspersed_args": False}
 """Click settings that pass every option after the program's name through to the program."""
 _START_SECONDS: Final = 120.0
 """How long to wait for the key servers at startup. Giving up sooner would only cause a restart loop."""
@@ -86,7 +86,7 @@ class _Application(KeyServers, kw_only=True):
         return inherited | {**secrets.public_env} | read_environment(secrets.env)
 
 
-@kms_client.command(name="run", context_settings=_PROGRAM)
+@kms_client.command(name="run", context_settings=_PASS_THROUGH_OPTIONS)
 @takes(_Application)
 def run_(
     application: _Application,
@@ -107,7 +107,7 @@ def run_(
         raise typer.Exit(_NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE) from None
 
 
-@kms_client.command(context_settings=_PROGRAM)
+@kms_client.command(context_settings=_PASS_THROUGH_OPTIONS)
 @takes(_Application)
 def watch(
     application: _Application,
@@ -205,10 +205,10 @@ def history(servers: KeyServers, app_id: _AppId) -> None:
     """
     changes, access = servers.client().get_history_and_access(app_id)
     # Each revoked publication's number maps to a suffix that names the servers, unless they all agree.
-    revoked = dict(merge_by_server({server: report.revoked for server, report in access.items()}))
+    revoked_on = dict(merge_by_server({server: report.revoked for server, report in access.items()}))
     for change in changes:
         publisher = to_base64(bytes.fromhex(change.by))
-        mark = f" [revoked{revoked[change.number]}]" if change.number in revoked else ""
+        mark = f" [revoked{revoked_on[change.number]}]" if change.number in revoked_on else ""
         typer.echo(printable(f"{rfc3339(change.number)} by {publisher}: {'; '.join(change.what) or 'nothing'}{mark}"))
     for text, on_servers in merge_by_server({server: [report.describe()] for server, report in access.items()}):
         typer.echo(printable(f"{app_id}{on_servers}: {text}"), err=True)

@@ -35,13 +35,13 @@ from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.audit import Reports, locked_out, predict_access, verify_access
 from cmkms.secrets.server.dev import serve_here
 from cmkms.secrets.server.doctor import (
-    count_shares,
+    count_ready_and_needed,
     diagnose_changes,
     diagnose_file,
     diagnose_issuer,
     diagnose_servers,
     find_outliers,
-    survey,
+    settled_statuses,
 )
 from cmkms.secrets.server.home import open_home
 from cmkms.secrets.server.key_server import Options, run
@@ -49,7 +49,7 @@ from cmkms.secrets.server.key_server import entry as entry_of
 from cmkms.secrets.server.shares import recover_shares
 
 _LAST_PORT: Final = 65535
-_USUAL_CHAIN: Final = 1
+_DEFAULT_CHAIN: Final = 1
 _INSTALLED_FILE: Final = Path("/etc/kms-server/kms.toml")
 _QUIET_SECONDS: Final = 15.0
 """How long `wait` stays silent before it says what it is waiting for, which may need the operator's help."""
@@ -102,7 +102,8 @@ class _Location(Struct, kw_only=True):
 
 
 def _options(given: _Location | _ServeOptions, **more: Any) -> Options:
-    chain = given.chain_id or _USUAL_CHAIN
+    """Build a key server's `Options`, using the default chain and home unless they are given."""
+    chain = given.chain_id or _DEFAULT_CHAIN
     default_home = Path.home() / ".cmkms-kms" / str(chain) / f"node-{given.node_id}"
     return Options(given.node_id, chain, given.home or default_home, **more)
 
@@ -195,8 +196,8 @@ def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
     Exits with 1 if too few servers can serve applications, which takes a share, the same releases and any token
     issuer's keys.
     """
-    statuses = survey(servers.client())
-    ready, needed = count_shares(statuses)
+    statuses = settled_statuses(servers.client())
+    ready, needed = count_ready_and_needed(statuses)
     if output is OutputFormat.JSON:
         print_json(to_builtins(statuses))
     else:
@@ -328,7 +329,7 @@ def check(
     Asks the key servers what they serve now, and shows who would gain or lose access. Exits with 2 if they would reject
     the file.
     """
-    chain = chain_id or _USUAL_CHAIN
+    chain = chain_id or _DEFAULT_CHAIN
 
     def diagnose() -> Iterator[Finding]:
         service = read_service(config, chain)
@@ -339,10 +340,12 @@ def check(
             old = read_service(against, chain)
             apps.update(old.applications)
             yield from diagnose_changes(old, service, against)
+        # The servers that run now are those of the old file, if it lists any.
         current = old if old and old.operators else service
         yield from predict_access(query_access(current, apps), old, service)
 
     def query_access(current: Service, apps: set[str]) -> Reports:
+        """Ask the key servers that `current` or the registry lists, if any, what they serve for `apps`."""
         if not (current.operators or servers.registry):
             return {}
         try:
@@ -381,12 +384,12 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
     """
 
     def diagnose() -> Iterator[Finding]:
-        service = read_service(config, chain_id or _USUAL_CHAIN)
+        service = read_service(config, chain_id or _DEFAULT_CHAIN)
         yield from diagnose_file(service, config)
         if finding := asyncio.run(diagnose_issuer(service, ca_file)):
             yield finding
         client = KMSClient(config=config, ca_file=ca_file)
-        statuses = survey(client)
+        statuses = settled_statuses(client)
         reports = _query_online_servers(client, service, statuses)
         yield from verify_access(reports, service)
         yield from diagnose_servers(statuses, service, locked_out(reports))
