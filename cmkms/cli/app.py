@@ -131,7 +131,7 @@ class _Commands(SectionedGroup):
         from cmkms.common.systemd import CriticalStream, is_journal  # noqa: PLC0415 - `--help` does not need it
 
         _reject_foreign_command(args)
-        if args[0] not in _COMMANDS and (commands := _commands_named(args[0])):
+        if args[0] not in _COMMANDS and (commands := _subcommands_named(args[0])):
             raise OperatorError(f"no such command '{args[0]}'; did you mean {' or '.join(commands)}?")
         name, _, rest = super().resolve_command(ctx, args)
         if name is None:  # Shell completion tolerates an unknown command.
@@ -216,7 +216,7 @@ def _print_error(message: str) -> None:
         typer.echo(line, err=True)
 
 
-def _commands_named(word: str) -> list[str]:
+def _subcommands_named(word: str) -> list[str]:
     """Return the current full name of every subcommand called `word`, for use in a suggestion."""
     groups = {name: getattr(_load(name), "commands", {}) for name in _COMMANDS if name not in _SECRETS_COMMANDS}
     full_names = [f"{name} {word}" for name, subcommands in groups.items() if word in subcommands]
@@ -277,7 +277,7 @@ def _load(name: str) -> Any:
         parent.command(name)(implementation)
     # The parent exists only to have Typer convert the implementation.
     command = get_group(parent).commands[name]
-    _complete_command(command, name)
+    _extend_command(command, name)
     return command
 
 
@@ -293,11 +293,11 @@ def _missing_packages_command(name: str, reason: str) -> Any:
     return get_group(parent).commands[name]
 
 
-def _complete_command(command: Any, name: str) -> None:
+def _extend_command(command: Any, name: str) -> None:
     """Add the help text, `--json`, the `--home` check and the aliases to a command and its subcommands."""
     complete_help(command, name)
     for subname, subcommand in getattr(command, "commands", {}).items():
-        _complete_command(subcommand, f"{name} {subname}")
+        _extend_command(subcommand, f"{name} {subname}")
     has_output_option = any(item.name == "output" and item.default == "text" for item in command.params)
     if has_output_option:
         command.params.append(
@@ -322,11 +322,11 @@ def _as_json(ctx: Any, _option: Any, wanted: bool) -> None:
 
 def _run_checked(run: Any, name: str, **values: Any) -> Any:
     """Check the home, and then run a command. A daemon that logs JSON reports its fatal error as JSON too."""
-    from cmkms.cli.home_check import check_home_kind, last_log_line  # noqa: PLC0415 - imported lazily to keep `--help` fast
+    from cmkms.cli.home_check import check_and_use_home, last_log_line  # noqa: PLC0415 - imported lazily to keep `--help` fast
     from cmkms.config.value_sources import forget_settings  # noqa: PLC0415 - as above
 
     try:
-        check_home_kind(name, values)
+        check_and_use_home(name, values)
         return run(**values)
     except CmkmsError as error:
         if name not in _DAEMONS or isinstance(error, BrokenInvariantError):

@@ -77,7 +77,7 @@ class Deadline:
                     raise UnavailableError(f"timed out after {self._timeout_seconds:g} s: {reason}{advice}")
                 if CommandClock.now() >= quiet_until:
                     self._report(reason)
-                # Polling hundreds of chains keeps the replica busy, so leave it as much time again for signing.
+                # Polling hundreds of chains keeps the replica busy, so pause for as long as the attempt took.
                 pause = min(CommandClock.now() - started_at, _MAX_STEP_SECONDS, self.remaining)
                 time.sleep(max(STEP_SECONDS, pause))
         except KeyboardInterrupt:

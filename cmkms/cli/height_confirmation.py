@@ -75,7 +75,7 @@ def _evidence_lines(evidence: ProofEvidence) -> Iterator[str]:
         yield ""
         yield from aligned(("replica", "host booted (UTC)", "last recorded vote"), [*map(_row, evidence.guards)])
         yield ""
-        yield from (f"{name}: {shown}" for name, shown in evidence.endpoints.items())
+        yield from (f"{endpoint}: {finding}" for endpoint, finding in evidence.endpoints.items())
         yield "" if evidence.endpoints else "`rpc` lists no endpoint, so nothing shows what the chain has received.\n"
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from cmkms.cli.terminal import CommandPrefix
 from cmkms.config.directory_kind import USABLE_FOR_NEW_HOME, DirectoryInfo, DirectoryKind, classify_directory
-from cmkms.config.home import IF_EXISTING, as_user
+from cmkms.config.home import IF_EXISTING, Home, as_user
 from cmkms.config.load import find_log_format
 from cmkms.config.settings import HOME, RELAY_HOME
 from cmkms.config.value_sources import Flags, adopt_settings, find_home
@@ -36,7 +36,7 @@ _KEY_SERVER_COMMAND: Final = "kms-server"
 """Prefix of the commands that validate their own home (see `secrets/server/key_server.py`)."""
 
 
-def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
+def check_and_use_home(command: str, options: Mapping[str, Any]) -> None:
     """Raise OperatorError if the command cannot use the home directory selected by `options`.
 
     Otherwise, adopt the running replica's settings, and record the user and home for suggested commands.
@@ -58,8 +58,13 @@ def check_home_kind(command: str, options: Mapping[str, Any]) -> None:
     if may_use_running_replica and directory.kind in _REPLICA_KINDS:
         with suppress(CmkmsError):  # The replica is not running, or runs an older release.
             adopt_settings(call(home.control_socket, GetSettings()).settings)
-    if options["home"] is not None:
-        CommandPrefix.after = f" --home {shlex.quote(options['home'])}"
+    _set_command_prefix(options["home"], home, directory)
+
+
+def _set_command_prefix(home_option: str | None, home: Home, directory: DirectoryInfo) -> None:
+    """Make suggested commands repeat `--home`, and run as the owner of a replica's home if that is another user."""
+    if home_option is not None:
+        CommandPrefix.after = f" --home {shlex.quote(home_option)}"
     if directory.kind in _REPLICA_KINDS:
         owner = home.path.stat().st_uid
         if owner != os.geteuid() and shutil.which("sudo"):

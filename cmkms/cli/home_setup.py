@@ -289,6 +289,7 @@ def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ())
     Connecting to find out whether the node is in use would itself disturb it, so the operator has to decide.
     """
     parsed = [parse_validator_addr(addr) for addr in addrs]
+    # An address on the relay's port is taken to be a relay, unless a node is known to listen on that port.
     direct = [str(addr) for addr in parsed if addr.port != RELAY_PORT or addr.port in node_ports]
     are_all_relays = bool(parsed) and not direct
     if are_all_relays:
@@ -371,7 +372,7 @@ def relay_commands(chains: Iterable[tuple[Iterable[ValidatorAddress], bytes]], p
 def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
     """Return the relay commands for the nodes in a replica's configuration, which may be incomplete."""
     first_seen = TrustOnFirstUse(config.home, ())
-    pins = {}
+    pins = {}  # An unknown fingerprint is empty.
     for name, peer in stored_members(config).items():
         remembered = None
         with suppress(CmkmsError):

@@ -114,7 +114,7 @@ def _takes(
             for name, option in options.items()
         ]
         parameters += [parameter.replace(kind=keyword) for parameter in own_parameters]
-        # List required options first in `--help`.
+        # List required options, which have no default, first in `--help`.
         parameters.sort(key=lambda parameter: parameter.default is not empty)
         run.__name__ = command.__name__
         run.__doc__ = command.__doc__

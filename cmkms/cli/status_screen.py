@@ -45,11 +45,11 @@ def print_status(status: NodeStatus) -> None:
     """Print the status, leaving out the least important lines if it would scroll the headline out of view."""
     columns, height = shutil.get_terminal_size() if sys.stdout.isatty() else (_COLUMNS, sys.maxsize)
     columns = min(columns, _COLUMNS)
-    has_many = len(status.chains) > 1
+    has_several_chains = len(status.chains) > 1
     lines = [*_verdict_lines(status), _Line(), *_replica_lines(status, columns), _Line(), *_chain_lines(status)]
     version = f"{status.id}, cmkms {status.version}, up {duration(status.uptime_seconds)}"
     lines.append(_Line(version, priority=Priority.DETAIL, label="this replica "))
-    if has_many:
+    if has_several_chains:
         rows = _fit(lines, columns, height - 1, "`cmkms chain list`")  # The last row is for the shell's prompt.
     else:
         rows = _fit(lines, columns, _ROWS, "`cmkms doctor`")
@@ -86,7 +86,7 @@ def _verdict_lines(status: NodeStatus) -> Iterator[_Line]:
     verdict = summary(status)
     yield _Line(verdict.headline, verdict.tone)
     for index, reason in enumerate(verdict.reasons):
-        priority = Priority.HIGH if index else Priority.ESSENTIAL
+        priority = Priority.ESSENTIAL if index == 0 else Priority.HIGH
         yield _Line(excerpt(reason, _MAX_PROBLEM_CHARS), verdict.tone, priority, "- ")
     if verdict.advice:
         scope = f" for {verdict.advice_for}" if verdict.advice_for else ""
@@ -106,7 +106,8 @@ def _replica_lines(status: NodeStatus, columns: int) -> Iterator[_Line]:
     rows = replica_rows(status)
     names = ("replica", "role", "node", "guard", "round trip")
     cells = [(row.id, leader if row.is_leader else "", row.node, row.guard, row.round_trip) for row in rows]
-    is_too_wide = len(next(aligned(names, cells))) > columns
+    full_header = next(aligned(names, cells))
+    is_too_wide = len(full_header) > columns
     if is_too_wide or not any(row.round_trip for row in rows):  # Blank out the last column.
         names = (*names[:-1], "")
         cells = [(*row[:-1], "") for row in cells]

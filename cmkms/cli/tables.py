@@ -43,18 +43,18 @@ def most_common_problem(problems: Mapping[KeyId, str]) -> str:
 def worst_first(findings: Iterable[Finding], chains: Sequence[str]) -> Iterator[Finding]:
     """Sort doctor findings by severity, merging those that several chains have in common."""
     all_findings = [*findings]
-    shown: set[tuple[str, str]] = set()
+    reported: set[tuple[str, str]] = set()  # A repeated finding appears only once, at its highest severity.
     for kind in ("bad", "doubt", "good"):
         pairs = [_subject_and_text(finding, chains) for finding in all_findings if finding.kind == kind]
-        new_pairs = [pair for pair in dict.fromkeys(pairs) if pair not in shown]
-        shown.update(new_pairs)
+        new_pairs = [pair for pair in dict.fromkeys(pairs) if pair not in reported]
+        reported.update(new_pairs)
         for line in summarize_problems(new_pairs):
             subjects, text = line.split(": ", 1)
             yield Finding(kind, subjects, text)
 
 
 def _subject_and_text(finding: Finding, chains: Sequence[str]) -> tuple[str, str]:
-    """Return the chain that a finding concerns, if its text names one, and the remaining text."""
+    """Return a finding's subject and text. The subject is the chain that the text names, if there is one."""
     first, _, rest = finding.text.partition(": ")
     if first in chains:
         return first, rest

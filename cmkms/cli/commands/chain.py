@@ -94,7 +94,7 @@ def add(
     # Validate the new settings before anything is written.
     content, lines = with_chain(old_content, _chain_table(chain, addresses, reference, rpc, fork))
     new_config = load_running_config(Flags(home=str(replica_home.path)), os.environ, content)
-    if error := new_config.faulty.get(key_id):  # This change did not cause any errors in other chains' settings.
+    if error := new_config.faulty.get(key_id):  # Errors in other chains' settings predate this change.
         raise OperatorError(error)
 
     if fork:
@@ -143,6 +143,7 @@ def _warn_of_displacement(chain: str, new_nodes: list[str]) -> None:
 
 
 def _prepare_fork(fork: HardFork, chain: str, given: WholeKey | None, *, inherits_key: bool) -> None:
+    """Give the new chain the old one's key and Noise identity. A key that the operator has `given` must be the same."""
     harden_process()
     if inherits_key:
         fork.copy_key()
@@ -306,15 +307,16 @@ def _reload_and_report(home: str | None, chain: str, *, should_serve: bool) -> N
         return
 
     def require_reloaded() -> ChainStatus | None:
+        """Return the chain's status once it has been added, or None once it has been removed."""
         chains = {listed.chain_id: listed for listed in ask_status(home).chains}
-        shown = chains.get(ChainId(chain))
+        entry = chains.get(ChainId(chain))
         # The status lists a served `net#2` as `net`. After a removal, however, `net` may be a different chain.
-        if shown is None and should_serve:
-            shown = chains.get(chain_named(chain))
-        is_listed = shown is not None
+        if entry is None and should_serve:
+            entry = chains.get(chain_named(chain))
+        is_listed = entry is not None
         if is_listed != should_serve:
             raise NotYetError("the replica has not reloaded its configuration yet")
-        return shown
+        return entry
 
     if (status := Deadline(LOADING_SECONDS).wait_for(require_reloaded)) is None:
         typer.echo(f"done: this host no longer signs for {chain}; its key and guard have been kept")

@@ -71,7 +71,7 @@ _HOLDERS: Final = {
     Holder.EXPORTED: "exported to another signer",
     Holder.TAKEN: "taken by another signer, which was detected using it",
 }
-_LEAVING_SECONDS: Final = 10.0
+_EXPORT_SECONDS: Final = 10.0
 """Timeout for an export. Peers normally stop signing within 0.2 s."""
 _TYPO_SIMILARITY: Final = 0.8
 """Similarity to a signer's name above which a `--to` value is treated as a typo rather than a file name."""
@@ -189,8 +189,8 @@ def show_state(chain: MaybeChain = None, home: HomeDir = None, output: Output = 
     all_files = [loaded.files for loaded in load_chains(home, chain)]
     reports = [inspect_guard(files) for files in all_files]
     if output is OutputFormat.JSON:
-        shown = ("chain_id", "height", "round", "step", "sealed", "problems")
-        print_json([{name: _json_fields(report)[name] for name in shown} for report in reports])
+        field_names = ("chain_id", "height", "round", "step", "sealed", "problems")
+        print_json([{name: _json_fields(report)[name] for name in field_names} for report in reports])
     else:
         for report in reports:
             if report.record is None or report.successors:
@@ -312,7 +312,8 @@ def _plan_replacements(
 ) -> list[tuple[GuardFiles, guard_recovery.Replacement]]:
     """Plan a replacement for each broken guard and, in a reset, for each guard above the new height.
 
-    If there are none, plan one for the key that signed `source`.
+    `source` is a state file or a height. If no guard qualifies, plan one for the key that signed the file, or else for
+    the key in use.
     """
     if isinstance(source, Path):
         signer = signer_of(source, keys)
@@ -450,11 +451,11 @@ def allow_height(
         confirm_height(home, history.key_id, height, confirm, yes=yes)
         return
     files, *others = (key.files for key in load_keys(home, chain))
-    reachable = height + MAX_HEIGHT_JUMP  # The chain advances while the operator restarts the replicas.
-    ceiling = guard_recovery.allow_height(files, Disk(), reachable)
+    with_headroom = height + MAX_HEIGHT_JUMP  # The chain advances while the operator restarts the replicas.
+    ceiling = guard_recovery.allow_height(files, Disk(), with_headroom)
     for other in others:
         if not inspect_guard(other).problems:
-            guard_recovery.allow_height(other, Disk(), reachable)
+            guard_recovery.allow_height(other, Disk(), with_headroom)
     typer.echo(
         f"{chain}: heights up to {ceiling} are now allowed" if ceiling else f"{chain}: any initial height is allowed"
     )
@@ -511,13 +512,12 @@ def export(
     cluster. After an export, the replicas sign nothing for this chain, but keep signing for any others. Only if the
     other signer is permanently stopped or was never started, run `cmkms cluster activate` to reclaim the key.
     """
-    signer = ExportFormat(to) if to in tuple(ExportFormat) else ExportFormat.COMETBFT
-    if to is not None and to != signer:  # The value names no signer, so it is a typo or a file name.
-        if "." not in to and (suggestions := get_close_matches(to.lower(), tuple(ExportFormat), 1, _TYPO_SIMILARITY)):
-            raise OperatorError(
-                f"--to {to}: did you mean {suggestions[0]}? To write to a file with this name, use --out {to}"
-            )
-        out = Path(to)  # compatibility with the first release
+    signer = ExportFormat.COMETBFT
+    if to in tuple(ExportFormat):
+        signer = ExportFormat(to)
+    elif to is not None:
+        _reject_misspelled_signer(to)
+        out = Path(to)  # In the first release, --to named the output file.
     keys = _in_use_or_active(load_keys(home, chain, all_keys=True))
     in_use = keys[0]
     for key in keys:
@@ -538,6 +538,14 @@ def export(
     else:
         _write_exported(out, content, chain_id)
     _print_export_advice(keys, last, signer, running=running)
+
+
+def _reject_misspelled_signer(to: str) -> None:
+    """Raise OperatorError if a `--to` value looks more like a signer's name than a file name."""
+    if "." not in to and (suggestions := get_close_matches(to.lower(), tuple(ExportFormat), 1, _TYPO_SIMILARITY)):
+        raise OperatorError(
+            f"--to {to}: did you mean {suggestions[0]}? To write to a file with this name, use --out {to}"
+        )
 
 
 def _print_export_advice(keys: Sequence[LoadedKey], last: SignState, signer: ExportFormat, *, running: bool) -> None:
@@ -636,7 +644,7 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
             raise NotYetError("too few replicas have stopped signing with the new key")
         return reply
 
-    exported = Deadline(_LEAVING_SECONDS).wait_for(export)
+    exported = Deadline(_EXPORT_SECONDS).wait_for(export)
     return _state_of_majority(ask_status(home), chain_id, exported)
 
 

@@ -143,7 +143,7 @@ def import_(
         raise OperatorError(f"--chain-id {flags.chain_id}: no such chain; found {', '.join(map(str, ids))}")
     selected_ids = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
     # A source without a chain ID, such as a plain key file, applies to every chain.
-    _check_named_keys([chain for chain in sources if chain.id in {None, *selected_ids}])
+    _reject_ambiguous_key_file([chain for chain in sources if chain.id in {None, *selected_ids}])
     chains = [
         _read_chain(chain_id, [chain for chain in sources if chain.id in {None, chain_id}]) for chain_id in selected_ids
     ]
@@ -181,7 +181,7 @@ def _print_result(homes: HomeSet, chains: list[_ImportedChain], paths: list[Path
         command = command_for_home(home, f"cluster activate{chain_argument}")
         return cutover_step(f"{command} {state_options}", is_key_in_store=bool(in_device))
 
-    print_setup_steps(homes, [*_node_step(homes), *_access_steps(chains)], activation_step)
+    print_setup_steps(homes, [*_node_steps(homes), *_access_steps(chains)], activation_step)
 
 
 def _state_options(homes: HomeSet, chains: list[_ImportedChain], paths: list[Path]) -> str:
@@ -199,9 +199,10 @@ def _state_options(homes: HomeSet, chains: list[_ImportedChain], paths: list[Pat
     return options
 
 
-def _check_named_keys(sources: list[ForeignChain]) -> None:
+def _reject_ambiguous_key_file(sources: list[ForeignChain]) -> None:
     """Reject a key file that would override different keys on several chains."""
     key_file = next((chain.home for chain in sources if chain.is_key_file), None)
+    # Two chains have the same key if they name the same files and devices, or lack a key for the same reason.
     keys = {
         chain.id: (chain.files.keys, chain.devices, chain.no_key_reason) for chain in sources if chain.id is not None
     }
@@ -219,7 +220,8 @@ def _find_key(sources: list[ForeignChain]) -> WholeKey | ForeignDevice:
     if not devices:
         return read_key(sources)
     if any(chain.is_key_file for chain in sources):
-        read_key(sources)  # Raises, because an intact key file would have overridden the devices.
+        # An intact key file would have overridden the devices, so this one is damaged. Reading it raises the reason.
+        read_key(sources)
     if len(devices) > 1 or files:
         places = " and ".join([*map(str, files), *(device.description for device in devices)])
         raise OperatorError(
@@ -249,7 +251,7 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _ImportedC
     for addr in dict.fromkeys(addr for chain in sources for addr in chain.nodes):
         try:
             parsed = parse_validator_addr(addr)
-            # A node that listens on tcp:// generates a new ID on every start.
+            # Keep only a noise:// ID, because a node that listens on tcp:// generates a new one on every start.
             nodes.append(str(parsed if parsed.scheme is Scheme.NOISE else replace(parsed, node_id=None)))
         except ValueError as error:
             left_out.append(f"the node at {addr}: {error}")
@@ -454,9 +456,10 @@ def _keep_settings(
         predecessor = by_name.get(replica.id, same_position)
         if addr := predecessor.settings.get("http_addr"):
             listening = parse_listen_addr(addr)
-            # The new host cannot bind to the old host's address.
-            is_anywhere = listening.is_every_interface or listening.is_loopback
-            http_addrs[replica.id] = HostPort(listening.host if is_anywhere else replica.addr.host, listening.port)
+            # The new host cannot bind to an address that belongs to the old one, so it uses its own.
+            is_valid_on_any_host = listening.is_every_interface or listening.is_loopback
+            host = listening.host if is_valid_on_any_host else replica.addr.host
+            http_addrs[replica.id] = HostPort(host, listening.port)
     distinct = {(replica.addr.host, http_addrs[replica.id].port) for replica in replicas if replica.id in http_addrs}
     if flags.http_addr or len(distinct) != len(replicas):
         return kept, {}  # The old addresses are overridden, or do not give every replica its own.
@@ -495,14 +498,14 @@ def _with_key_shares(homes: HomeSet, sources: tuple[ForeignChain, ...]) -> HomeS
     """Give each replica one Horcrux cosigner's share, or arrange for the key to be split."""
     threshold, shares = read_shares(list(sources))
     count = len(homes.replicas)
-    if not shares or len(shares) != count or homes.key is None:
+    if not shares or len(shares) != count or homes.key is None:  # Horcrux's shares cannot be reused one for one.
         return replace(homes, threshold=usual_threshold(count))
     share_of = {replica.id: share for replica, share in zip(homes.replicas, shares.items(), strict=True)}
     public = ED25519.decode_element(homes.key.pub_key)
     return replace(homes, threshold=threshold, shares=take_shares(ED25519, public, threshold, share_of))
 
 
-def _node_step(homes: HomeSet) -> list[str]:
+def _node_steps(homes: HomeSet) -> list[str]:
     """Return the steps needed for node addresses that are missing or only valid on the old signer's host."""
     addrs = {chain.id: [parse_validator_addr(text) for text in chain.validator_addr] for chain in homes.chains}
     steps: list[str] = []

@@ -60,7 +60,7 @@ def init(
         if key and flags.chain_id and has_only_chain_id:
             _set_public_key(home, flags.chain_id, key)
             return
-        _add_missing_files(home, has_no_options=not alone and flags == Flags(home=flags.home))
+        _add_missing_files(home, has_options=alone or flags != Flags(home=flags.home))
         return
 
     peers = check_flags(flags)
@@ -114,9 +114,12 @@ def _set_public_key(home: Home, name: str, key: bytes) -> None:
     typer.echo(f"This replica will accept a share only of the key {key.hex()}")
 
 
-def _add_missing_files(home: Home, *, has_no_options: bool) -> None:
-    """Add any missing files and directories to a home that already has a configuration."""
-    if not has_no_options:
+def _add_missing_files(home: Home, *, has_options: bool) -> None:
+    """Add any missing files and directories to a home that already has a configuration.
+
+    Raises OperatorError if the command has options other than --home, because they would be ignored.
+    """
+    if has_options:
         inside = ", ".join(sorted(entry.name for entry in home.path.iterdir()))
         message = f"{home.path} is already a home directory (it contains {inside}). Nothing was changed"
         raise OperatorError(f"{message}. Edit {home.config_file}, or choose a different --home")
@@ -130,14 +133,16 @@ def _add_missing_files(home: Home, *, has_no_options: bool) -> None:
     make_home(home)
     added = [str(path.relative_to(home.path)) for path in missing]
     if rewritten:
-        # Otherwise cmkms would interpret `allow_unsafe` as the old name of this setting.
         added.append("allow_unsafe_disk = false in config.toml")
     typer.echo(f"{home.path}: added {', '.join(added)}. Nothing else was changed")
     typer.echo(f"Next: cmkms config check --home {shlex.quote(str(home.path))}")
 
 
 def _disallow_unsafe_disk(home: Home) -> bool:
-    """Add `allow_unsafe_disk = false` if the file sets the Go CometKMS's `allow_unsafe`; return True if so."""
+    """Add `allow_unsafe_disk = false` if the file sets the Go CometKMS's `allow_unsafe`; return True if so.
+
+    Otherwise cmkms would interpret `allow_unsafe` as the old name of `allow_unsafe_disk`.
+    """
     table = read_config_file(home)
     if ALLOW_UNSAFE_DISK.key in table or not table.get(ALLOW_UNSAFE_DISK.formerly):
         return False

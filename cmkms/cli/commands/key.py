@@ -125,7 +125,7 @@ def show(
     states = _states_by_key(config, keys)
     # A threshold key that is being rotated in has no public key until the DKG completes.
     generated = [key for key in keys if not (key.is_rotated and _is_being_generated(config.home, key.id))]
-    keys = generated or keys
+    keys = generated or keys  # If that leaves none, `_describe_key` explains why there is no key yet.
     descriptions = [_describe_key(config, key, chain_id, prefix) | {"state": states[key.id].value} for key in keys]
     if output is OutputFormat.JSON:
         print_json(descriptions[0] if len(descriptions) == 1 else descriptions)
@@ -173,8 +173,8 @@ def check(home: HomeDir = None) -> None:
     harden_process()
     config = load_config(Flags(home=home), os.environ)
     faults: list[str] = []
-    unused: list[tuple[str, str]] = []
-    temporary_faults = 0
+    unused_paths_and_chains: list[tuple[str, str]] = []
+    temporary_fault_count = 0
     for key_config, loading in load_all_keys(config):
         name = key_config.chain_id
         try:
@@ -186,7 +186,7 @@ def check(home: HomeDir = None) -> None:
         except (OperatorError, UnavailableError) as error:
             faults.append(f"{name}: {error}")
             if not needs_operator(error):
-                temporary_faults += 1
+                temporary_fault_count += 1
             continue
         record = inspect_guard(loaded.files).record
         if record is not None and record.key_hash != loaded.files.key_hash:
@@ -194,15 +194,15 @@ def check(home: HomeDir = None) -> None:
             continue
         place = "shares" if isinstance(loaded.key, KeyInShares) else key_config.key.place
         typer.echo(f"{name}: key for validator {loaded.key.address}, in {place}")
-        unused += [(str(path), name) for path in spare_copies(config, loaded.key.pub_key)]
+        unused_paths_and_chains += [(str(path), name) for path in spare_copies(config, loaded.key.pub_key)]
     # Chains can share a key, but each copy can be deleted only once.
     faults += [
         f"{path} is an unused copy of the key for {', '.join(names)}; delete it with: rm {quote(path)}"
-        for path, names in group_by_text(unused).items()
+        for path, names in group_by_text(unused_paths_and_chains).items()
     ]
     if faults:
-        kind = UnavailableError if temporary_faults == len(faults) else OperatorError
-        raise kind("\n".join(faults))
+        error_type = UnavailableError if temporary_fault_count == len(faults) else OperatorError
+        raise error_type("\n".join(faults))
 
 
 @app.command()
@@ -273,12 +273,12 @@ def _move(
 
     # Reload the configuration, in which the old copy is no longer in use.
     config = load_unfinished(Flags(home=str(home_dir)), os.environ)
-    unused = delete_key(config, key.pub_key, only_spare_copies=True, confirm=lambda _files: None)
+    deleted = delete_key(config, key.pub_key, only_spare_copies=True, confirm=lambda _files: None)
 
     lines = [
         f"{target.place} now holds the key for validator {key.address}, verified by reading it back.",
         f"Updated {file}. A running replica keeps using the key that it has in memory.",
-        *(f"Deleted {path}. Its data remains on the disk until it is overwritten." for path in unused),
+        *(f"Deleted {path}. Its data remains on the disk until it is overwritten." for path in deleted),
     ]
     if target.is_in_signing_store and isinstance(key, WholeKey):
         lines.append("The key cannot be exported from this store, so keep an offline backup of it.")
@@ -323,12 +323,12 @@ def _config_with_key(config: NodeConfig, key_config: ChainConfig, target: KeyRef
     """Return the text of config.toml with the chain's key reference changed to `target`."""
     file = config.home.config_file
     home_dir = config.home.path
-    state = key_config.state_file
+    state_file = key_config.state_file
     values = {"key": target.written(home_dir)}
-    new_default = default_state_file(config.home, target, key_config.id if len(config.chain_ids) > 1 else None)
-    if state.exists() and state != new_default:
+    default_after_move = default_state_file(config.home, target, key_config.id if len(config.chain_ids) > 1 else None)
+    if state_file.exists() and state_file != default_after_move:
         # The state file defaults to the key's directory, so pin its current path before the key moves.
-        values["state"] = str(state.relative_to(home_dir) if state.is_relative_to(home_dir) else state)
+        values["state"] = str(state_file.relative_to(home_dir) if state_file.is_relative_to(home_dir) else state_file)
     edited = with_values(read_config_text(file), key_config.id, values)
     if edited is None:
         line = " and ".join(f"{key} = {json.dumps(value)}" for key, value in values.items())
@@ -349,7 +349,10 @@ def _refuse_shares(home: Home, key_id: KeyId) -> None:
 
 
 def _keys_named(config: NodeConfig, chain_id: str | None, *, every_chain: bool = False) -> list[ChainConfig]:
-    """Return a chain's live keys, or the single key named by an ID such as `testnet-1#2`."""
+    """Return a chain's live keys, or the single key named by an ID such as `testnet-1#2`.
+
+    If `chain_id` is None, the home must have only one chain, unless `every_chain` asks for the keys of all of them.
+    """
     chains = config.chain_ids
     if chains == ("",):  # The chain ID has not been set yet.
         return list(config.chains)

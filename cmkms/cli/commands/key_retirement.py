@@ -124,7 +124,8 @@ def _is_key_file_lost(config: NodeConfig, settings: ChainConfig) -> bool:
 def _forget(options: _Options, key_id: KeyId) -> None:
     """Remove a discarded key that was never generated, or whose file is lost, from the list."""
     home = options.load_config().home
-    if is_missing(home.shares_marker(key_id)):
+    is_lost_whole_key = is_missing(home.shares_marker(key_id))  # Otherwise its shares were never generated.
+    if is_lost_whole_key:
         _confirm_despite_warning(
             options, key_id, f"cannot confirm that key {key_id} is unused, because its file is missing"
         )
@@ -185,7 +186,7 @@ def _confirm_deletion(
         )
     confirm(f"Delete {', '.join(map(str, files)) or 'it from the list'}?", yes=options.yes)
     if not options.yes:
-        ask_chains()  # The transaction may have been included while the prompt was waiting.
+        ask_chains()  # This raises if the rotation transaction was included while the prompt was waiting.
 
 
 def _confirm_despite_warning(options: _Options, key_id: KeyId, warning: str) -> None:

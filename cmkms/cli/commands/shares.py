@@ -267,7 +267,8 @@ def rename(
         f"{config.home.config_file}."
     )
     rotated_keys = read_rotated_keys(config.home)
-    if any(move.new_id != new and not rotated_keys[move.new_id].is_discarded for move in moves):
+    later_keys = (rotated_keys[move.new_id] for move in moves if move.new_id != new)
+    if any(not key.is_discarded for key in later_keys):
         typer.echo(
             "A key rotation was in progress. After `cmkms cluster activate`, run `cmkms key rotate` to resume it."
         )

@@ -79,49 +79,50 @@ def status(
 
 
 def _check(chain_id: str | None, home: str | None, http_addr: str | None) -> None:
-    body = ask_status(home, http_addr).only(chain_id)
-    if not body.chains:
+    snapshot = ask_status(home, http_addr).only(chain_id)
+    if not snapshot.chains:
         raise UnavailableError("cannot sign: no chains are configured")
-    failing = [(chain, verdict) for chain, verdict in verdicts(body) if not verdict.passes_check]
-    for outcome, with_outcome in groupby(failing, key=lambda pair: pair[1].outcome):
-        for line in one_line_each(with_outcome):
+    failing = [(chain, verdict) for chain, verdict in verdicts(snapshot) if not verdict.passes_check]
+    for outcome, group in groupby(failing, key=lambda chain_and_verdict: chain_and_verdict[1].outcome):
+        for line in one_line_each(group):
             typer.echo(f"{_CHECK_PREFIXES.get(outcome, outcome.upper())}: {printable(line)}", err=True)
     if failing:
         raise typer.Exit(EXIT_DANGER if any(chain.is_danger for chain, _ in failing) else EXIT_FAILED)
-    print_can_sign(body)
+    print_can_sign(snapshot)
 
 
 def _show(
     chain: str | None, home: str | None, http_addr: str | None, output: OutputFormat, *, clear: bool = False
 ) -> None:
-    body, text = fetch_status(home, http_addr)
-    body = body.only(chain)
+    snapshot, text = fetch_status(home, http_addr)
+    snapshot = snapshot.only(chain)
     if output is OutputFormat.JSON:
-        typer.echo(text if chain is None else status_json(body))
+        typer.echo(text if chain is None else status_json(snapshot))
     else:
         typer.echo(_CLEAR_SCREEN if clear else "", nl=False)
-        print_status(body)
+        print_status(snapshot)
 
 
-def print_can_sign(body: NodeStatus) -> None:
+def print_can_sign(snapshot: NodeStatus) -> None:
     """Print that the replicas are up, and list any remaining problems on standard error."""
-    has_task = any(chain.operator_task for chain in body.chains)
-    typer.echo(f"{'waiting for an operator' if has_task else 'can sign'}: {can_sign_sentence(body)}")
+    has_task = any(chain.operator_task for chain in snapshot.chains)
+    typer.echo(f"{'waiting for an operator' if has_task else 'can sign'}: {can_sign_sentence(snapshot)}")
     troubled = []
-    for chain, verdict in verdicts(body):
+    for chain, verdict in verdicts(snapshot):
         # A new cluster passes the check before it has a node, which is no cause for a warning.
         awaits_first_node = verdict.passes_check and verdict.code in _NO_NODE_CODES
         if verdict.why and not awaits_first_node:
             troubled.append((chain, verdict))
-    for warning in (*one_line_each(troubled), *summary(body).others):
+    for warning in (*one_line_each(troubled), *summary(snapshot).others):
         typer.echo(printable(f"warning: {warning}"), err=True)
 
 
-def can_sign_sentence(body: NodeStatus) -> str:
+def can_sign_sentence(snapshot: NodeStatus) -> str:
     """Return a one-line summary of the cluster's chains and its leader."""
-    chains = name_some(body.chain_ids)
-    by = f"{body.lease.leader} is the leader (term {body.lease.epoch})" if body.lease else f"{body.id} is standalone"
-    return printable(f"{chains}; {by}")
+    chains = name_some(snapshot.chain_ids)
+    lease = snapshot.lease
+    leadership = f"{lease.leader} is the leader (term {lease.epoch})" if lease else f"{snapshot.id} is standalone"
+    return printable(f"{chains}; {leadership}")
 
 
 def history(

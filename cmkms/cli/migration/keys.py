@@ -103,10 +103,10 @@ def _overridden(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
     keys = {path: public_key_of(path, chain.key_type) for path in chain.files.keys}
     if set(keys.values()) == {pub_key}:
         return replace(chain, devices=())
-    others = [f"{path} (validator {address_of(key)})" for path, key in keys.items() if key is not None]
+    other_keys = [f"{path} (validator {address_of(key)})" for path, key in keys.items() if key is not None]
     # The state that belongs to a different key tells us nothing about this one.
-    files = Files() if others else replace(chain.files, keys=())
-    left_out = [f"{other} and its state, because a different key was specified" for other in others]
+    files = Files() if other_keys else replace(chain.files, keys=())
+    left_out = [f"{other} and its state, because a different key was specified" for other in other_keys]
     return replace(chain, files=files, devices=(), left_out=(*chain.left_out, *left_out))
 
 

@@ -33,8 +33,8 @@ class Files(Struct, frozen=True):
 
     def with_key(self, key: Path) -> Files:
         """Select one of `keys` and the matching state file: both inside `folder`, or both outside it."""
-        is_beside = _is_below(key, self.folder)
-        same_side = tuple(path for path in self.candidate_states if _is_below(path, self.folder) == is_beside)
+        is_key_inside = _is_inside(key, self.folder)
+        same_side = tuple(path for path in self.candidate_states if _is_inside(path, self.folder) == is_key_inside)
         return Files((key,), same_side) if len(same_side) == 1 else replace(self, keys=(key,))
 
 
@@ -57,7 +57,7 @@ def locate_keys(folder: Path, keys: Sequence[str]) -> tuple[Path, ...]:
 def _candidates(configured: str, folder: Path) -> list[Path]:
     """Return the files that a configured path may refer to, or the path itself so that errors can name it."""
     named = folder / configured
-    if os.path.isfile(named) and _is_below(named, folder):  # noqa: PTH113 - unlike Path.is_file, never raises
+    if os.path.isfile(named) and _is_inside(named, folder):  # noqa: PTH113 - unlike Path.is_file, never raises
         return [named]
     parts = [part for part in Path(configured).parts if part not in {"/", ".."}]
     # For `/a/b/c`, try `a/b/c`, `b/c` and `c` in the configuration's directory.
@@ -66,7 +66,7 @@ def _candidates(configured: str, folder: Path) -> list[Path]:
     return readable or [named]
 
 
-def _is_below(path: Path, folder: Path) -> bool:
+def _is_inside(path: Path, folder: Path) -> bool:
     """Return True if `path` is inside `folder`, either as written or with symlinks resolved."""
     return any(Path(form(path)).is_relative_to(form(folder)) for form in (os.path.abspath, os.path.realpath))
 

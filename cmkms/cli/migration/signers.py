@@ -76,10 +76,10 @@ class ForeignDevice(Struct, frozen=True):
 
     @property
     def description(self) -> str:
-        shown = [f"{name} {value}" for name, value in self.table if value and name in {"serial", "region", "profile"}]
+        details = [f"{name} {value}" for name, value in self.table if value and name in {"serial", "region", "profile"}]
         if self.slot_or_connector:
-            shown.append(self.slot_or_connector)
-        return f"{self.place} ({', '.join(shown)})" if shown else self.place
+            details.append(self.slot_or_connector)
+        return f"{self.place} ({', '.join(details)})" if details else self.place
 
 
 class ForeignChain(Struct, frozen=True):
@@ -293,11 +293,7 @@ _COSMOS_STORES: Final = {"pkcs11": _cosmos_device, "awskms": _cosmos_aws_key}
 
 
 def _read_horcrux(path: Path, document: Document) -> list[ForeignChain]:
-    """Read a Horcrux `config.yaml`, discovering its chains from the key and state files in the home.
-
-    Each signature involved `threshold` cosigners, so any n - threshold + 1 homes include at least one of those
-    cosigners.
-    """
+    """Read a Horcrux `config.yaml`, discovering its chains from the key and state files in the home."""
     home = path.parent
     threshold_mode = document.get("thresholdMode")
     key_dir = Path(document.get("keyDir") or "")
@@ -335,6 +331,7 @@ def _read_horcrux(path: Path, document: Document) -> list[ForeignChain]:
 
 
 def _cosigners_to_read(threshold_mode: Document) -> int:
+    """Return how many homes are sure to include one of the `threshold` cosigners that made the last signature."""
     return len(threshold_mode["cosigners"]) - int(threshold_mode["threshold"]) + 1
 
 

@@ -152,11 +152,12 @@ def _chains_in_config(path: Path) -> list[ForeignChain]:
         raise
     except (LookupError, TypeError, ValueError, AttributeError, OverflowError, OSError) as error:
         # Do not show the value, which may be a password.
-        missing = f"{error} is missing" if isinstance(error, KeyError) else "a value has an unexpected type"
-        raise OperatorError(f"{path}: {missing}; check that the file is complete") from None
+        problem = f"{error} is missing" if isinstance(error, KeyError) else "a value has an unexpected type"
+        raise OperatorError(f"{path}: {problem}; check that the file is complete") from None
 
 
 def _type_checked(chain: ForeignChain) -> ForeignChain:
+    """Rebuild the chain with `convert`, which validates the field types that a struct's constructor does not."""
     return convert(asdict(chain) | {"devices": [asdict(device) for device in chain.devices]}, ForeignChain)
 
 

@@ -92,6 +92,7 @@ class _Options(Struct, frozen=True):
 
     @property
     def is_unattended(self) -> bool:
+        """Whether nobody can accept a warning: `--yes` suppresses the prompts, and `--confirm` was not given."""
         return self.yes and self.confirm is None
 
 
@@ -252,7 +253,10 @@ def _require_rpc(options: _Options, deadline: float, history: KeyHistory) -> Non
 
 
 def _require_request(options: _Options, deadline: float, history: KeyHistory) -> None:
-    """Raise NotYetError while we still expect a node's request to reveal the chain's height."""
+    """Raise NotYetError while we still expect a node's request to reveal the chain's height.
+
+    `deadline` does not apply if the options take their height from the request, or if the node may be retrying.
+    """
     needs_fresh_request = options.above == NOW and options.is_unattended
     is_stale = history.is_requesting and history.request_age > UNATTENDED_SECONDS
     if needs_fresh_request and is_stale:
@@ -309,23 +313,23 @@ def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
     chain = _chain_config(options.home, history.key_id)
     if chain is None or not _chain_needs_validator(chain, history):
         return point
-    halts = f"The chain cannot make progress without this validator and is waiting for it at height {requested}"
+    chain_waits = f"The chain cannot make progress without this validator and is waiting for it at height {requested}"
     if requested > hrs.height:
         if _sentries_report_votes(chain, history):
             return point  # The guards sign this height unless a sentry objects.
         reason = (
-            f"{halts}, so signing will start there. Continue only if {UNSIGNED.format(height=requested)}. Otherwise, "
-            "the validator can double-sign"
+            f"{chain_waits}, so signing will start there. Continue only if {UNSIGNED.format(height=requested)}. "
+            "Otherwise, the validator can double-sign"
         )
         others = {warning: text for warning, text in point.warnings.items() if warning is not StartWarning.TOO_LOW}
         return replace(point, warnings={**others, StartWarning.CHAIN_NEEDS_VALIDATOR: reason})
     if hrs.round == MAX_ROUND:  # The watermark blocks a whole height, rather than recording a vote.
         raise OperatorError(
-            f"{halts}, so it would halt. If nothing has been signed at that height, use --above {requested - 1}"
+            f"{chain_waits}, so it would halt. If nothing has been signed at that height, use --above {requested - 1}"
         )
     raise OperatorError(
-        f"{halts}. The previous signer has already signed at that height, and only it can repeat that signature. Stop "
-        "the replicas, run the previous signer until the next block, stop it, and try again"
+        f"{chain_waits}. The previous signer has already signed at that height, and only it can repeat that signature. "
+        "Stop the replicas, run the previous signer until the next block, stop it, and try again"
     )
 
 
@@ -517,7 +521,7 @@ def _confirm_other_signers_stopped(
 def _activate(
     replica: ReplicaClient,
     chains: PendingChains,
-    shown: Mapping[KeyId, StartingPoint],
+    confirmed_points: Mapping[KeyId, StartingPoint],
     options: _Options,
     require_request: Callable[[KeyHistory], None],
 ) -> None:
@@ -525,15 +529,16 @@ def _activate(
     raised_start_notices: dict[str, str] = {}
 
     def request_activation(history: KeyHistory) -> None:
-        """Recompute the starting point, which may have moved since it was `shown`, and send it to the replica."""
+        """Recompute the starting point, which may have moved since the prompt, and send it to the replica."""
         require_request(history)
         chain = history.key_id
         point = _starting_point(options, history)
-        before = shown[chain]
-        accepted = {*before.warnings, StartWarning.STALE_REQUEST}
+        confirmed = confirmed_points[chain]
+        # The request may have become stale merely because the operator took a while to confirm.
+        accepted = {*confirmed.warnings, StartWarning.STALE_REQUEST}
         if new := [warning.value for warning in point.warnings if warning not in accepted]:
             raise OperatorError(f"the situation changed after you confirmed: {', '.join(new)}. Run the command again")
-        if point.initial != before.initial:
+        if point.initial != confirmed.initial:
             raised_start_notices[chain] = (
                 f"more votes were signed after you confirmed; signing starts after {point.initial.hrs.words}"
             )
@@ -586,7 +591,7 @@ def _confirm_requested_height(history: KeyHistory, point: StartingPoint, confirm
 
 
 def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _Options, deadline: Deadline) -> None:
-    """Raise the guards if another signer has used the key, or unblock a height that was skipped."""
+    """Reclaim an exported key, raise the guards if another signer has used the key, or unblock a skipped height."""
     is_reclaim = history.is_exported
     if is_reclaim:
         history = _reclaim_key(replica, history, deadline, options.confirm)

@@ -85,7 +85,7 @@ def add(
     request = PlanChange(members=[f"+{name}" for name in new], identities=identities)  # "+ID" adds a member.
     approve(chain_clients, lambda _: request, deadline)
     if is_relayed:
-        # If none was joining, an interrupted run has completed the change without printing this step.
+        # If all were already members, an earlier run may have been interrupted before this step, so list them all.
         print_relay_step({name: new[name].pin for name in joining or new})
 
 

@@ -63,6 +63,8 @@ from cmkms.signing.shares.shamir import usual_threshold
 
 _HANDOVER_SECONDS: Final = 10.0
 """Timeout for a leadership transfer, which takes one round trip, or an election if that fails."""
+_HANDOVER_RETRY_SECONDS: Final = _HANDOVER_SECONDS / 5
+"""How long to wait before repeating the request for a transfer, which an election may have swallowed."""
 
 app = typer.Typer(cls=SectionedGroup)
 
@@ -99,7 +101,7 @@ def init(
     peers = parse_replicas(replicas)
     if len(peers) == 1:
         raise ConfigError("--replica: a cluster needs more than one replica; use `cmkms init` for a standalone replica")
-    # Given a peer list, `raft_addr` can be any address, because peers connect to the one in the list.
+    # Validate the flags together with the peer list. Peers dial the addresses in it, so `raft_addr` may be any address.
     check_flags(replace(flags, id=peers[0].id, peer=tuple(map(str, peers))))
     whole_key = _whole_key(key, key_type, new_key=new_key)
     threshold = _threshold(len(peers), threshold, flags, shares=shares)
@@ -317,8 +319,8 @@ def handover(
     def require_new_leader() -> NodeStatus:
         nonlocal asked_at
         status = ask_status(home)
-        if status.leader_id == old_leader and time.monotonic() > asked_at + _HANDOVER_SECONDS / 5:
-            asked_at = time.monotonic()  # An election may have swallowed the request, so we repeat it.
+        if status.leader_id == old_leader and time.monotonic() > asked_at + _HANDOVER_RETRY_SECONDS:
+            asked_at = time.monotonic()
             with suppress(OperatorError, UnavailableError):
                 ReplicaClient(home).call(HandOver(to=to))
         has_new_leader = bool(status.leader_id) and status.leader_id != old_leader
@@ -332,13 +334,13 @@ def handover(
 
 
 def _describe_newer_states(home: str | None, status: NodeStatus) -> list[str]:
-    """Describe any state files in this home that are ahead of the guards, which could then double-sign."""
+    """Describe any state files in this home that are unreadable or ahead of the guards, which could double-sign."""
     try:
         config = load_config(Flags(home=home), os.environ)
     except (ConfigError, OSError):
         # The settings may be flags to `cmkms start`, or the home may be on another host or owned by another user.
         return []
-    newer: list[str] = []
+    reasons: list[str] = []
     for chain in status.chains:
         if chain.chain_id not in config.chain_ids:
             continue
@@ -348,12 +350,12 @@ def _describe_newer_states(home: str | None, status: NodeStatus) -> list[str]:
         try:
             state = state_at(path, key.id, partial(signed_by, b64decode(chain.pub_key.value)))
         except OperatorError as error:
-            newer.append(f"{error}. Do not start a node yet")
+            reasons.append(f"{error}. Do not start a node yet")
             continue
         if state is not None and state.hrs > HRS(guard.height, guard.round, Step(guard.step)):
             problem = f"the guard for {chain.chain_id} has not been raised to {state.hrs.words}"
-            newer.append(f"{path}: {problem}. Do not start a node yet")
-    return newer
+            reasons.append(f"{path}: {problem}. Do not start a node yet")
+    return reasons
 
 
 for _command in (

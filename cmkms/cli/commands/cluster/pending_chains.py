@@ -48,6 +48,8 @@ class PendingChains:
         histories: What the replica knows about each chain.
         problems: Why each skipped chain was skipped.
         active_count: The number of chains that are already active.
+        addresses: The validator address of every chain, including the active and skipped ones.
+        is_single: Whether the command concerns just one chain.
     """
 
     def __init__(

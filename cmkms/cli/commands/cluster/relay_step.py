@@ -14,9 +14,9 @@ def has_relay(home: str | None, chain_id: str | None = None) -> bool:
     chains = ask_status(home).only(chain_id).chains
     links = [link for chain in chains for link in chain.connections]
     # A node's own tcp:// ID changes at every start, so only a relay's is worth pinning.
-    is_pinned = any(link.address.startswith("tcp://") and "@" in link.address for link in links)
-    was_seen = any(node.is_relay for chain in chains for node in chain.nodes)
-    return is_pinned or was_seen or any(link.relay for link in links)
+    has_pinned_id = any(link.address.startswith("tcp://") and "@" in link.address for link in links)
+    has_seen_relay = any(node.is_relay for chain in chains for node in chain.nodes)
+    return has_pinned_id or has_seen_relay or any(link.relay for link in links)
 
 
 def print_relay_step(

@@ -93,7 +93,7 @@ def find(
     OperatorError if there is no usable evidence.
     """
     needs_wider_margin = unattended and history.request_age > FRESH_SECONDS
-    unproven_point: str | None = None
+    unproven_point: str | None = None  # How the warnings refer to a starting point that nothing proves.
     if never_signed:
         initial = NEVER_SIGNED
     elif above is not None:
@@ -115,9 +115,12 @@ def find(
 
 
 def _highest_known_state(history: KeyHistory, source: Sequence[str]) -> tuple[InitialWatermark, bool]:
-    """Return the highest state in the replicas' homes and in `source` or else `rpc`, and whether it is proven."""
-    last = _read_source(history, source) if source else None
-    candidate = _watermark_from_rpc(history) if last is None else initial_watermark(last.state)
+    """Return the highest known state, and whether it is proven.
+
+    The states in the replicas' homes are compared with the one in `source` or, without a source, the one from `rpc`.
+    """
+    from_source = _read_source(history, source) if source else None
+    candidate = _watermark_from_rpc(history) if from_source is None else initial_watermark(from_source.state)
     highest = max((*history.states.values(), candidate), key=lambda state: state.hrs)
     if highest == UNKNOWN:
         unused = ", ".join(history.unused_states)
@@ -128,8 +131,8 @@ def _highest_known_state(history: KeyHistory, source: Sequence[str]) -> tuple[In
             f"a new key{note if unused else ''}"
         )
     is_signed = highest.sign_bytes is not None
-    is_proven_by_chain = last is None and history.rpc_responds
-    is_proven_by_source = last is not None and last.is_proven and highest == candidate
+    is_proven_by_chain = from_source is None and history.rpc_responds
+    is_proven_by_source = from_source is not None and from_source.is_proven and highest == candidate
     return highest, is_signed or is_proven_by_chain or is_proven_by_source
 
 
