@@ -8,7 +8,7 @@ import resource
 from pathlib import Path
 from typing import Final
 
-_HIDDEN: Final = {
+_SETTING_BY_HIDDEN_DIRECTORY: Final = {
     "/tmp/": "PrivateTmp",  # noqa: S108 - used only in a message
     "/var/tmp/": "PrivateTmp",  # noqa: S108 - as above
     "/home/": "ProtectHome",
@@ -17,7 +17,7 @@ _HIDDEN: Final = {
     "/dev/": "PrivateDevices",
 }
 """Directories that our systemd units hide from the service, mapped to the setting responsible."""
-_ENGINES: Final = (Path("/.dockerenv"), Path("/run/.containerenv"))
+_CONTAINER_MARKERS: Final = (Path("/.dockerenv"), Path("/run/.containerenv"))
 """Files that Docker and Podman create inside a container."""
 _READ_ONLY_DISK: Final = "disk is read-only, usually after an I/O error: check `sudo dmesg`, then repair or replace it"
 
@@ -28,7 +28,7 @@ def is_service() -> bool:
 
 
 def is_in_container() -> bool:
-    return "KUBERNETES_SERVICE_HOST" in os.environ or any(path.exists() for path in _ENGINES)
+    return "KUBERNETES_SERVICE_HOST" in os.environ or any(path.exists() for path in _CONTAINER_MARKERS)
 
 
 def hint_if_hidden(path: str, remedy: str = "Use another directory, such as one under /run or /etc") -> str:
@@ -36,7 +36,7 @@ def hint_if_hidden(path: str, remedy: str = "Use another directory, such as one 
 
     Outside a service, only the path's prefix is checked, so the hint does not mean that anything is actually hidden.
     """
-    directory = next((hidden for hidden in _HIDDEN if path.startswith(hidden)), None)
+    directory = next((hidden for hidden in _SETTING_BY_HIDDEN_DIRECTORY if path.startswith(hidden)), None)
     if directory is None:
         return ""
     # For /home/alice/key.json, a service that can see /home/alice evidently has the real /home.
@@ -45,7 +45,7 @@ def hint_if_hidden(path: str, remedy: str = "Use another directory, such as one 
         return ""
     return (
         ". If it does exist, the cmkms service cannot see it, because its systemd unit gives it a private "
-        f"{directory.rstrip('/')} ({_HIDDEN[directory]}=). {remedy}"
+        f"{directory.rstrip('/')} ({_SETTING_BY_HIDDEN_DIRECTORY[directory]}=). {remedy}"
     )
 
 

@@ -102,7 +102,7 @@ class GuardedShare(Generic[_Input]):
             del self._accepted[oldest]
 
     def _forget_if_written(self, sequence: int) -> None:
-        """Discard the remembered votes and adopt `sequence`, unless the guard's sequence number is the expected one.
+        """Discard the remembered votes if the guard's `sequence` has changed since they were last known to be valid.
 
         An unexpected write may have raised the guard past another signer's signatures or moved it to another roster.
         """

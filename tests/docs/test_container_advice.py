@@ -29,7 +29,7 @@ EXEMPT = {
 @pytest.fixture(autouse=True)
 def _in_container(monkeypatch, tmp_path):
     monkeypatch.setattr(container, "_SYSTEMD", tmp_path / "systemd")
-    monkeypatch.setattr(sandbox_hints, "_ENGINES", (tmp_path / "engine",))
+    monkeypatch.setattr(sandbox_hints, "_CONTAINER_MARKERS", (tmp_path / "engine",))
     for name in ("INVOCATION_ID", "KUBERNETES_SERVICE_HOST"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("container", "oci")

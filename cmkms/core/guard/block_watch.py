@@ -43,8 +43,8 @@ class Watch(Struct, frozen=True):
         """Return the watch after a node has shown its tip. `now` and `wall` are the monotonic and the Unix time."""
         watch_age = now - self.since
         is_recent = node.made is not None and wall - node.made < watch_age
-        current = _Tip(first=node.newest, is_recent=is_recent)
-        previous = dict(self.tips).get(name, current)
+        as_first_response = _Tip(first=node.newest, is_recent=is_recent)
+        previous = dict(self.tips).get(name, as_first_response)
         first = previous.first
         if is_recent and not previous.is_recent:
             # A lower block with a later date means that the node has followed a testnet reset.

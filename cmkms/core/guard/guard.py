@@ -190,7 +190,7 @@ class Guard:
             sign_bytes = None
         signed = sanitized_watermark(Watermark(hrs, sign_bytes), record.chain_id)
         raised = record.raised(hrs, signed.sign_bytes, int(self._clocks.wall()))
-        if raised is record:
+        if raised is record:  # The watermark already covers the signature.
             return False
         if elsewhere:
             raised = raised.unproven_if_ours()
@@ -353,12 +353,12 @@ class Guard:
         if not are_all_bound and not any(map(_has_been_active, reports)):
             raise GuardInvariantError(f"attempt to activate guard {self.path} before all other members are ready")
         # A later state file may have reached a member's home since the guards were bound.
-        later_states = [
+        state_file_signatures = [
             report.state_file_signature
             for report in reports
             if not watermark_defect(report.state_file_signature, record.chain_id)
         ]
-        self._arm(members, above=merge_watermarks(later_states))
+        self._arm(members, above=merge_watermarks(state_file_signatures))
 
     @updates_guard()
     def resume(self, above: InitialWatermark = UNKNOWN) -> None:

@@ -157,9 +157,8 @@ class GuardStatus(Struct, frozen=True):
     def would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
         """Predict whether the guard would reject this vote for now, ignoring its phase and any allowed height."""
         if self.hrs == hrs:
-            return self.vote_digest != digest_of(
-                sign_bytes
-            )  # A blocked HRS has an empty digest, which matches no vote.
+            # A blocked HRS has an empty digest, which matches no vote.
+            return self.vote_digest != digest_of(sign_bytes)
         # If the key is not ours, the guard reports every height as skipped.
         if hrs < self.hrs or hrs.height <= self.skipped:
             return True

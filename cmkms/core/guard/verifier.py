@@ -184,6 +184,7 @@ class GuardVerifier:
             self.apply(NodeFound())
             self.apply(NodeReported())
         elif self._was_served or self._clocks.monotonic() >= self._node_assumed_until:
+            # A recent request stands in for a report that has yet to arrive, but not for one that was just withdrawn.
             self.apply(NodeLost())
         self._was_served = is_served
         self.sync_with_record(record)

@@ -158,11 +158,11 @@ def _parse_lowers_to(value: list[int] | None) -> HRS | None:
 
 def check_room(files: GuardLocation, disk: Disk) -> None:
     """Raise `DiskError` if there is not enough disk space for a membership change, by writing a file of that size."""
-    rosters = files.rosters_file
-    probe = rosters.with_suffix(".room")
+    rosters_file = files.rosters_file
+    probe = rosters_file.with_suffix(".room")
     disk.make_dir(probe.parent)
     # Replacing the rosters file atomically takes room for a second copy of it.
-    copy_bytes = rosters.stat().st_size if rosters.exists() else 0
+    copy_bytes = rosters_file.stat().st_size if rosters_file.exists() else 0
     zeros = bytes(copy_bytes + _CHANGE_BYTES)
     disk.create(probe, zeros)
     with suppress(OSError):

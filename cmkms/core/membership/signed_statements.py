@@ -203,7 +203,10 @@ def read_all(signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roste
 def _valid_statements(
     signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster, members: Iterable[Member]
 ) -> Iterator[tuple[Member, _Kind]]:
-    """Yield every valid statement by these members, so that a replayed statement cannot mask a newer one."""
+    """Yield every valid statement by these members, each with its author.
+
+    A member may appear more than once, so that a replayed statement cannot mask a newer one.
+    """
     by_identity = {member.identity: member for member in members}
     for statement in signed:
         member = by_identity.get(statement.identity)
@@ -416,7 +419,10 @@ class PromiseRecord(Struct, frozen=True):
     voted: LastVote | None = None
 
     def promise(self, ballot: int, approved: ApprovedPlan | None) -> PromiseRecord:
-        """Promise a ballot. A guard that is far behind promises a lower ballot, and the leader retries."""
+        """Promise a ballot. A guard that is far behind promises a lower ballot, and the leader retries.
+
+        If `approved` is None, the record keeps the plan that it already has.
+        """
         if ballot <= self.promised:
             raise RosterError(f"this guard has already made a promise for attempt {self.promised}")
         ballot = min(ballot, self.promised + MAX_BALLOT_INCREMENT)

@@ -25,7 +25,7 @@ CAUSES = [
 @pytest.fixture(autouse=True)
 def _nowhere(monkeypatch):
     """Make the process appear to run outside any service or container."""
-    monkeypatch.setattr(sandbox_hints, "_ENGINES", ())
+    monkeypatch.setattr(sandbox_hints, "_CONTAINER_MARKERS", ())
     for name in (*SERVICE, *POD, "STATE_DIRECTORY"):
         monkeypatch.delenv(name, raising=False)
 
