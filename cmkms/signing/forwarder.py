@@ -93,7 +93,7 @@ class Forwarder:
         """Send a request, with the ID of its node if there is one and the peer supports that."""
         if node_id and self._routing.accepts_node_ids(member):
             forward = ForwardFromNode(**asdict(forward), node_id=node_id)
-        return self._routing.link(member, forward)
+        return self._routing.send(member, forward)
 
     def send_detour(self, pending: PendingRequest) -> None:
         """Also send the request through a third replica, because a half-open connection takes a while to detect."""
@@ -140,7 +140,8 @@ class Forwarder:
         if answer is not None:
             return pending, answer
         # There is no answer for the node, so the request stays pending.
-        if pending.route is not None and member != pending.route.member:
+        is_from_detour = pending.route is not None and member != pending.route.member
+        if is_from_detour:
             # The detour failed, but the direct route may still work.
             pending.forward_ids.remove(forwarded.rpc)
             del self._sent[forwarded.rpc]
@@ -209,15 +210,15 @@ class Forwarder:
         if not self._transmit(forward.target, last_hop, node_id_of(forward)):
             return False
         # Limit what we track for one replica, by forgetting its oldest request.
-        members_requests = [rpc for rpc, relayed in self._relayed.items() if relayed.replica == member]
-        if len(members_requests) >= MAX_SERVED:
-            del self._relayed[members_requests[0]]
+        ids_from_member = [rpc for rpc, relayed in self._relayed.items() if relayed.replica == member]
+        if len(ids_from_member) >= MAX_SERVED:
+            del self._relayed[ids_from_member[0]]
         self._relayed[self._last_request_id] = _RelayedRequest(member, forward.rpc, forward.target)
         return True
 
     def reply(self, member: str, rpc: int, answer: Answer | NotLeader) -> None:
         """Send a response to another replica."""
-        self._routing.link(member, Forwarded(rpc, self._key_id, answer))
+        self._routing.send(member, Forwarded(rpc, self._key_id, answer))
 
     def peer_down(self, member: str) -> None:
         """Drop the relayed requests to and from a disconnected replica."""

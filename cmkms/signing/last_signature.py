@@ -26,7 +26,8 @@ class Signatures:
 
     def follow(self, roster_number: int) -> None:
         """Switch to a new roster. Its watermark may have been reset, so earlier precommits are discarded."""
-        if 0 < self.roster_number < roster_number:
+        is_membership_change = 0 < self.roster_number < roster_number  # The first roster to be known is not a change.
+        if is_membership_change:
             self.precommits.clear()
         self.roster_number = roster_number
 

@@ -127,7 +127,8 @@ class NodeArbiter:
 
         # A nil vote breaks no lock. If this node has voted nil too early before, let another node go first.
         if pending.block_id.is_nil:
-            return Ruling.WAIT if may_wait and pending.node_id in self._early_nil_voters else Ruling.PROCEED
+            has_voted_early = pending.node_id in self._early_nil_voters
+            return Ruling.WAIT if may_wait and has_voted_early else Ruling.PROCEED
 
         # A vote that breaks another node's lock is refused, but only once we know that the chain can do without it.
         if not any(self._breaks_lock(lock, pending) for lock in self._locks(undecided)):
@@ -215,7 +216,8 @@ class NodeArbiter:
         # within one height of the last signature also counts.
         last_signature = self._signatures.last
         is_near_last_signature = last_signature is not None and abs(last_signature.hrs.height - hrs.height) <= 1
-        return is_near_last_signature or max(self._last_hrs_by_node.values(), default=NEVER) >= hrs
+        has_other_node_reached_hrs = max(self._last_hrs_by_node.values(), default=NEVER) >= hrs
+        return has_other_node_reached_hrs or is_near_last_signature
 
     def _issued_to(self, requests: Sequence[PendingRequest]) -> _Issued:
         """Describe the vote that these requests share, and their nodes. A node without a current ID appears as None."""

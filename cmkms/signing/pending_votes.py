@@ -100,6 +100,7 @@ class PendingVote:
     digest: bytes = b""
     asked_at: float = 0.0
     is_proposed: bool = False
+    """Whether the guards have been asked. Until then, the vote waits for their watermarks or is blocked."""
     accepted: dict[str, Answered] = field(default_factory=dict)
     other_variants: dict[str, bytes] = field(default_factory=dict)
     """The members that have accepted a variant with a different timestamp."""
@@ -189,6 +190,7 @@ class PendingVote:
         """The decision of a guard that is skipping this height, if there is one."""
         # A guard that skips a height reports that it is blocked at the very end of that height.
         skip = Blocked(end_of(self.hrs.height))
+        # A vote at that very HRS gets the same decision from a guard that is merely blocked there.
         if skip in self.final_refusals.values() and skip.hrs != self.hrs:
             return skip
         return None

@@ -35,6 +35,9 @@ ASK_AGAIN_SECONDS: Final = 0.1
 SKIPPED_SECONDS: Final = 1.0
 """How long to wait for disconnected guards if other guards are skipping the height. The chain advances meanwhile."""
 
+_PEEKS_KEPT: Final = 1000
+"""The window of request IDs within which peeks are tracked. Late responses to older peeks are ignored."""
+
 _TEMPORARY: Final = frozenset({RefusedBecause.NOT_READY, RefusedBecause.DISABLED, RefusedBecause.ROSTER})
 """Refusals that are temporary, so the request is held."""
 
@@ -76,10 +79,12 @@ class MajorityQuorum:
         """The term in which this replica is the leader, or None."""
         self._watermarks: dict[str, Peeked] = {}
         self._pending_peeks: dict[int, str] = {}
+        """The member to which each unanswered `Peek` was sent, by request ID."""
         self._votes: dict[HRS, PendingVote] = {}
         self._votes_by_request_id: dict[int, PendingVote] = {}
         self._disconnected: set[str] = {member for member in self._members if member != me}
         self._refusals: dict[str, str] = {}
+        """Why each connected guard is unavailable for now. The final refusals of a vote are kept in that vote."""
         self._not_ready: dict[str, str] = {}
         """Each guard's last `NOT_READY` refusal. It is current only while `_refusals` has the same entry."""
         self._retry_timer: Handle | None = None
@@ -315,7 +320,8 @@ class MajorityQuorum:
             case Accepted():
                 vote.forget(member)
                 vote.accepted[member] = answer
-                if member not in {self._me, self._order[0]} and vote.accepted.keys() <= {self._me, member}:
+                may_move_up = member not in {self._me, self._order[0]}
+                if may_move_up and vote.accepted.keys() <= {self._me, member}:
                     # No other remote guard has accepted yet, so this one is the fastest. From now on, ask it first.
                     self._order = self._in_order([member, *(other for other in self._order if other != member)])
             case TimestampDiffers(sign_bytes=stored):
@@ -356,7 +362,8 @@ class MajorityQuorum:
             vote.on_decided(vote, Granted(vote.sign_bytes, self._roster, tuple(vote.accepted.values())))
             self._on_granted(self._clock() - vote.asked_at)
             return
-        if len(vote.other_variants) + len(vote.final_refusals) <= self._max_missing:
+        opposed_count = len(vote.other_variants) + len(vote.final_refusals)
+        if opposed_count <= self._max_missing:
             return  # The current variant can still win.
         variant = vote.winnable_variant(len(self._members), self._quorum_size)
         if variant is not None:
@@ -420,10 +427,10 @@ class MajorityQuorum:
 
     def _retry(self, vote: PendingVote) -> None:
         """Send a proposed vote again or, if a guard is skipping its height, give up after `SKIPPED_SECONDS`."""
-        has_waited_long_enough = self._clock() >= vote.asked_at + SKIPPED_SECONDS
-        skip_decision = vote.skip_decision if has_waited_long_enough else None
         if not vote.is_proposed:
             return
+        has_waited_long_enough = self._clock() >= vote.asked_at + SKIPPED_SECONDS
+        skip_decision = vote.skip_decision if has_waited_long_enough else None
         if skip_decision is not None:
             self._close(vote)
             vote.on_decided(vote, skip_decision)
@@ -444,7 +451,3 @@ class MajorityQuorum:
     def _next_request_id(self) -> int:
         self._last_request_id += 1
         return self._last_request_id
-
-
-_PEEKS_KEPT: Final = 1000
-"""The window of request IDs within which peeks are tracked. Late responses to older peeks are ignored."""

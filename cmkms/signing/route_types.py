@@ -65,7 +65,7 @@ class Routing(Struct, frozen=True):
     """
 
     routes: Routes
-    link: PeerSender
+    send: PeerSender
     verify: Callable[[bytes, bytes], bool]
     others_would_reject: Callable[[HRS, bytes, str], bool]
     accepts_node_ids: Callable[[str], bool]

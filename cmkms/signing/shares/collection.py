@@ -125,7 +125,8 @@ class ShareCollection:
             return None
         is_in_progress = previous is not None and not previous.failed
         # A new attempt helps only if it depends on fewer late replicas than the current one is waiting for.
-        if is_in_progress and len(self._late_members.intersection(chosen)) >= len(still_silent):
+        late_count = len(self._late_members.intersection(chosen))
+        if is_in_progress and late_count >= len(still_silent):
             return None
 
         # Each message needs a fresh commitment from each signer, listed in the order of their indices.
@@ -150,7 +151,8 @@ class ShareCollection:
             decoded = tuple(map(ED25519.decode_scalar, shares))
         except ValueError:
             return self._fail(attempt, (member,))
-        if len(decoded) == len(self.messages):
+        has_share_per_message = len(decoded) == len(self.messages)  # A replica that declines sends no shares.
+        if has_share_per_message:
             attempt.shares[member] = decoded
             if attempt.silent or self.signatures:
                 return ()  # More shares are due, or another attempt has already succeeded.

@@ -136,7 +136,8 @@ class DealingPolicy:
         Only a command run on this host may call this. Raises `OperatorError` on failure.
         """
         self._ports.save_peers(tuple(sorted(machines)))
-        if self.peer_list.threshold_for(len(machines)) != needed:  # Store the threshold only if it would not follow.
+        # Store the threshold only if it differs from the one that this many holders would get anyway.
+        if self.peer_list.threshold_for(len(machines)) != needed:
             marker = replace(self._store.marker, threshold=needed, why="")
             if failure := self._try_write(lambda: self._store.mark(marker)):
                 raise OperatorError(failure)
@@ -148,7 +149,8 @@ class DealingPolicy:
         """Return the DKG plan for a new key, the problem that prevents it, or None if another replica plans it."""
         if problem := self._absent_founders():
             return problem
-        if any(self._peer_pub_keys.values()) or any(self._holdings.peer_epochs.values()):
+        has_peer_with_key = any(self._peer_pub_keys.values()) or any(self._holdings.peer_epochs.values())
+        if has_peer_with_key:
             return KeyExistsElsewhere(self.how_to_join)
         if self._me != self.peer_list.members[0]:
             return None  # The replica with the lowest ID starts the DKG.
@@ -268,10 +270,10 @@ class DealingPolicy:
         if left_out := tuple(member for member in self._recipients() if member not in members):
             return RecipientsLeftOut(left_out)
         if epochs:
-            is_whole = epochs[-1].number == 0  # Epoch 0 stands for the unsplit key.
-            if is_whole and not self.is_split_requested:
+            newest_epoch = epochs[-1]
+            if newest_epoch.is_whole and not self.is_split_requested:
                 return SplitNotOrdered()
-            if plan.number <= epochs[-1].number:
+            if plan.number <= newest_epoch.number:
                 return SharesAreNewer()
             if self._is_at_epoch_limit(members):
                 return TooManyUnconfirmed()
@@ -327,7 +329,10 @@ class DealingPolicy:
             if epoch is None:
                 continue
             our_dealers = self._dealers(epoch)
-            if isinstance(our_dealers, list) and not set(dealers) <= {*members, *our_dealers}:
+            if isinstance(our_dealers, Problem):
+                continue
+            needless_dealers = set(dealers) - {*members, *our_dealers}
+            if needless_dealers:
                 return True
         return False
 

@@ -321,7 +321,8 @@ class DealingSession:
         """Store a sender's message for one step, and return True if it is the first."""
         if sender in received and received[sender] != message:
             self._blame(sender, "it sent two different messages, possibly because it restarted")
-        return received.setdefault(sender, message) is message
+        first_message = received.setdefault(sender, message)
+        return first_message is message
 
     # -------------------------------------------------------------------------------------------------- the three steps
 
@@ -425,7 +426,7 @@ class DealingSession:
 
     def _conclude(self) -> None:
         """Step 4: complete the session if all members have received the same deals and know their new shares."""
-        if not self._check_digests():
+        if not self._verify_digests_or_abort():
             return
         epoch = self._epoch
         if epoch is None:  # This replica only dealt.
@@ -440,7 +441,7 @@ class DealingSession:
                 return
         self._end(Made(epoch))
 
-    def _check_digests(self) -> bool:
+    def _verify_digests_or_abort(self) -> bool:
         """Return True if every member reports the same commitments from each dealer. Otherwise, abort the session."""
         for member, confirmation in self._confirmations.items():
             if len(confirmation.digests) != len(self._dealers):

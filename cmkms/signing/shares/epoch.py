@@ -44,6 +44,11 @@ class Epoch(Unpicklable):
     index: int
     secret_share: Scalar = field(repr=False)
 
+    @property
+    def is_whole(self) -> bool:
+        """Whether this is epoch 0, which stands for a key that has not been split (see `whole_key`)."""
+        return self.number == 0
+
     def is_of(self, group: Group, holder: str) -> bool:
         """Return True if the secret share belongs to this holder and matches its public share."""
         public = self.public_shares.get(self.index)

@@ -222,6 +222,7 @@ class Holdings:
         )
 
     def _has_enough_shares(self, epoch: Epoch) -> bool:
+        """Return True if enough of the roster's members are connected and have their shares to sign with it now."""
         return len({*self.guards} & {*self.connected_holders(epoch)}) >= epoch.threshold
 
     @property
@@ -232,7 +233,9 @@ class Holdings:
         def rank(epoch: Epoch) -> tuple[bool, bool, int]:
             # Resharing needs a threshold of holders. Beyond that, prefer the signing epoch, whose holders are known to
             # have their shares.
-            return len(self.connected_holders(epoch)) >= epoch.threshold, epoch is signing, epoch.number
+            has_enough_dealers = len(self.connected_holders(epoch)) >= epoch.threshold
+            is_signing_epoch = epoch is signing
+            return has_enough_dealers, is_signing_epoch, epoch.number
 
         return max(self._store.epochs, key=rank, default=None)
 

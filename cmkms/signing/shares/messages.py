@@ -115,9 +115,10 @@ class LatestReports:
     """
 
     _TAGS: Final = frozenset(
-        MESSAGES.write(one)[:1]
-        for one in (EpochsAnnouncement(b"", ()), PeerListAnnouncement(()), ThresholdAnnouncement(0))
+        MESSAGES.write(sample)[:1]
+        for sample in (EpochsAnnouncement(b"", ()), PeerListAnnouncement(()), ThresholdAnnouncement(0))
     )
+    """The first byte of each of these announcements, which identifies its type."""
     _MAX_BYTES: Final = 4096
 
     def __init__(self) -> None:
@@ -126,7 +127,7 @@ class LatestReports:
     def note(self, key_id: KeyId, data: bytes) -> None:
         """Keep a message if it is one of the announcements, within limits that no honest peer reaches."""
         has_room = key_id in self._by_key or len(self._by_key) < 2 * MAX_CLUSTER_KEYS
-        tag = data[:1]  # The first byte identifies the type of the message.
+        tag = data[:1]
         is_report = tag in self._TAGS and len(data) <= self._MAX_BYTES
         if is_report and has_room:
             self._by_key.setdefault(key_id, {})[tag] = data

@@ -39,7 +39,7 @@ _MAX_STORED: Final = 16
 """Upper bound on cached extension signatures, and on concurrent sessions that do not involve the guards."""
 _PER_PRECOMMIT: Final = 2
 """The number of commitments that a precommit with an extension uses."""
-_CHECK_AFTER_SECONDS: Final = 0.002
+_VALIDATE_AFTER_SECONDS: Final = 0.002
 """The delay before validating new commitments, so that the current signature can finish first."""
 _FOR_SHARES: Final = 0
 """The request ID of an `Accept` that is sent only to get shares. The quorum does not wait for it."""
@@ -59,9 +59,10 @@ class _SigningSession:
     request: Cosign | None = None
     """The current request to `members`."""
     members: tuple[str, ...] = ()
-    tries: int = 0
+    immediate_attempts: int = 0
+    """The attempts that were started without waiting, since the timer last fired."""
     retry_seconds: float = 0.0
-    """The growing interval in seconds between requests for shares over raw bytes."""
+    """For raw bytes, the time waited so far. Each wait is as long as that, so the interval doubles."""
     timer: Handle | None = None
     """The timer after which other replicas are asked."""
     signatures: tuple[bytes, ...] = ()
@@ -94,12 +95,13 @@ class SharedKey(SigningKey):
         self._timer = timer
         self._blame = blame
         self._stock = CommitmentStock(me)
-        self._check_scheduled = False
+        self._is_validation_scheduled = False
         self._connected = {me}
         self._asked_for_commitments: set[str] = set()
         self._expected_extensions: dict[HRS, bytes] = {}
         self._extension_signatures: dict[bytes, bytes] = {}
         self._sessions: dict[bytes, _SigningSession] = {}
+        """The sessions in progress, by their first message."""
         self._attempts: dict[int, tuple[_SigningSession, ShareCollection, Attempt]] = {}
         self._attempt_number = 0
         self._retry_after_seconds = OTHERS_AFTER_SECONDS
@@ -172,9 +174,9 @@ class SharedKey(SigningKey):
         """Process a guard's shares and commitments, and return the response that is meant for the quorum."""
         self._asked_for_commitments.discard(member)
         self._stock.add(member, answer.commitments)
-        if answer.commitments and not self._check_scheduled:
-            self._check_scheduled = True
-            self._timer(_CHECK_AFTER_SECONDS, self._check_stock)
+        if answer.commitments and not self._is_validation_scheduled:
+            self._is_validation_scheduled = True
+            self._timer(_VALIDATE_AFTER_SECONDS, self._validate_stock)
         if answer.attempt in self._attempts:
             self._add_shares(member, answer)
         elif answer.commitments:
@@ -227,8 +229,8 @@ class SharedKey(SigningKey):
 
     # -------------------------------------------------------------------------------------------------------- internals
 
-    def _check_stock(self) -> None:
-        self._check_scheduled = False
+    def _validate_stock(self) -> None:
+        self._is_validation_scheduled = False
         self._stock.validate_ahead()
 
     def _session_for(self, accept: Accept) -> _SigningSession:
@@ -298,9 +300,9 @@ class SharedKey(SigningKey):
         if session.signatures:
             return
         self._start_timer(session)
-        if session.tries == _MAX_IMMEDIATE_ATTEMPTS:
+        if session.immediate_attempts == _MAX_IMMEDIATE_ATTEMPTS:
             return  # The timer will reset the count and try again.
-        session.tries += 1
+        session.immediate_attempts += 1
         if self._start_attempt(session) and session.request is not None:
             for member in session.members:
                 self._ask(member, session.request)
@@ -335,7 +337,7 @@ class SharedKey(SigningKey):
     def _replace_silent(self, session: _SigningSession) -> None:
         """Handle a session's timeout by asking other replicas in place of the silent ones."""
         session.timer = None
-        session.tries = 0
+        session.immediate_attempts = 0
         if isinstance(session.about, SignRawBytesRequest):
             # The other replicas may simply not allow or support raw bytes. That is no reason to switch the epoch that
             # votes use, so only retry, at growing intervals.
@@ -351,8 +353,8 @@ class SharedKey(SigningKey):
             self._epochs.doubt(epoch.number)
         self._request_shares(session)
 
-    def _adapt_timeout(self, session: _SigningSession, attempt: int) -> None:
-        """Wait longer before replacing silent replicas if the `attempt` that succeeded was not the latest one."""
+    def _adapt_timeout(self, session: _SigningSession, successful_attempt: int) -> None:
+        """Wait longer before replacing silent replicas if the attempt that succeeded was not the latest one."""
         # In that case its replicas were merely slow, and we gave up on them too soon.
-        if session.request is not None and session.request.attempt != attempt:
+        if session.request is not None and session.request.attempt != successful_attempt:
             self._retry_after_seconds = min(2 * self._retry_after_seconds, _MAX_WAIT_SECONDS)

@@ -94,8 +94,8 @@ class Sharing(DealingPolicy):
     ) -> None:
         """Load the shares. A `renew_seconds` of 0 disables scheduled resharing."""
         for epoch in store.epochs:
-            # Epoch 0 stands for the whole key, and comes from the key file rather than from a share file.
-            if epoch.number and not epoch.is_of(store.group, peer_list.me):
+            # A whole key needs no check, because it comes from the key file rather than from a share file.
+            if not epoch.is_whole and not epoch.is_of(store.group, peer_list.me):
                 store.disown(epoch)
         for damage in store.damage:
             ports.log.error("a key share is lost; the next renewal will replace it", chain=key_id, reason=damage)
@@ -129,6 +129,7 @@ class Sharing(DealingPolicy):
         self._backup_allowance = Allowance(burst=8, per_second=1)
         self._dealing_log_limit = RepeatFilter()
         self._dealt_at = 0.0
+        """When this replica last dealt shares. It serves only to rate-limit the log."""
         self.current: Epoch | None = self._holdings.current
         """The current epoch, on which all status reports and decisions are based."""
         self.for_signing: Epoch | None = self.current
@@ -146,13 +147,13 @@ class Sharing(DealingPolicy):
         if self.current is None or self.current.number != 1:
             return False
         was_imported = self.current.since <= 0  # Shares that were produced on a single host have no date.
-        was_split = any(epoch.number == 0 for epoch in self._store.epochs)  # Epoch 0 stands for the whole key.
+        was_split = any(epoch.is_whole for epoch in self._store.epochs)
         return not was_imported and not was_split
 
     @property
     def is_whole(self) -> bool:
-        """Whether the key has not been split yet. Epoch 0 stands for the whole key."""
-        return self.current is not None and self.current.number == 0
+        """Whether the key has not been split yet."""
+        return self.current is not None and self.current.is_whole
 
     def get(self, number: int) -> Epoch | None:
         """Return the epoch with this number, or None if it is not stored or may not sign for the current roster."""
@@ -183,6 +184,10 @@ class Sharing(DealingPolicy):
     @property
     def under_way(self) -> bool:
         return self._session is not None and self._session.result is None
+
+    def _is_party(self, peer: str) -> bool:
+        """Return True if a session is under way, and this peer takes part in it."""
+        return self.under_way and peer in self._sent_counts
 
     def lacks_share(self, member: str) -> bool:
         """Return True if a replica is known to have no share of the current epoch."""
@@ -243,9 +248,9 @@ class Sharing(DealingPolicy):
     def peer_up(self, member: str, identity: bytes = b"") -> None:
         """Send our state and the current session's messages to a newly connected replica with this identity hash."""
         # A session must not continue with another host than the one that we knew, or had listed, under this ID.
-        expected = self.peer_list.authenticated.get(member) or self.peer_list.identities.get(member) or identity
-        is_party = self.under_way and member in self._sent_counts
-        if is_party and expected != identity:
+        known_identity = self.peer_list.authenticated.get(member) or self.peer_list.identities.get(member)
+        is_other_host = bool(known_identity) and known_identity != identity
+        if self._is_party(member) and is_other_host:
             self._abandon(PartyReplaced(member))
         self.peer_list.authenticated[member] = identity
         self._connected[member] = None
@@ -306,7 +311,7 @@ class Sharing(DealingPolicy):
 
     def _handle_refusal(self, member: str, reason: str) -> None:
         """End the current session because one of its parties has refused to take part."""
-        if not self.under_way or member not in self._sent_counts:
+        if not self._is_party(member):
             return
         problem = PartyRefused(member, quoted(reason))
         if reason in _TRANSIENT_REFUSALS:
@@ -447,9 +452,14 @@ class Sharing(DealingPolicy):
         may_retry = self._ports.clock() >= self._refused_at + RETRY_SECONDS
         # All recipients call this at about the same time, and their sessions would collide. Each call therefore starts
         # one only with a probability of one in the number of recipients.
-        if may_retry and self._ports.random(1)[0] % len(recipients) == 0:
+        if may_retry and self._wins_draw(among=len(recipients)):
             self._start_session(plan, "with `cmkms cluster change`")
         return self._refusal or DealingUnderWay()
+
+    def _wins_draw(self, among: int) -> bool:
+        """Return True with a probability of about one in `among`."""
+        random_byte = self._ports.random(1)[0]
+        return random_byte % among == 0
 
     # --------------------------------------------------------------------------------------------------------- schedule
 
@@ -460,7 +470,7 @@ class Sharing(DealingPolicy):
             # the list retries.
             should_start = self.is_split_requested and self._me == self.peer_list.members[0]
             return self._plan_next(self.peer_list.members) if should_start else None
-        if not self.key and not self._store.epochs:
+        if not self.key and not self._store.epochs:  # The key has yet to be generated or entered.
             return self._plan_first()
         if not self.key and not any(self._peer_pub_keys.values()):
             return self._forget_unused_key()  # We have stored shares from a DKG, but no replica has put them to use.

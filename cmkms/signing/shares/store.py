@@ -113,19 +113,23 @@ class ShareStore:
             for unfinished in self._directory.glob(".share-*"):
                 overwrite(unfinished)  # A process was killed while it was writing this share.
         for path in sorted(self._directory.glob("share-*")):
-            try:
-                content = read_secret(path, _MAX_FILE_BYTES)
-            except (OperatorError, DiskError) as error:
-                self.damage.append(str(error))
-                continue
-            if content.startswith(_ENCRYPTED):
-                content = self._unsealed(content, path)
-            try:
-                epoch = decode_epoch(group, content)
-            except ValueError as error:
-                self.damage.append(f"{path}: {error}")
-                continue
-            self._add(epoch, path, staged=path.name.endswith(_STAGED))
+            self._load_share(path)
+
+    def _load_share(self, path: Path) -> None:
+        """Add the epoch in a share file, or record in `damage` why the file is unreadable or corrupt."""
+        try:
+            content = read_secret(path, _MAX_FILE_BYTES)
+        except (OperatorError, DiskError) as error:
+            self.damage.append(str(error))
+            return
+        if content.startswith(_ENCRYPTED):
+            content = self._unsealed(content, path)
+        try:
+            epoch = decode_epoch(self.group, content)
+        except ValueError as error:
+            self.damage.append(f"{path}: {error}")
+            return
+        self._add(epoch, path, staged=path.name.endswith(_STAGED))
 
     def _unsealed(self, content: bytes, path: Path) -> bytes:
         if self._sealer is None:
