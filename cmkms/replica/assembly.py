@@ -97,8 +97,9 @@ def build_replica(
         if not have_shares_failed:
             with isolate(key_id):
                 replica.open_key(loaded, never_signed=key_id in keys.never_signed)
-        is_splittable = key_id in replica.sharings and replica.sharings[key_id].is_whole
-        if is_splittable and key_id not in replica.keys:
+        is_unsplit = key_id in replica.sharings and replica.sharings[key_id].is_whole
+        has_failed_to_open = key_id not in replica.keys
+        if is_unsplit and has_failed_to_open:
             del replica.sharings[key_id]  # Only a key that is being served can be split.
     replica.start(key.id for key in config.chains)
 
@@ -120,7 +121,7 @@ def peer_list(config: NodeConfig) -> tuple[HelloMember, ...]:
 
 def build_sharing(config: NodeConfig, key_id: KeyId, store: ShareStore, ports: Ports, send: Send) -> Sharing:
     """Build the key share manager for one key, using the peer list in `config`."""
-    is_whole = any(epoch.number == 0 for epoch in store.epochs)  # Epoch 0 is the unsplit key.
+    is_whole = any(epoch.is_whole for epoch in store.epochs)
 
     def on_key(is_new: bool) -> None:
         if is_whole:
@@ -159,7 +160,9 @@ def _has_shares(replica: Replica) -> bool:
 
 
 def _tick(periodic: PeriodicWork, network: PeerNetwork) -> None:
-    network.patience = periodic.adapt_timing(network.sessions).stretch
+    """Run the election's timers. When the lease is stretched, the peers may also stay silent for longer."""
+    timing = periodic.adapt_timing(network.sessions)
+    network.patience = timing.stretch
     periodic.tick()
 
 

@@ -84,7 +84,7 @@ class PeerDispatcher:
         self._recent = ports.recent
         self._clock = ports.environment.clock
         self._log = ports.environment.log
-        self._differences: dict[str, RepeatFilter] = {}
+        self._difference_log_filters: dict[str, RepeatFilter] = {}
 
     def hello(self) -> Hello:
         info = self._replica.info
@@ -115,7 +115,7 @@ class PeerDispatcher:
         replica.broadcast.announce()
 
     def _log_differences(self, member: str, other: OtherReplica) -> None:
-        repeat_filter = self._differences.setdefault(member, RepeatFilter())
+        repeat_filter = self._difference_log_filters.setdefault(member, RepeatFilter())
         for difference in other.differences:
             if repeat_filter.should_log(difference, self._clock()):
                 self._log.warning("replicas are configured differently", peer=member, difference=difference)
@@ -254,7 +254,7 @@ class PeerDispatcher:
             # another key is already active, however, the peer may only be repeating an outdated peer list.
             repeats_peer_list = self._replica.voters.has_roster and other.listed.keys() == set(progress.members)
             if repeats_peer_list:
-                progress = replace(progress, members=())
+                progress = replace(progress, members=())  # An empty list narrows nothing, since it is no majority.
             key.handle_activation_progress(progress)
 
     def _dispatch_to_key(
@@ -304,9 +304,9 @@ class PeerDispatcher:
                 key.transport.peer_up(other.member)  # It dropped our requests until it had opened the key.
             key.report_changed(other.member)
 
-        # A new route to the leader affects every key.
         if former_status is None:
             replica.key_rotation.confirm_keys()
+        # A new route to the leader affects every key.
         if former_status is None or _has_routing_changed(former_status, status):
             replica.reevaluate(self._keys.values())
         elif changed_keys or former_status.able != status.able:

@@ -22,7 +22,7 @@ class PeriodicWork:
     def __init__(self, replica: Replica, ports: Ports) -> None:
         self._replica = replica
         self._ports = ports
-        self._heartbeats = 0
+        self._heartbeat_count = 0
         self._changes_at_placement = 0
         """The value of `Replica.change_count` when the leader's placement was last checked."""
         self._unjoined: set[KeyId] = set()
@@ -47,12 +47,12 @@ class PeriodicWork:
         # A follower's acknowledgments reveal a slowdown sooner than the echoes do.
         for member in election.followers:
             round_trips[member] = max(round_trips.get(member, 0.0), election.delays.get(member, 0.0))
-        round_trip = replica.others.majority_round_trip(round_trips)
+        majority_round_trip = replica.others.majority_round_trip(round_trips)
 
         write_seconds = self._ports.recent.writes.local.high
         if write_seconds == inf:  # No write has been measured yet.
             write_seconds = 0.0
-        election.timing = Timing.of(ttl, round_trip, write_seconds, max_stretch)
+        election.timing = Timing.of(ttl, majority_round_trip, write_seconds, max_stretch)
         return election.timing
 
     def tick(self) -> None:
@@ -63,15 +63,15 @@ class PeriodicWork:
     def heartbeat(self) -> None:
         """Advance any work in progress, and send updates to the peers. Called every `HEARTBEAT_SECONDS`."""
         replica = self._replica
-        self._heartbeats += 1
+        self._heartbeat_count += 1
         have_nodes_changed = replica.broadcast.recount_nodes()
         slowdown = replica.slowdown
 
         # Step the keys that have work, and the idle ones whose turn it is.
         stepped = []
-        for number, key in enumerate(replica.keys.values()):
+        for position, key in enumerate(replica.keys.values()):
             turn_seconds = 1 if key.is_active else slowdown
-            if key.tick(is_turn=self._is_turn(number, turn_seconds)):
+            if key.tick(is_turn=self._is_turn(position, turn_seconds)):
                 stepped.append(key)
         replica.broadcast.send_changes()
         self._update_unjoined()
@@ -107,16 +107,19 @@ class PeriodicWork:
 
     def _step_sharings(self) -> None:
         """Advance the key shares. A whole key has none yet, so it is checked only once a second."""
-        for number, (key_id, sharing) in enumerate(self._replica.sharings.items()):
-            if sharing.is_whole and not self._is_turn(number):
+        for position, (key_id, sharing) in enumerate(self._replica.sharings.items()):
+            if sharing.is_whole and not self._is_turn(position):
                 continue
             key = self._replica.keys.get(key_id)
             members = key.roster.members if key is not None and key.roster is not None else ()
             is_changing = key is not None and key.roster_change.under_way
             sharing.run_periodic([member.id for member in members], changing=is_changing)
 
-    def _is_turn(self, number: int = 0, seconds: int = 1) -> bool:
-        """Return True at one heartbeat in every `seconds`. Consecutive `number`s get different heartbeats."""
+    def _is_turn(self, position: int = 0, seconds: int = 1) -> bool:
+        """Return True at one heartbeat in every `seconds`, which by default means once a second.
+
+        A key passes its `position` among the keys, so that their work is spread over different heartbeats.
+        """
         heartbeats_per_cycle = seconds * _HEARTBEATS_PER_SECOND
-        # Heartbeats are counted from 1, so number 0 gets the very first one.
-        return (number + self._heartbeats) % heartbeats_per_cycle == 1
+        # Heartbeats are counted from 1, so position 0 gets the very first one.
+        return (position + self._heartbeat_count) % heartbeats_per_cycle == 1

@@ -80,10 +80,10 @@ def list_differences(replica: Replica, key: OpenKey) -> list[ListDifference]:
         lists_by_owner |= {me: key.sharing.peer_list.identities, **key.sharing.peer_list.reported_lists}
     peer_lines = {member.id: _line_of(member, replica.links.contacts()) for member in members}
     member_ids = peer_lines.keys()
-    local_first = sorted(lists_by_owner, key=lambda owner: (owner != me, owner))
+    peer_ids = sorted(lists_by_owner.keys() - {me})
 
     differences: list[ListDifference] = []
-    for owner in local_first:
+    for owner in (me, *peer_ids):
         other_members = [member for member in members if member.id != owner]
         if owner not in member_ids or not other_members:
             continue

@@ -74,7 +74,10 @@ def dispatch(context: Context, request: Request[_Reply]) -> _Reply:
 
 
 def _key_in_use(context: Context, name: str | None) -> str | None:
-    """Map a chain ID to the ID of its current key. Any other name is left for the handler to resolve."""
+    """Map a chain ID to the ID of its current key. Any other name is left for the handler to resolve.
+
+    Without a name, return the current key of the only chain, or None unless there is exactly one chain.
+    """
     in_use = context.process.keys_in_use()
     if name is None:
         return next(iter(in_use.values())) if len(in_use) == 1 else None

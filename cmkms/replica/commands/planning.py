@@ -119,7 +119,7 @@ def _current_roster(key: OpenKey) -> Roster:
     """Return the current roster, or raise `OperatorError` if this replica cannot change it."""
     if key.roster is None:
         active_members = [
-            member.member_id for member in key.guards.all.values() if member.report.phase is GuardPhase.ARMED
+            guard.member_id for guard in key.guards.all.values() if guard.report.phase is GuardPhase.ARMED
         ]
         if active_members:
             raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(active_members)}")
@@ -182,10 +182,12 @@ def _role(machine: Machine, key: OpenKey, roster: Roster, *, is_connected: bool)
             "listed in its `peer` setting"
         )
     report = guard.report
-    if report.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or report.file_id == NO_FILE_ID:
+    is_unusable = report.phase in {GuardPhase.REFUSED, GuardPhase.DISABLED} or report.file_id == NO_FILE_ID
+    if is_unusable:
         if current_member:
             return _Role.UNAVAILABLE
         raise OperatorError(f"{machine.id} has an unusable guard: {report.reason or report.phase.name.lower()}")
+    # A member whose guard file was replaced counts as new.
     return _Role.KEPT if guard.member == current_member else _Role.NEW
 
 
@@ -200,7 +202,7 @@ def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChang
     """
     current_identities = {member.id: member.identity for member in roster.members}
     member_ids = _member_ids(replica, key, current_identities, request)
-    requested_identities = _identities(request)
+    requested_identities = _requested_identities(request)
     listed_identities = replica.listed_identities
     guards = key.guards.all
 
@@ -211,13 +213,15 @@ def _machines(replica: Replica, key: OpenKey, roster: Roster, request: PlanChang
         if key.sharing is not None:
             # The member will receive a share, so trust only an identity that was entered on this host.
             return key.sharing.peer_list.identity_of(member) or listed_identities.get(member, b"")
-        connected = guards[member].identity if member in guards else b""
+        connected_identity = guards[member].identity if member in guards else b""
+        listed_identity = listed_identities.get(member)
         # A peer entry without a fingerprint has an empty identity, and admits whichever host has connected.
-        if connected and listed_identities.get(member) in {connected, b""}:
-            return connected
+        is_admitted_by_peer_list = listed_identity in {connected_identity, b""}
+        if connected_identity and is_admitted_by_peer_list:
+            return connected_identity
         if member in current_identities:
             return current_identities[member]
-        return listed_identities.get(member) or connected
+        return listed_identity or connected_identity
 
     machines = [Machine(member, identity(member)) for member in member_ids]
     if unknown := sorted(machine.id for machine in machines if not machine.identity):
@@ -251,7 +255,7 @@ def _member_ids(replica: Replica, key: OpenKey, current: Iterable[str], request:
     return set(entries)
 
 
-def _identities(request: PlanChange) -> dict[str, bytes]:
+def _requested_identities(request: PlanChange) -> dict[str, bytes]:
     try:
         return {member: bytes.fromhex(identity) for member, identity in (request.identities or {}).items()}
     except ValueError:

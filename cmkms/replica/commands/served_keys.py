@@ -33,8 +33,8 @@ def served_keys(replica: Replica, in_use: OpenKey) -> list[ServedKey]:
 
 def current_keys(replica: Replica, in_use: OpenKey) -> list[OpenKey]:
     """Return the current key and any activated keys that may succeed it."""
-    _, *others = served_keys(replica, in_use)
-    return [in_use, *(replica.keys[key.id] for key in others if key.is_current)]
+    _in_use, *other_keys = served_keys(replica, in_use)
+    return [in_use, *(replica.keys[key.id] for key in other_keys if key.is_current)]
 
 
 def _is_abandoned(key: OpenKey) -> bool:
@@ -42,5 +42,6 @@ def _is_abandoned(key: OpenKey) -> bool:
     if key.roster is None:
         return False
     peers = (key.guards.others.get(member.id) for member in key.roster.members)
+    # Only a connected peer can show that it lacks the key. Any other member may still have it.
     members_without_key = sum(peer is not None and key.key_id not in peer.guards for peer in peers)
     return len(key.roster.members) - members_without_key < key.roster.needed

@@ -32,9 +32,11 @@ def get_shares(context: Context, request: GetShares) -> SharesReply:
     sharing_or_key = _find(context.replica, request)
     if isinstance(sharing_or_key, Sharing):
         return _status(sharing_or_key)
-    members = [member.replica for member in sharing_or_key.availability.participants]
-    status = whole_key_status(sharing_or_key.key_id, sharing_or_key.pub_key, members)
-    has_copy = isinstance(sharing_or_key.consensus_key, WholeKey)
+    key = sharing_or_key
+    members = [member.replica for member in key.availability.participants]
+    status = whole_key_status(key.key_id, key.pub_key, members)
+    # A key can be split only if the replica has a copy of it, and then only after it has been reopened.
+    has_copy = isinstance(key.consensus_key, WholeKey)
     return SharesReply(**asdict(status), needs_reopening=has_copy, is_external=not has_copy)
 
 
@@ -46,8 +48,9 @@ def renew_shares(context: Context, request: RenewShares) -> SharesReply:
 
 def set_threshold(context: Context, request: SetThreshold) -> SharesReply:
     sharing = _require_shares(context.replica, request)
-    served = context.replica.keys.get(sharing.key_id)
-    roster = None if served is None else served.roster
+    open_key = context.replica.keys.get(sharing.key_id)
+    roster = None if open_key is None else open_key.roster
+    # Once a key has a roster, only a membership change can alter its threshold.
     if roster is not None and roster.needed != request.threshold:
         raise OperatorError(
             f"the current threshold is {roster.needed}; use this release's `cmkms shares threshold` to change it"

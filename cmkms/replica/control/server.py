@@ -56,7 +56,9 @@ def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
 
 
 def _refuse(error: Exception) -> bytes:
-    return encode_reply(refuse_unknown(str(error)) if isinstance(error, UnknownRequestError) else Refusal(str(error)))
+    if isinstance(error, UnknownRequestError):
+        return encode_reply(refuse_unknown(quoted_tag=str(error)))
+    return encode_reply(Refusal(str(error)))
 
 
 class ControlServer:
@@ -103,7 +105,7 @@ class ControlServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._connection_count += 1
         try:
-            if self._connection_count <= MAX_CONNECTIONS and _is_owner(writer.get_extra_info("socket")):
+            if self._connection_count <= MAX_CONNECTIONS and _is_owner_or_root(writer.get_extra_info("socket")):
                 async with asyncio.timeout(EXCHANGE_SECONDS):
                     await self._exchange(reader, writer)
         except (OSError, TimeoutError, ValueError):
@@ -117,6 +119,6 @@ class ControlServer:
         await writer.drain()
 
 
-def _is_owner(sock: socket.socket) -> bool:
+def _is_owner_or_root(sock: socket.socket) -> bool:
     _, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
-    return uid in {0, os.geteuid()}  # Root may connect too.
+    return uid in {0, os.geteuid()}

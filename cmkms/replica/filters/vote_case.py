@@ -110,8 +110,8 @@ class Case:
     @property
     def may_need_key(self) -> bool:
         """Whether the nodes that know the voting power agree that the chain cannot advance without this key."""
-        reports = {node.needs_key for node in self._nodes.values() if node.needs_key is not None}
-        return reports == {True}
+        known_answers = {node.needs_key for node in self._nodes.values() if node.needs_key is not None}
+        return known_answers == {True}
 
     @property
     def is_identifying(self) -> bool:
@@ -122,14 +122,15 @@ class Case:
     @property
     def chain_needs_key(self) -> bool:
         """Whether every sentry has said that the chain cannot advance without this key."""
-        return self.sentries <= {name for name, node in self._nodes.items() if node.needs_key}
+        confirming_nodes = {name for name, node in self._nodes.items() if node.needs_key}
+        return self.sentries <= confirming_nodes
 
     @property
     def _last_vote(self) -> HRS:
         """The key's last known vote. A guard that may have lost votes does not rely on the other guards for it."""
         watermark = self._local.watermark
-        reached = self._local.reached
-        return max(watermark, reached) if reached is not None and self.is_intact else watermark
+        reached_by_peers = self._local.reached
+        return max(watermark, reached_by_peers) if reached_by_peers is not None and self.is_intact else watermark
 
     @property
     def continues_record(self) -> bool:

@@ -133,7 +133,8 @@ class VoteFilters:
             case Observed(node=name, observation=VoteObservation() as shown):
                 self._inquiry = inquiry.with_votes(name, shown)
             case TipSeen(observation=node) if self._trust.has_node and not node.is_lagging:
-                if has_new_block(self._trust, node.dated + 1):
+                next_height = node.dated + 1
+                if has_new_block(self._trust, next_height):
                     self._inquiry = replace(inquiry, height_to_confirm=None)
             case CaughtUp():
                 self._inquiry = replace(inquiry, height_to_confirm=None)
@@ -170,10 +171,8 @@ class VoteFilters:
         self._inquiry = Inquiry() if self.is_verified else _after_objection(case, ruling)
         if rule.action is Action.WAIT:
             return Objection(rule.name, is_final=False)
-        is_repeat = previous_ruling is not None and (previous_ruling.rule, previous_ruling.hrs.height) == (
-            rule,
-            asked.height,
-        )
+        outcome = (rule, asked.height)
+        is_repeat = previous_ruling is not None and (previous_ruling.rule, previous_ruling.hrs.height) == outcome
         if not is_repeat:
             self._host.decided(ruling)
         self._host.status_changed()
@@ -240,25 +239,26 @@ def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
     height = case.asked.height
 
     # Time the wait at this height, and note the sentries that are not worth waiting for at the next.
-    requested = before.first_requested_at
-    if height not in dict(requested):
-        requested = (*requested, (height, case.now))
+    request_times = before.first_requested_at
+    if height not in dict(request_times):
+        request_times = (*request_times, (height, case.now))
     has_expired = case.seconds_waited >= PATIENCE_SECONDS and not case.is_committed
     # A sentry stays timed out only for as long as it is silent.
     timed_out = case.silent_sentries if has_expired else before.timed_out_sentries & case.silent_sentries
-    inquiry = replace(before, first_requested_at=requested[-_MAX_REQUESTED:], timed_out_sentries=timed_out)
+    inquiry = replace(before, first_requested_at=request_times[-_MAX_REQUESTED:], timed_out_sentries=timed_out)
     if ruling.rule is LAST_RESORT:
         return replace(inquiry, skipped=height, height_to_confirm=None)
 
     # Decide which height, if any, an operator would have to confirm. There is none during the first, routine wait for
     # a sentry's response.
-    is_brief_wait = ruling.rule is AWAITING_SENTRY and len(requested) == 1
+    is_brief_wait = ruling.rule is AWAITING_SENTRY and len(request_times) == 1
     if is_brief_wait or not case.needs_proof:
         return inquiry
     if before.shown_vote is not None and case.has_unknown_vote:
         # Never invite an operator to confirm a height at which the key is known to have cast a lost vote.
         first_unsigned = max(height, before.shown_vote.height + 1)
         return replace(inquiry, height_to_confirm=min(first_unsigned, MAX_HEIGHT))
-    if case.is_committed and has_new_block(case.trust, MAX_HEIGHT):
+    has_any_new_block = has_new_block(case.trust, MAX_HEIGHT)
+    if case.is_committed and has_any_new_block:
         return inquiry  # The node is merely behind, and will reach a height for which the guard has proof.
     return replace(inquiry, height_to_confirm=height)

@@ -23,7 +23,10 @@ class WatermarkReset(Struct, frozen=True):
     is_exact: bool = True
 
     def is_after(self, timestamp: float | None) -> bool:
-        """Return True if `timestamp` is known and no later than `at`. Nodes send zero or less for an unset time."""
+        """Return True if the reset came after `timestamp`, or within the same second.
+
+        An unknown time yields False. Nodes send zero or less for an unset time.
+        """
         return timestamp is not None and 0 < timestamp < self.at + 1
 
     def may_be_on_old_chain(self, node: ChainObservation, height: int) -> bool:

@@ -207,10 +207,11 @@ def _resume(
             guard.raise_to(later_signature.hrs, later_signature.sign_bytes, elsewhere=True)
             notify(f"{SIGNED_ELSEWHERE} ({later_signature.hrs})")
         return guard
-    if guard.closed is None and record.roster_id.number > FIRST_ROSTER:
+    is_between_rosters = record.roster_id.number > FIRST_ROSTER
+    if is_between_rosters and guard.closed is None:
         # The guard has promised or voted, but no file records for what, so it could contradict itself.
         raise GuardRefusedError(PromisesLost(files.key_id, files.marker_file, recovery_hint(files)))
-    if record.roster_id.number > FIRST_ROSTER or files.joins_file.exists():
+    if is_between_rosters or files.joins_file.exists():
         guard.wait_for_roster()
     return guard
 
@@ -349,7 +350,8 @@ def _unlisted_founders(files: GuardFiles) -> Problem | None:
     was_activated = files.marker_file.exists() or (record is not None and record.armed)
     if was_activated or files.joins_file.exists():
         return None  # No activation will follow, so these names do not matter.
-    if number_of(files.key_id) > 1 and record is not None:
+    is_rotated = number_of(files.key_id) > 1
+    if is_rotated and record is not None:
         return None  # A rotated key is activated with its predecessor's members, not the peer list.
     missing = [member.id for member in members_in(files.founders_file, None) if member.id not in files.members]
     if not missing:
@@ -444,7 +446,7 @@ def _members_since(files: GuardFiles, number: int, proofs: tuple[MembershipProof
         if roster.number > number:
             members += roster.members
     change = read_legacy_change(files)
-    if change is not None and change.number >= number:
+    if change is not None and change.number >= number:  # A change has the number of the roster that it leaves.
         members += change.members
     return tuple(members)
 
@@ -506,16 +508,16 @@ def inspect_guard(files: GuardFiles) -> GuardReport:
     except ExpectedGuardError as error:
         problems.append(problem_of(error))
     try:
-        copies = survey(read_bounded(files.path, MAX_READ_BYTES))
-        record = copies.highest
-        damage = copies.damage
+        contents = survey(read_bounded(files.path, MAX_READ_BYTES))
+        record = contents.highest
+        damage = contents.damage
         if record is not None:
             proofs = _read_proofs(files)
             successors = _members_after_removal(files, record, proofs)
             problems.append(_why_not_armed(files, record, successors))
             problems += _objections(files, record, marker, proofs)
-        if copies.corruption:
-            problems.append(GuardCorrupt(str(copies.corruption)))
+        if contents.corruption:
+            problems.append(GuardCorrupt(str(contents.corruption)))
     except FileNotFoundError:
         problems.append(_why_lost(files, marker) or Inactive())
     except CmkmsError as error:
@@ -536,6 +538,7 @@ def _members_after_removal(
 
 
 def _why_not_armed(files: GuardFiles, record: GuardRecord, successors: tuple[str, ...]) -> Problem | None:
+    """Return why the guard is inactive, or None if it is active. `successors` is as in `GuardReport`."""
     if record.armed:
         return None
     if successors:

@@ -66,7 +66,12 @@ from cmkms.replica.home.offline_host import OFFLINE
 
 
 class WatermarkChange(Struct, frozen=True):
-    """The result of an import: the watermark before and after, and whether it changed."""
+    """The result of an import: the watermark before and after it.
+
+    Attributes:
+        sealed: Whether the HRS `after` is blocked, because the guard holds no vote there.
+        moved: Whether the import changed the watermark.
+    """
 
     before: HRS
     after: HRS
@@ -143,6 +148,7 @@ def export_state(files: GuardFiles, key: ConsensusKey) -> SignState:
 
 
 def _predates_reset(issued: SignState, record: GuardRecord) -> bool:
+    """Return True if a signature is above the watermark but from an earlier roster, as it is after a reset."""
     return issued.hrs > record.hrs and predates_roster(issued, record.roster_id.number)
 
 
@@ -324,9 +330,12 @@ class Replacement(Struct, frozen=True):
     """The plan for `replace_guard`.
 
     Attributes:
+        source: The state file or the height that the operator gave as the starting point.
         readable: The old guard's record, if it can still be read.
         seal: The HRS at or below which the new guard never signs.
+        origin: A description of `source`, for messages.
         lowers: Whether `seal` may be below the last signature, because a testnet was reset with the same chain ID.
+        state: The contents of the state file, or None if `source` is a height.
     """
 
     source: Path | int

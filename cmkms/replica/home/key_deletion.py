@@ -56,7 +56,7 @@ def delete_key(
     if only_spare_copies:
         # Unlink rather than overwrite, which would also destroy any hard link that the operator keeps as a backup.
         files = spare_copies(config, pub_key)
-        delete = remove_durably
+        delete_file = remove_durably
     else:
         if users := sorted({*served, *_chains_using(config, pub_key, discarded)}):
             raise KeyInUseError(
@@ -68,10 +68,10 @@ def delete_key(
         key_ids = [key_id for key_id, entry in entries.items() if entry.pub_key == pub_key.hex() or key_id == discarded]
         shares = [file for key_id in key_ids for file in share_files(config.home, key_id)]
         files = [*_copies_of(pub_key, config.home), *shares]
-        delete = overwrite
+        delete_file = overwrite
     confirm(files)
     for file in files:
-        delete(file)
+        delete_file(file)
     return files
 
 

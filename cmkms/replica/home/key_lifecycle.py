@@ -76,8 +76,12 @@ def key_states(
 
 
 def key_in_use(heights: Mapping[KeyId, int], states: Mapping[KeyId, KeyState]) -> KeyId:
-    """Return the signing key that voted last. `heights` must not be empty."""
-    return max(heights, key=lambda key_id: (states[key_id] is KeyState.SIGNING, heights[key_id]))
+    """Return the signing key that voted last or, if none is signing, the live key that did.
+
+    `heights` must not be empty.
+    """
+    signing_keys = [key_id for key_id in heights if states[key_id] is KeyState.SIGNING]
+    return max(signing_keys or heights, key=lambda key_id: heights[key_id])
 
 
 def stored_heights(home: Home, key_ids: Iterable[KeyId]) -> dict[KeyId, int]:

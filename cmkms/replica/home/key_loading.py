@@ -138,6 +138,7 @@ def load_key(
     # Each chain has its own default state file, unless it is the only one.
     state_key_id = key_config.id if len(config.chain_ids) > 1 else None
     default_state = default_state_file(config.home, key_config.key, state_key_id)
+    has_custom_state_file = key_config.names_state and key_config.state_file != default_state
     identity = load_identity(config.home.identity_file)
     files = GuardFiles(
         home=config.home,
@@ -150,7 +151,7 @@ def load_key(
         pub_key=key.pub_key,
         state_file=key_config.state_file,
         members=tuple(peer.id for peer in config.peers),
-        needs_state=key_config.names_state and key_config.state_file != default_state,
+        needs_state=has_custom_state_file,
         typed=_pinned_identities(config),
     )
     if former is None:
@@ -264,7 +265,8 @@ def _load_key(
 
 def _explain_missing_file(config: NodeConfig, key_config: ChainConfig) -> str:
     """Return the error message for a missing key file. Shares that belong to no chain suggest that it was renamed."""
-    stray_markers = set(config.home.shares_marker(key_config.id).parent.glob("*.shares"))
+    marker_directory = config.home.shares_marker(key_config.id).parent
+    stray_markers = set(marker_directory.glob("*.shares"))
     if stray_markers:
         stray_markers -= {config.home.shares_marker(key.id) for key in config.chains}
     if stray_markers:

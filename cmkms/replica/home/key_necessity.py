@@ -73,7 +73,8 @@ def _refuse_if_needed(chain: ChainId, pub_key: bytes, usages: list[KeyUsage], en
 
 def _remedy(entry: RotatedKey) -> str:
     is_own_discarded_key = entry.is_discarded and not entry.is_foreign
-    if is_own_discarded_key and not entry.pub_key:
+    is_still_served = not entry.pub_key  # An entry records the public key only once the key is no longer served.
+    if is_own_discarded_key and is_still_served:
         return (
             "Its rotation transaction has reached the chain, so keep the key and its backups, start the node if it is "
             "stopped, and follow the rotation with `cmkms status`"

@@ -55,7 +55,7 @@ class Availability:
         self._others = guards.others
         self._log = log
         self._logged_problems: dict[str, Problem | None] = {}
-        self._log_limits: dict[str, RepeatFilter] = {}
+        self._repeat_filters: dict[str, RepeatFilter] = {}
         self._last_reports: dict[str, OtherReplica] = {}
         """The last report of every peer that has ever connected."""
 
@@ -145,7 +145,7 @@ class Availability:
         if problem == self._logged_problems.get(member):
             return
         self._logged_problems[member] = problem
-        repeat_filter = self._log_limits.setdefault(member, RepeatFilter())
+        repeat_filter = self._repeat_filters.setdefault(member, RepeatFilter())
         if not repeat_filter.should_log(problem, self._others.clock()):
             return
         if problem:

@@ -30,6 +30,7 @@ class ConflictingCluster:
         self._change = change
         self._conflict_since: float | None = None
         self.foreign_peers: tuple[str, ...] = ()
+        """The peers from a different cluster. Empty until the conflict has lasted for `PATIENCE_SECONDS`."""
 
     @property
     def blocking_conflict(self) -> Problem | None:

@@ -30,7 +30,7 @@ class GuardTransport:
         self,
         loaded: LoadedKey,
         guards: GuardSet,
-        own: GuardService,
+        local_guard: GuardService,
         sharing: Sharing | None,
         environment: Environment,
         send: Send,
@@ -42,7 +42,7 @@ class GuardTransport:
         self._key_id = files.key_id
         self._environment = environment
         self._send_to = send
-        self._local_guard = own
+        self._local_guard = local_guard
         self._queued_for_own_guard = 0
         self.quorum: MajorityQuorum | None = None
         """Counts the current members' responses. None until the key is active."""
@@ -60,12 +60,14 @@ class GuardTransport:
         self.key: Final[SigningKey] = self._shared_key or UnsharedKey(loaded.key)
         """Produces the signature once a quorum of guards has accepted the vote."""
         # A request for raw bytes carries the node's chain ID, which is the ID of the chain's first key.
-        key_id = key_id_of(config.chain_id, 1) if config.is_rotated else config.id
-        self.raw_bytes: Final = RawBytes(key_id, config.raw_bytes, self.key)
+        first_key_id = key_id_of(config.chain_id, 1) if config.is_rotated else config.id
+        self.raw_bytes: Final = RawBytes(first_key_id, config.raw_bytes, self.key)
         self._cosigning: CosigningGuard | None = None
         if sharing is not None:
             objection = self.raw_bytes.refuses
-            self._cosigning = CosigningGuard(own, sharing, files.verify, environment.timer, objection, guards.local)
+            self._cosigning = CosigningGuard(
+                local_guard, sharing, files.verify, environment.timer, objection, guards.local
+            )
 
     def _log_invalid_share(self, member: str) -> None:
         self._environment.log.error("a replica sent an invalid signature share", chain=self._key_id, peer=member)
@@ -87,7 +89,8 @@ class GuardTransport:
         """Send a request to a guard. Return False if it is already known that the member is not connected.
 
         The local guard's disk write blocks the event loop, so it is deferred until the requests sent so far have gone
-        out. Any request that follows it is deferred too, which keeps the order, since the quorum can do without it.
+        out. A request that follows it is deferred too. This keeps the order, and delays only guards that the quorum
+        can do without.
         """
         if member == self._me:
             self._queued_for_own_guard += 1

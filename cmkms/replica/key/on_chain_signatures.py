@@ -142,10 +142,12 @@ class OnChainSignatures:
         self._last_resolved_vote = _Position(0, 0)
         """Its last vote whose warning a reclaim has ended."""
         self._custody_at_warning = NEVER_TRANSFERRED
+        """The custody when the current warning began. A later one that is ours shows a reclaim."""
         self._foreign_vote_seen_at = 0.0
         self._stopped_at_height = 0
         """The conflicting height at which signing was last stopped. Only later ones count toward another stop."""
         self._confirming_until = 0.0
+        """The time until which votes are held, 0 if they are not, or infinity if signing is about to stop."""
 
     @property
     def newest_report(self) -> OnChain | None:
@@ -186,18 +188,21 @@ class OnChainSignatures:
 
     def _with_jail_status(self, report: OnChain) -> OnChain:
         """Return the report with the most recent jail status that any node has shown."""
-        known = self._jail_report
-        has_latest_jail_status = report.has_record and report.height >= known.height
+        jail_report = self._jail_report
+        has_latest_jail_status = report.has_record and report.height >= jail_report.height
         if has_latest_jail_status:
             return report
-        if not known.is_jailed and not report.is_jailed:
+        if not jail_report.is_jailed and not report.is_jailed:
             return report
-        # This report is older or has no jail status, so the known status applies. Only a return to the validator set
-        # shows that the validator has been unjailed since.
+        # This report is older or has no jail status, so the last known status applies. Only a return to the validator
+        # set shows that the validator has been unjailed since.
         if self._has_returned_to_set(report):
-            known = OnChain()  # An empty report means "not jailed".
+            jail_report = OnChain()  # An empty report means "not jailed".
         return replace(
-            report, is_jailed=known.is_jailed, jailed_until=known.jailed_until, is_tombstoned=known.is_tombstoned
+            report,
+            is_jailed=jail_report.is_jailed,
+            jailed_until=jail_report.jailed_until,
+            is_tombstoned=jail_report.is_tombstoned,
         )
 
     def _has_returned_to_set(self, report: OnChain) -> bool:
@@ -239,7 +244,7 @@ class OnChainSignatures:
         has_moved = previous_tip is None or tip.height != previous_tip.height
         # Count our votes from the time when the tip last moved. If we had not voted by then, count from our first vote,
         # which may be at any height, since a chain reports a tip of 0 until its first block.
-        if has_moved or not self._voted_at_tip[node]:
+        if has_moved or self._voted_at_tip[node] == 0:
             self._voted_at_tip[node] = self._voted_height
         elif self._voted_height > max(self._voted_at_tip[node], tip.height) + _STUCK_BLOCKS:
             self._stuck_nodes[node] = NodeStuck(node, tip.height)
@@ -306,7 +311,8 @@ class OnChainSignatures:
         if _Position(self._signatures.roster_number, hrs.height) <= self._last_foreign_vote:
             return
         # Without a reclaim, our vote may merely have been quicker than the other signer's.
-        if self._custody.is_ours and self._custody > self._custody_at_warning:
+        was_reclaimed = self._custody.is_ours and self._custody > self._custody_at_warning
+        if was_reclaimed:
             self._last_resolved_vote = self._last_foreign_vote
 
     def _predates_roster(self, hrs: HRS) -> bool:

@@ -201,11 +201,11 @@ class OpenKey:
         self.signatures: Final = host.signatures
         if opened.last_issued is not None:
             self.signatures.keep(opened.last_issued)
-        self._rosters_applied = 0
+        self._applied_roster_count = 0
         self._is_step_due = True
         """Whether an event needs a step at the next heartbeat."""
         self._state_at_last_step: tuple[GuardRecord | None, SignState | None] = None, None
-        self._sees_state_file = False
+        self._sees_state_file = False  # As of the last heartbeat.
 
         guards = self.guards
         signatures = self.signatures
@@ -415,9 +415,9 @@ class OpenKey:
     def _can_leader_sign(self, leader: str, via: str) -> bool:
         """Return True if the leader can sign with this key. `via` is the peer to which we send our requests."""
         others = self.guards.others
-        leaders_report = others.is_able(leader, self.key_id)
-        if leaders_report is not None:
-            return leaders_report
+        is_leader_able = others.is_able(leader, self.key_id)
+        if is_leader_able is not None:
+            return is_leader_able
         # The leader has not reported, so assume that it can sign if this replica or the intermediary could.
         return self.is_able or bool(others.is_able(via, self.key_id))
 
@@ -781,7 +781,9 @@ class OpenKey:
         Any of the following is sufficient: a later signature, the local guard, a majority of guards (counting the
         leader's), or enough guards skipping this height that the rest cannot form a quorum.
         """
-        if self.roster is None or self.signatures.has_signed_above(hrs):
+        if self.roster is None:
+            return True  # An inactive key has no guards to consult.
+        if self.signatures.has_signed_above(hrs):
             return True
         if self._local_guard_would_reject(hrs, sign_bytes):
             return True
@@ -820,13 +822,13 @@ class OpenKey:
         if transport.quorum is not None:
             transport.quorum.step_down()
 
-        self._rosters_applied += 1
+        self._applied_roster_count += 1
         quorum = MajorityQuorum(
             context.info.me,
             roster,
             transport.ask,
             context.ports.environment.timer,
-            first_rpc=context.first_rpc + self._rosters_applied * _RPC_RANGE,
+            first_rpc=context.first_rpc + self._applied_roster_count * _RPC_RANGE,
             clock=context.ports.environment.clock,
             on_granted=partial(context.ports.metrics.quorum, self.chain_id),
             on_blocked=self.signer.prefer_conflicting,

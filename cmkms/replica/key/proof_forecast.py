@@ -75,6 +75,7 @@ class ProofForecast:
         self._tips: dict[str, _Tip] = {}
         self._probed_at = -math.inf
         self._awaiting_proof_since = math.inf
+        """Since when some guard has been waiting for proof, or infinity if none is."""
         self.reported: UnverifiedGuard | None = None
         """The local guard as of the last `update`, or None if it has lost no votes."""
 
@@ -135,7 +136,7 @@ class ProofForecast:
         if awaits_proof:
             self._awaiting_proof_since = min(self._awaiting_proof_since, now)
         else:
-            self._awaiting_proof_since = math.inf  # No guard is waiting.
+            self._awaiting_proof_since = math.inf
         record = self._guards.local.record
         if record is not None and self._is_probe_due(now):
             self._probe(record, now)
@@ -143,13 +144,13 @@ class ProofForecast:
     def _probe(self, record: GuardRecord, now: float) -> None:
         """Ask the endpoints for the key's votes at the height in progress, unless all of them are too far ahead."""
         guard_height = record.hrs.height
-        tips = [tip.height for tip in self._tips.values()]
+        tip_heights = [tip.height for tip in self._tips.values()]
         # After a reset, an endpoint that is ahead may be on the old chain, whose votes would block the new one.
-        last_height = guard_height if self._guards.membership.reset else max([guard_height, *tips])
+        last_height = guard_height if self._guards.membership.reset else max([guard_height, *tip_heights])
         # An endpoint shows the votes at a height only until it has committed that height. Once all are past the guard's
         # height, the query matters only if an operator may have to confirm the next one.
         highest_useful_tip = last_height if self.needs_operator else guard_height
-        if min(tips, default=0) <= highest_useful_tip:
+        if min(tip_heights, default=0) <= highest_useful_tip:
             self._probed_at = now
             self._rpc.ask(min(last_height + 1, MAX_HEIGHT))
 
@@ -171,8 +172,9 @@ class ProofForecast:
     @property
     def is_advancing(self) -> bool:
         """Whether an endpoint has shown a recent block."""
-        since = max((tip.since for tip in self._tips.values()), default=-math.inf)
-        return self._clock() - since <= max(_HALT_BLOCKS * self._block_seconds(), _HALT_SECONDS)
+        last_block_at = max((tip.since for tip in self._tips.values()), default=-math.inf)
+        block_age = self._clock() - last_block_at
+        return block_age <= max(_HALT_BLOCKS * self._block_seconds(), _HALT_SECONDS)
 
     @property
     def needs_operator(self) -> bool:
@@ -204,7 +206,8 @@ class ProofForecast:
         watermark = record.hrs
         chain_height = max((tip.height for tip in self._tips.values()), default=None)
         # Our precommit ends a height, unless the chain has yet to commit that height and may need another round.
-        is_height_finished = watermark.step is Step.PRECOMMIT and chain_height != watermark.height - 1
+        is_height_uncommitted = chain_height == watermark.height - 1
+        is_height_finished = watermark.step is Step.PRECOMMIT and not is_height_uncommitted
         next_for_guard = watermark.height + 1 if is_height_finished else watermark.height
         next_for_chain = 1 if chain_height is None else chain_height + 1
         case = self._filters.case(record, _first_prevote(max(next_for_guard, next_for_chain)))

@@ -20,7 +20,8 @@ class SavedSignature:
         self._signatures = signatures
         self._disk = disk
         self._environment = environment
-        self._on_disk = signatures.last
+        self._last_attempted = signatures.last
+        """The signature that was last loaded or written. A write that failed counts too, and is not retried."""
         self.attempted_at = 0.0
         """When `save` was last called, so that keys can take turns."""
         self._failures = RepeatFilter()
@@ -28,7 +29,7 @@ class SavedSignature:
 
     @property
     def is_outdated(self) -> bool:
-        return self._signatures.last is not self._on_disk
+        return self._signatures.last is not self._last_attempted
 
     def save(self) -> None:
         """Write the last signature to disk. This call blocks."""
@@ -43,4 +44,4 @@ class SavedSignature:
         except DiskError as error:
             if self._failures.should_log(str(error), self.attempted_at):
                 self._environment.log.warning("cannot write the last issued signature to disk", reason=str(error))
-        self._on_disk = last
+        self._last_attempted = last

@@ -52,6 +52,7 @@ class SkippedHeights:
         """The height that the guards have been skipping since `_skipping_since`, or 0 if there is none."""
         self._skipping_since = 0.0
         self._repeated_heights: dict[str, int] = {}
+        """For each peer whose node has repeated its last request, the height that follows that request."""
         self._confirmations: dict[str, _Confirmation] = {}
         """The confirmations that are waiting for a second one, by replica."""
         self.confirmed: int | None = None
@@ -103,7 +104,7 @@ class SkippedHeights:
         """Handle a peer's report that a height is unsigned. It takes effect once enough replicas have reported it."""
         if unsigned.by_operator:
             self._count_confirmation(member, unsigned.height)
-        elif unsigned.round == MAX_ROUND:
+        elif unsigned.round == MAX_ROUND:  # Only an older release sends a lower round, which covers less.
             # The peer's node has repeated its last request, and the peer reports the height after that one.
             self._repeated_heights[member] = unsigned.height
             matching_reports = list(self._repeated_heights.values()).count(unsigned.height)
@@ -143,7 +144,8 @@ class SkippedHeights:
         held_heights = [member.guard.height for member in participants if isinstance(member.guard, GuardAwaitsProof)]
         usable = [member for member in participants if not member.guard]
         shortfall = needed - len(usable)
-        if shortfall <= 0 or shortfall > len(held_heights):
+        would_proof_complete_quorum = 0 < shortfall <= len(held_heights)
+        if not would_proof_complete_quorum:
             return None
         if not self._proof.needs_operator:
             return QuorumAwaitsBlock()

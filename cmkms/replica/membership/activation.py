@@ -149,10 +149,11 @@ class Activation:
 
         Any two majorities share a guard, and a guard binds only once, so two activations can never both finish.
         """
-        configured = self._others.members if self._predecessor is None else self.members
+        # A chain's first key draws its members from the peer list, and a rotated key from its predecessor.
+        eligible = self._others.members if self._predecessor is None else self.members
         if self._others.me not in members:
             return False
-        return set(members) <= set(configured) and len(members) >= majority(len(configured))
+        return set(members) <= set(eligible) and len(members) >= majority(len(eligible))
 
     def step(self, predecessor: Guard | None) -> bool:
         """Advance as far as the peers' reports allow. Return True if the local status changed."""

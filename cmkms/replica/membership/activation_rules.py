@@ -163,8 +163,9 @@ class _GuardSnapshot:
         self._others = others
         self._present = {member: all_guards[member] for member in members if member in all_guards}
         self._missing = {member: absent.get(member, "not connected") for member in members if member not in all_guards}
-        self._members = tuple(guard.member for _, guard in sorted(self._present.items()))
-        self._roster_id = self._roster_of(self._members)
+        self._present_members = tuple(guard.member for _, guard in sorted(self._present.items()))
+        self._roster_id = self._roster_of(self._present_members)
+        """The ID of the roster that the present guard files would form."""
 
     def in_phase(self, phase: GuardPhase) -> dict[str, GuardStatus]:
         """Return the members whose guards reached `phase`, even if they have since been disabled."""
@@ -194,7 +195,7 @@ class _GuardSnapshot:
         yet_to_agree = tuple(member for member, guard in peers.items() if guard.report.agreed_digest != digest)
         if yet_to_agree:
             return Announce(digest, AwaitingAgreement(yet_to_agree, str(initial)))
-        return Bind(self._roster_id, self._members, initial, Agreed(tuple(self._present), str(initial)))
+        return Bind(self._roster_id, self._present_members, initial, Agreed(tuple(self._present), str(initial)))
 
     def step_if_bound(self, bound_members: tuple[Member, ...]) -> NextStep:
         """Return the next step for a bound local guard, given that all members are connected and usable.
@@ -214,7 +215,7 @@ class _GuardSnapshot:
         """Return the step that activates the local guard, given that all of its members are bound."""
         roster_id = self._local_guard.report.roster_id
         # The guard's record has only the roster's hash, so look for the list of members that matches it.
-        for members in (bound_members, self._members):
+        for members in (bound_members, self._present_members):
             if self._roster_of(members) == roster_id:
                 return Arm(roster_id, members, above=self._latest_state_file_signature())
         if self._missing:
@@ -285,6 +286,7 @@ class _GuardSnapshot:
             for member, report in reports.items()
             if report.phase is GuardPhase.UNBOUND
         }
+        # An initial watermark above height 0 is evidence of a signature too, whether or not the guard is bound.
         watermarks |= {member: report.initial for member, report in reports.items() if report.initial.hrs.height}
         with_sign_state = [member for member, watermark in watermarks.items() if watermark.kind is WatermarkKind.STATE]
         if not with_sign_state or not never_signed:

@@ -135,7 +135,7 @@ class BallotLeader:
     waiting_for: Problem | None = None
     """The condition that the election is waiting for, other than the members' responses."""
     _own_ballot: _Ballot | None = None
-    _current_number: int = field(init=False)
+    _current_ballot_number: int = field(init=False)
     """The ballot that this replica has reached, by timing out or by following a leader."""
     _times_out_at: float = field(init=False)
     _turn_claimed_at: dict[str, float] = field(default_factory=dict)
@@ -144,11 +144,11 @@ class BallotLeader:
     """The ballot that each member reports having promised."""
 
     def __post_init__(self) -> None:
-        self._current_number = self._own_promise + 1
+        self._current_ballot_number = self._own_promised_ballot + 1
         self._restart_timer()
 
     @property
-    def _own_promise(self) -> int:
+    def _own_promised_ballot(self) -> int:
         """The ballot that the local guard has promised, or `LEGACY_BALLOT` if the guard is not closed."""
         closed = self._guards.local.closed
         return LEGACY_BALLOT if closed is None else closed.promised
@@ -186,7 +186,7 @@ class BallotLeader:
 
     def _current_leader(self, leaders: list[str]) -> str | None:
         """Return the owner of the current ballot, skipping the ballots of members that may not lead."""
-        return min(leaders, key=lambda member: self._next_ballot_of(member, self._current_number), default=None)
+        return min(leaders, key=lambda member: self._next_ballot_of(member, self._current_ballot_number), default=None)
 
     def leads(self, member: str, approved: ApprovedPlan | None) -> bool:
         return member == self._current_leader(self._eligible_leaders(approved))
@@ -203,8 +203,8 @@ class BallotLeader:
             # Each leader may claim the turn once between two of our own turns. Ours has just ended, or we get none, so
             # all of them may claim it again.
             self._turn_claimed_at.clear()
-        timed_out_ballot = self._next_ballot_of(leader, self._current_number)
-        self._current_number = timed_out_ballot + 1
+        timed_out_ballot = self._next_ballot_of(leader, self._current_ballot_number)
+        self._current_ballot_number = timed_out_ballot + 1
         self._own_ballot = None
         self._restart_timer()
 
@@ -223,23 +223,24 @@ class BallotLeader:
         if member not in leaders:
             raise RosterError("it is another member's turn to lead")
         self._check_timer(leaders, now)
-        capped_ballot = min(ballot, self._own_promise + MAX_BALLOT_INCREMENT)
+        capped_ballot = min(ballot, self._own_promised_ballot + MAX_BALLOT_INCREMENT)
         # Earlier releases use any ballot number, so round it up to one that belongs to this leader.
         requested_ballot = self._next_ballot_of(member, capped_ballot)
         may_claim_turn = member not in self._turn_claimed_at
         if may_claim_turn or self.leads(member, approved):
-            self._current_number = self._next_ballot_of(member, max(requested_ballot, self._current_number))
+            lowest_usable = max(requested_ballot, self._current_ballot_number)  # Never go back to an earlier ballot.
+            self._current_ballot_number = self._next_ballot_of(member, lowest_usable)
             claimed_at = self._turn_claimed_at.setdefault(member, now)
             if now < claimed_at + _EXTENSION_SECONDS:
                 self._restart_timer()
-        elif requested_ballot > self._current_number:
+        elif requested_ballot > self._current_ballot_number:
             raise RosterError  # This is routine, so the error has no message for the leader's status to show.
 
     def step(self, approved: ApprovedPlan | None, available: Collection[str]) -> None:
         """Advance our ballot, or start a new ballot if it is our turn.
 
         Args:
-            approved: The current plan. Defaults to the plan that the local guard closed for, or else to `offered_plan`.
+            approved: The current plan. If None, a closed guard's own plan applies, and otherwise `offered_plan`.
             available: The replicas that take part in elections.
         """
         now = self._environment.clock()
@@ -277,8 +278,8 @@ class BallotLeader:
         connected = self._connected_members
         participants = [member for member in connected if member in available]
         if len(participants) < roster.needed:
-            silent = ", ".join(member for member in connected if member not in available)
-            hint = f"; {silent} may be running an older release and need an upgrade first" if silent else ""
+            abstaining = ", ".join(member for member in connected if member not in available)
+            hint = f"; {abstaining} may be running an older release and need an upgrade first" if abstaining else ""
             raise RosterError(
                 f"only {len(participants)} of the {roster.needed} members needed for a membership change are "
                 f"available{hint}"
@@ -291,12 +292,13 @@ class BallotLeader:
             return
 
         # Choose the first of our ballots that is above every promise that we know of.
-        self._promised_ballots[self._info.me] = self._own_promise
+        self._promised_ballots[self._info.me] = self._own_promised_ballot
         highest_promise = max(self._promised_ballots.values())
-        self._current_number = self._next_ballot_of(self._info.me, max(self._current_number, highest_promise + 1))
-        self._own_ballot = _Ballot(self._current_number, approved)
+        lowest_usable = max(self._current_ballot_number, highest_promise + 1)
+        self._current_ballot_number = self._next_ballot_of(self._info.me, lowest_usable)
+        self._own_ballot = _Ballot(self._current_ballot_number, approved)
         for member in participants:
-            self._send(member, Prepare(roster.id.hash, self._current_number, approved))
+            self._send(member, Prepare(roster.id.hash, self._current_ballot_number, approved))
 
     @property
     def _connected_members(self) -> list[str]:
@@ -312,7 +314,7 @@ class BallotLeader:
         match answer:
             case BallotRejected(ballot=promised, why=reason):
                 # A member may lie, so cap how far a single response can raise the ballot.
-                self._promised_ballots[member] = min(promised, self._current_number + MAX_BALLOT_INCREMENT)
+                self._promised_ballots[member] = min(promised, self._current_ballot_number + MAX_BALLOT_INCREMENT)
                 if reason and ballot is not None:
                     self.waiting_for = MemberRejects(member, quoted(reason))
             case Ready(agrees=False) if not self._guards.is_closed:

@@ -105,7 +105,7 @@ class RosterChange:
         self._request_allowance: Final = Allowance(burst=32, per_second=4)
         """Limits each leader's requests, which cost up to two synced writes. A ballot takes four requests."""
         self._peer_rosters: dict[str, Roster | None] = {}
-        """The roster reported by each connected peer. Earlier releases do not report one."""
+        """The roster, if any, of each connected peer that has sent a membership message. Earlier releases send none."""
         self._state: BallotLeader | Problem | None = None
         """The ballot leader or, before the ballots start, the condition that an approved change is waiting for."""
 
@@ -126,6 +126,10 @@ class RosterChange:
         """The condition, if any, that the current change is waiting for."""
         return self._state.waiting_for if isinstance(self._state, BallotLeader) else self._state
 
+    def _is_member_of(self, roster: Roster) -> bool:
+        """Return True if the roster lists this replica's identity, even with a different guard file."""
+        return any(member.identity == self._info.identity for member in roster.members)
+
     # ------------------------------------------------------------------------------------------------- operator actions
 
     def approve(self, machines: tuple[Machine, ...], needed: int, lowers_to: HRS | None = None) -> None:
@@ -135,7 +139,7 @@ class RosterChange:
             OperatorError: If this replica is not a member.
         """
         roster = self._guards.roster
-        if roster is None or all(member.identity != self._info.identity for member in roster.members):
+        if roster is None or not self._is_member_of(roster):
             raise OperatorError(
                 "this replica is not a member, so it cannot approve a change; run this command on a member"
             )
@@ -202,7 +206,7 @@ class RosterChange:
             self._join_if_new(roster, approval)
         plan_or_obstacle = self.approvals.plan(roster)
         has_leaders_plan = isinstance(state, BallotLeader) and state.offered_plan is not None
-        available = {*self._peer_rosters, self._info.me}
+        available = {*self._peer_rosters, self._info.me}  # The replicas that are known to speak this protocol.
         if isinstance(plan_or_obstacle, ApprovedPlan):
             self._ensure_ballot_leader(roster).step(plan_or_obstacle, available)
         elif has_leaders_plan or self._guards.is_closed:
@@ -263,8 +267,8 @@ class RosterChange:
         roster = news.roster or our_roster
         if roster is None:
             return
-        is_ours = our_roster is not None and our_roster.id == roster.id
-        if not is_ours and not self._learn_roster(member, roster):
+        is_our_roster = our_roster is not None and our_roster.id == roster.id
+        if not is_our_roster and not self._learn_roster(member, roster):
             return
 
         other = self._guards.others.get(member)
@@ -300,7 +304,9 @@ class RosterChange:
         may_adopt = our_roster is None or (is_replacement and peer_roster.number >= our_roster.number)
         if not may_adopt or not self._may_introduce(member, peer_roster):
             return False
-        if not self._is_reported_by_most(peer_roster):
+        # A roster that includes the local guard is installed only from its proof, never on the peers' word.
+        includes_local_guard = peer_roster.has(self._guards.own.member)
+        if includes_local_guard or not self._is_reported_by_most(peer_roster):
             return our_roster is None  # A new replica still needs the approvals, in order to sign its join statement.
         self._on_roster(peer_roster)
         return True
@@ -320,9 +326,7 @@ class RosterChange:
         return any(listed_identities.get(peer.id) in {b"", peer.identity} for peer in roster.members)
 
     def _is_reported_by_most(self, roster: Roster) -> bool:
-        """Return True if this roster omits the local guard, and most of the peers that we know report it as current."""
-        if roster.has(self._guards.own.member):
-            return False
+        """Return True if most of the peers that we know report this roster as current."""
         if self._majority_follows(roster, among=self._info.ids):
             return True
         # The peer list may be out of date, so try the members of this replica's other keys instead. A key in shares
@@ -387,7 +391,7 @@ class RosterChange:
         """
         if message.roster != roster.id.hash:
             raise RosterError(f"this replica is on membership version {roster.id}")
-        if all(listed.identity != self._info.identity for listed in roster.members):
+        if not self._is_member_of(roster):
             raise RosterError("this replica is not a member")
         approved = message.approved
         if approved is not None:

@@ -56,7 +56,8 @@ class KeptRoster(Struct, frozen=True):
         new_members = self.roster.members
         is_standalone = len(old_members) == 1 and len(new_members) == 1
         is_same_host_with_new_guard = old_members != new_members and old_members[0].identity == new_members[0].identity
-        if is_standalone and (is_same_host_with_new_guard or not self.elected.approvals):
+        has_no_approvals = not self.elected.approvals  # `cmkms guard replace` records an approval only for a reset.
+        if is_standalone and (is_same_host_with_new_guard or has_no_approvals):
             return f"the guard of {old_members[0].id} was replaced (cmkms guard replace)"
         if self.approvals:
             return f"approved on {', '.join(self.approvals)}"

@@ -74,6 +74,7 @@ class Approvals:
         self._sign = sign
         self._approvals: dict[bytes, SignedStatement] = {}
         self._joins: dict[bytes, SignedStatement] = {}
+        """Like `_approvals`, this holds at most one statement per replica, keyed by the replica's identity."""
 
     @property
     def own(self) -> SignedStatement | None:
@@ -175,10 +176,11 @@ class Approvals:
         # The approval of a watermark reset names the current watermark, so that any further vote makes it void.
         watermark = None if record is None or lowers_to is None else record.hrs
         previous = self._recent_approvals(roster).get(self._info.me)
-        approved_at = int(self._environment.wall())
+        now = int(self._environment.wall())
         # The newest approval wins, so this one must be dated after our last, even within the same second.
         earliest = 0 if previous is None else previous.at + 1
-        approval = Approval(roster.id.hash, machines, needed, max(approved_at, earliest), lowers_to, watermark)
+        approved_at = max(now, earliest)
+        approval = Approval(roster.id.hash, machines, needed, approved_at, lowers_to, watermark)
         self._approvals[self._info.identity] = self._sign(approval)
 
     def withdraw(self) -> None:
@@ -302,7 +304,9 @@ class Approvals:
         guard = self.guard_of(machine.id)
         if guard is None or guard.identity != machine.identity:
             return existing_entry or NewMemberOffline(machine.id)
-        if guard.member == existing_entry or guard.report.phase in UNUSABLE:
+        if guard.member == existing_entry:
+            return guard.member
+        if guard.report.phase in UNUSABLE:
             return existing_entry or NewMemberUnusable(machine.id, guard.report.reason)
 
         # The host needs a new entry, so it must have signed a join statement for this guard file and these shares.

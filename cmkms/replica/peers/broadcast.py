@@ -56,6 +56,7 @@ class StatusBroadcast:
         self._is_announcement_due = False
         self._has_lost_node = False
         self._broadcast_at = -inf
+        """When a full status was last broadcast."""
         self._sent_activations: set[ActivationProgress] = set()
         """The progress that the peers have already received."""
         self._last_broadcast: Status | None = None
@@ -217,10 +218,7 @@ def _watermark_updates(before: Status, after: Status) -> WatermarkUpdate | None:
         return None
     changes = [(old, new) for old, new in zip(before.guards, after.guards, strict=True) if new != old]
     for old, new in changes:
-        has_vote = bool(
-            new.vote_digest
-        )  # `vote_digest` is the digest of the accepted vote, and is empty if the HRS is blocked.
         has_only_advanced = replace(old, sequence=new.sequence, hrs=new.hrs, vote_digest=new.vote_digest) == new
-        if not has_vote or not has_only_advanced:
+        if new.is_blocked or not has_only_advanced:
             return None
     return WatermarkUpdate(tuple(new for _, new in changes))

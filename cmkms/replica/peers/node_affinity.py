@@ -60,6 +60,7 @@ class NodeAffinity:
         self._speed = speed
         self._meter = meter
         self._interval_start = others.clock()
+        """When the wait for the next check began. It lies in the future while the check is postponed."""
 
     def postpone(self) -> None:
         self._interval_start = self._clock() + _POSTPONE_SECONDS
@@ -149,7 +150,8 @@ class NodeAffinity:
         rank = standings.peers.get(member)
         if peer is None or rank is None:
             return Reason.SILENT
-        if rank.fitness < max(standings.own, _MIN_FITNESS):
+        required_fitness = max(standings.own, _MIN_FITNESS)
+        if rank.fitness < required_fitness:
             return Reason.UNFIT
         if not rank.is_willing:
             return Reason.UNWILLING

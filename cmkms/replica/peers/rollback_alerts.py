@@ -11,7 +11,7 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.replica.key.open_key import OpenKey
-from cmkms.replica.peers.rollback_detector import RollbackDetector, SeenWatermark
+from cmkms.replica.peers.rollback_detector import Rollback, RollbackDetector, SeenWatermark
 from cmkms.replica.peers.signed_sequences import SignedSequences
 from cmkms.replica.ports import Environment, Send
 
@@ -76,19 +76,24 @@ class RollbackAlerts:
         # Use our own key ID, because a malicious peer can put any chain in its response.
         key_id = key.key_id
         rollback = self._detector.check(member, key_id, reported.file_id, reported.sequence, watermark)
-        if rollback is not None:
-            # Rate-limit the log, because a malicious peer can invent any number of files.
-            if self._warnings.setdefault(member, RepeatFilter()).should_log(rollback, self._clock()):
-                self._log.critical(
-                    "GUARD ROLLED BACK: it has lost votes that it accepted, and no longer counts toward the quorum",
-                    peer=member,
-                    chain=key_id,
-                    seen=rollback.seen,
-                    reported=rollback.reported,
-                    told=rollback.reported,  # Alias of `reported`, kept for existing log queries.
-                )
-            for statement in self._sequences.sequences_of(member):
-                self._send(member, statement)
-            self._send(member, DisableGuard(key_id, rollback.file_id, rollback.seen))
-            if key.transport.quorum is not None:
-                key.transport.quorum.distrust(member)
+        if rollback is None:
+            return
+        self._log_rollback(member, key_id, rollback)
+        for statement in self._sequences.sequences_of(member):
+            self._send(member, statement)
+        self._send(member, DisableGuard(key_id, rollback.file_id, rollback.seen))
+        if key.transport.quorum is not None:
+            key.transport.quorum.distrust(member)
+
+    def _log_rollback(self, member: str, key_id: KeyId, rollback: Rollback) -> None:
+        # Rate-limit the log, because a malicious peer can invent any number of files.
+        repeat_filter = self._warnings.setdefault(member, RepeatFilter())
+        if repeat_filter.should_log(rollback, self._clock()):
+            self._log.critical(
+                "GUARD ROLLED BACK: it has lost votes that it accepted, and no longer counts toward the quorum",
+                peer=member,
+                chain=key_id,
+                seen=rollback.seen,
+                reported=rollback.reported,
+                told=rollback.reported,  # Alias of `reported`, kept for existing log queries.
+            )

@@ -49,7 +49,7 @@ class SigningTimeMeter:
         self._others = others
         self._send = send
         self._ports = ports
-        self._pauses = Durations()
+        self._timer_delays = Durations()
         self._next_update_at = inf
         self._probe_allowance = Allowance(burst=3, per_second=0.1)
         # These probes are rare, because a store's speed may always vary, and it may charge for each request.
@@ -65,7 +65,7 @@ class SigningTimeMeter:
         """Measure again, and publish the result if it has changed or `repeat` is set. Call every `interval` seconds."""
         now = self._others.clock()
         # A process that is late for this timer is starved of CPU, and would be just as late for a vote.
-        self._pauses.record(max(0.0, now - self._next_update_at))
+        self._timer_delays.record(max(0.0, now - self._next_update_at))
         self._next_update_at = now + interval
 
         relay_round_trips = self._ports.nodes.relay_round_trips()
@@ -120,28 +120,32 @@ class SigningTimeMeter:
     def _keys_in_stores(self) -> list[AsyncKey]:
         return [key.consensus_key for key in self._keys.values() if is_async(key.consensus_key)]
 
-    def _estimate(self, relays: Sequence[float], served: int, pick: _Pick, pick_for_hop: _Pick) -> SigningTime:
+    def _estimate(
+        self, relay_round_trips: Sequence[float], served_count: int, pick: _Pick, pick_for_hop: _Pick
+    ) -> SigningTime:
         """Estimate this replica's signing time. A part that has not been measured is infinite.
 
         Args:
-            relays: The round-trip time to each relay.
-            served: The number of node connections that this replica serves, including those to relays.
+            relay_round_trips: The round-trip time to each relay.
+            served_count: The number of node connections that this replica serves, including those to relays.
             pick: Reduces a series of measurements to one value.
             pick_for_hop: Does the same for the round trips to a peer that forwards a node's requests.
         """
         voters = self._others.voters
         # The hop is an average over all nodes. Every replica serves every relay, so a peer forwards requests only for
         # its other nodes.
-        nodes_by_peer = {voter.member: max(0, voter.status.nodes - len(relays)) for voter in voters if voter.status}
-        node_count = served + sum(nodes_by_peer.values())
+        relay_count = len(relay_round_trips)
+        nodes_by_peer = {voter.member: max(0, voter.status.nodes - relay_count) for voter in voters if voter.status}
+        node_count = served_count + sum(nodes_by_peer.values())
         peer_hops = [count * self.round_trip(member, pick_for_hop) for member, count in nodes_by_peer.items() if count]
-        total_hop_seconds = sum(relays) + sum(peer_hops)
+        total_hop_seconds = sum(relay_round_trips) + sum(peer_hops)
 
         round_trips = {voter.member: self.round_trip(voter.member, pick) for voter in voters}
         store_seconds = [pick(key.durations) for key in self._keys_in_stores] or [0.0]  # A key in memory takes no time.
+        measured_store_seconds = [seconds for seconds in store_seconds if seconds < inf]
         return SigningTime(
             hop_seconds=total_hop_seconds / node_count if node_count else inf,
             quorum_seconds=self._others.majority_round_trip(round_trips),
-            host_seconds=max(pick(self._ports.recent.writes.local), pick(self._pauses)),
-            store_seconds=max((seconds for seconds in store_seconds if seconds < inf), default=inf),
+            host_seconds=max(pick(self._ports.recent.writes.local), pick(self._timer_delays)),
+            store_seconds=max(measured_store_seconds, default=inf),
         )

@@ -104,7 +104,8 @@ class SpeedComparison:
             return Candidate(faster[0], Reason.SILENT)
         if standings.peers[best].fitness < standings.own:
             return Candidate(best, Reason.UNFIT)
-        if best != standings.best(among=times):
+        best_of_all_voters = standings.best(among=times)
+        if best != best_of_all_voters:
             return Candidate(best, Reason.OUTRANKED)
         return Candidate(best)
 

@@ -45,8 +45,9 @@ from cmkms.replica.rotation.retirement import Retirement
 from cmkms.replica.rotation.validator_keys import MAX_LIVE_KEYS, ValidatorKeys
 from cmkms.signing.shares.sharing import Sharing
 
-_RECEIVED: Final = Path("the key of another replica")
-_REQUEST: Final = b"\0cmkms key request v1"
+_RECEIVED_KEY_SOURCE: Final = Path("the key of another replica")
+"""Stands in for a file name in the errors of `parse_key`."""
+_REQUEST_DOMAIN: Final = b"\0cmkms key request v1"
 """Domain separation tag. Sign-bytes start with their length, so a leading zero byte can never be a vote."""
 _ENDED: Final = {KeyState.RETIRED, KeyState.DELETED}
 
@@ -295,7 +296,7 @@ class KeyExchange:
         if key_id in keys.served or not keys.has_room_for_key:
             return
         try:
-            key = parse_key(message.key, _RECEIVED) if message.key else None
+            key = parse_key(message.key, _RECEIVED_KEY_SOURCE) if message.key else None
         except CmkmsError:
             return
 
@@ -324,9 +325,11 @@ class KeyExchange:
         # If the current key is split into shares, no replica can produce a proof, so hand out a whole key as long as it
         # has never signed.
         is_unused = keys.states[key.key_id] is not KeyState.SIGNING and not keys.last_vote_heights[key.key_id]
-        needs_proof = keys.in_use.sharing is None or not is_unused
-        if not needs_proof or _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
-            self._send(other.member, NewKey(request.chain_id, key=encode_key(key.consensus_key)))
+        is_current_key_whole = keys.in_use.sharing is None
+        needs_proof = is_current_key_whole or not is_unused
+        if needs_proof and not _is_proven(keys, _request_text(other.identity, request.chain_id), request.proof):
+            return
+        self._send(other.member, NewKey(request.chain_id, key=encode_key(key.consensus_key)))
 
 
 def _is_valid(report: KeyReport, chain: ChainId) -> bool:
@@ -354,13 +357,14 @@ def _is_missing(keys: ValidatorKeys, report: KeyReport) -> bool:
 
 
 def _entry_for(keys: ValidatorKeys, report: KeyReport) -> RotatedKey:
+    """Return the `keys.json` entry that gives a fetched key the state that a member reports."""
     if report.state is KeyState.PENDING:
         return keys.new_entry()
     return RotatedKey(is_discarded=report.state is KeyState.DISCARDED)
 
 
 def _request_text(identity: bytes, key_id: KeyId) -> bytes:
-    return _REQUEST + identity + key_id.encode()
+    return _REQUEST_DOMAIN + identity + key_id.encode()
 
 
 def _is_proven(keys: ValidatorKeys, text: bytes, proof: bytes) -> bool:

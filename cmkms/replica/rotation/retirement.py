@@ -70,9 +70,9 @@ class Retirement:
             # The chain must confirm the replacement, once. If the members have already retired the key, it only has to
             # show that the key has left the validator set.
             is_retired_by_peers = _members_have_retired(keys, key_id)
-            if key_id not in self._replaced and not _confirm_with_chain(
-                old, keys.in_use, needs_block=not is_retired_by_peers
-            ):
+            needs_block = not is_retired_by_peers
+            is_replaced = key_id in self._replaced or _confirm_with_chain(old, keys.in_use, needs_block=needs_block)
+            if not is_replaced:
                 continue
             self._replaced.add(key_id)
 
@@ -140,12 +140,12 @@ def _last_height(keys: ValidatorKeys, key_id: KeyId) -> int:
 
 def _members_have_retired(keys: ValidatorKeys, key_id: KeyId) -> bool:
     """Return True if a majority of the other members sign with the current key and no longer have this one."""
-    count = 0
+    retired_count = 0
     for other in keys.member_peers:
         states = {report.key_id: report.state for report in other.key_table(keys.chain).keys}
         if key_id not in states and states.get(keys.in_use.key_id) is KeyState.SIGNING:
-            count += 1
-    return count >= max(keys.peer_majority, _MIN_MEMBERS_TO_FOLLOW)
+            retired_count += 1
+    return retired_count >= max(keys.peer_majority, _MIN_MEMBERS_TO_FOLLOW)
 
 
 def _confirm_with_chain(old: OpenKey, new: OpenKey, *, needs_block: bool) -> bool:

@@ -111,8 +111,8 @@ class KeyRotation:
             if (keys := self.keys(chain)) is not None:
                 self.retirement.step(keys)
             self.synchronize(chain)
-        lacking_noise_key = {key.chain_id for key in self._keys.values() if needs_noise_key(key)}
-        for chain in sorted(lacking_noise_key):
+        chains_without_noise_key = {key.chain_id for key in self._keys.values() if needs_noise_key(key)}
+        for chain in sorted(chains_without_noise_key):
             if (keys := self.keys(chain)) is not None:
                 self._noise_keys.step(keys)
 
@@ -270,8 +270,8 @@ class KeyRotation:
 
     def obstacle(self, keys: ValidatorKeys, key_id: KeyId) -> Obstacle | None:
         """Return the reason, if any, why a pending key's rotation transaction must not be sent yet."""
-        if problem := self._absence_obstacle(keys) or self._reported_obstacle(keys):
-            return problem
+        if obstacle := self._absence_obstacle(keys) or self._reported_obstacle(keys):
+            return obstacle
         new_key = keys.served.get(key_id)
         sharing = self._sharings.get(key_id)
         if new_key is None:
@@ -281,8 +281,8 @@ class KeyRotation:
             return Obstacle(NewKeyBlocked())
         if not new_key.is_active:
             return _why_degraded(keys.in_use) or Obstacle(NewKeyInactive(), needs_operator=False)
-        if problem := _why_degraded(new_key):
-            return problem
+        if obstacle := _why_degraded(new_key):
+            return obstacle
         if members_digest(new_key.roster) != members_digest(keys.in_use.roster):
             return Obstacle(NewKeyHasOtherMembers())
         # The key is active, but each member must also have confirmed it in its key table.

@@ -53,6 +53,7 @@ class ValidatorKeys:
 
     @property
     def pending(self) -> KeyId | None:
+        """The newest pending key, or None if there is none."""
         return next(reversed(self.in_state(KeyState.PENDING)), None)
 
     @property
@@ -95,16 +96,16 @@ class ValidatorKeys:
     def _has_other_members(self, key_id: KeyId) -> bool:
         """Return True if the membership has changed since this key was created."""
         key = self.served.get(key_id)
-        original_members = self.entry(key_id).made_for
+        original_digest = self.entry(key_id).made_for
         if self.in_use.roster is None:
             return False
-        if not original_members:
+        if not original_digest:
             # Earlier releases did not record the members, so take them from the key's first roster.
             if key is None:
                 return False
             proofs = key.roster_change.proofs
-            original_members = members_digest(proofs[0].before if proofs else key.roster)
-        return original_members != members_digest(self.in_use.roster)
+            original_digest = members_digest(proofs[0].before if proofs else key.roster)
+        return original_digest != members_digest(self.in_use.roster)
 
 
 def last_vote(key: OpenKey) -> int:
