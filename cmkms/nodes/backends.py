@@ -42,7 +42,7 @@ class Backends:
         self._rpc = rpc
         self._addresses = addresses
         self._by_id: dict[str, _Backend] = {}
-        self._replies = 0
+        self._reply_count = 0
         self._latency = 0.0
         """How long the last reply took, in seconds."""
         self._own_replies = 0
@@ -68,7 +68,7 @@ class Backends:
             raise
         self.chain_id = status.node_info.network
         self._latency = time.monotonic() - sent_at
-        self._replies += 1
+        self._reply_count += 1
         node_id = status.node_info.id
         backend = _Backend(status.validator_address, status.node_info.version)
         if node_id in self._by_id or len(self._by_id) < _MAX_BACKENDS:
@@ -96,7 +96,7 @@ class Backends:
     @property
     def is_surveyed(self) -> bool:
         """Whether there have been enough replies for every backend to be known."""
-        return self._replies >= SAMPLES
+        return self._reply_count >= SAMPLES
 
     @property
     def ids(self) -> tuple[str, ...]:

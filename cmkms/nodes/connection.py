@@ -138,6 +138,7 @@ class NodeConnection(asyncio.Protocol):
         self._pending: object = None
         """The request that is awaiting a response, or None."""
         self._received_at = 0.0
+        """When data last arrived, by `perf_counter`, or 0 if none has. `_last_data_at` uses the event loop's clock."""
         self._timing = RequestTiming(time.time() - time.monotonic())
         self._timer: asyncio.TimerHandle | None = None
         self._last_data_at = 0.0
@@ -147,6 +148,7 @@ class NodeConnection(asyncio.Protocol):
         self.since = Moment.now()
         self.remote_id = ""
         self.requests = 0
+        """The number of requests received so far, including pings."""
         self._last_chain_state = b""
         self.relay = ""
         """The replica that the relay tries first, or empty if there is no relay."""
@@ -412,14 +414,13 @@ def _session(address: ValidatorAddress, caller: Connector) -> ValidatorSession:
 
 
 def _wrong_id(remote_id: str, address: ValidatorAddress) -> ConnectionProblem:
-    causes = "either another program is listening there, or the node"
     if address.scheme is Scheme.NOISE:
-        causes = f"{causes} has a new node_key.json, in which case update validator_addr"
+        node_change = "has a new node_key.json, in which case update validator_addr"
     else:
-        causes = (
-            f"{causes} was restarted (CometBFT generates a new key for tcp:// at every start, so omit the ID from "
-            "the address)"
+        node_change = (
+            "was restarted (CometBFT generates a new key for tcp:// at every start, so omit the ID from the address)"
         )
+    causes = f"either another program is listening there, or the node {node_change}"
     return ConnectionProblem(
         ConnectionProblemKind.WRONG_ID,
         f"the node's ID is {remote_id}, but the address specifies {address.node_id}: {causes}",

@@ -60,12 +60,12 @@ class KeyChoice:
         if current not in addresses:  # The node has none of these keys yet, so start from the one that voted last.
             current = max(candidates, key=lambda key: key.height).address
 
-        in_validator_set = _listed_address(candidates, validators or ())
-        if in_validator_set == current:
+        listed_address = _listed_address(candidates, validators or ())
+        if listed_address == current:
             self._check_rpc_against_votes(progress)
 
-        if in_validator_set and not self._rpc_is_wrong:
-            self.address = in_validator_set
+        if listed_address and not self._rpc_is_wrong:
+            self.address = listed_address
         elif progress.skipped:  # The node is not voting with its key, so try the next one.
             next_index = (addresses.index(current) + 1) % len(addresses)
             self.address = addresses[next_index]

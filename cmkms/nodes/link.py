@@ -53,8 +53,8 @@ def redial_delay(now: float, fraction: float, bounds: tuple[float, float]) -> fl
     """
     shortest, longest = bounds
     earliest = now + shortest
-    until_next_multiple = -earliest % REDIAL_TICK_SECONDS
-    until_first_tick = shortest + until_next_multiple
+    rounding_up = -earliest % REDIAL_TICK_SECONDS
+    until_first_tick = shortest + rounding_up
     extra_ticks = fraction * (longest - shortest) // REDIAL_TICK_SECONDS
     return min(until_first_tick + extra_ticks * REDIAL_TICK_SECONDS, longest)
 
@@ -96,7 +96,7 @@ class NodeLink:
         self._dialing_since = Moment.now()
         self._rejected_since: Moment | None = None
         """When the node began to reject or drop every connection, or None if the last one was usable."""
-        self._past_requests = 0
+        self._past_request_count = 0
         self._last_remote_id = ""
         # Used only to add jitter to redials.
         self._random = random.Random()  # noqa: S311
@@ -161,9 +161,9 @@ class NodeLink:
 
     def is_served_at(self, address: ValidatorAddress) -> bool:
         """Return True if the open connection is the one that dialing `address` would give."""
-        return (
-            self.is_served and address.endpoint == self.address.endpoint and address.node_id in {None, self.remote_id}
-        )
+        is_same_endpoint = address.endpoint == self.address.endpoint
+        accepts_remote_id = address.node_id in {None, self.remote_id}  # An address without an ID accepts any.
+        return self.is_served and is_same_endpoint and accepts_remote_id
 
     def rename(self, address: ValidatorAddress) -> None:
         """Switch to an address for which `is_served_at` holds, without reconnecting."""
@@ -186,7 +186,8 @@ class NodeLink:
 
     def listed(self, chain_id: ChainId) -> ListedNode:
         """The node's address, and its ID if that survives restarts, as reported to other replicas."""
-        if self._latest_with_requests is None or self._latest_with_requests.node_id is None:
+        connection = self._latest_with_requests
+        if connection is None or connection.node_id is None:
             return ListedNode(chain_id, self._name, node_id="")
         # Report the ID from the latest handshake even if that connection was then rejected, because it still shows
         # which node is at this address now.
@@ -208,7 +209,7 @@ class NodeLink:
         since = rfc3339((connection.since if connection else self._dialing_since).unix)
         if connection is None:
             return self._dialing_status(since)
-        requests = self._past_requests + connection.requests
+        requests = self._past_request_count + connection.requests
         return ConnectionStatus(
             self._name,
             self._state,
@@ -223,12 +224,11 @@ class NodeLink:
     def _dialing_status(self, since: str) -> ConnectionStatus:
         """Return the status while there is no connection, with the most informative reason that is known."""
         reason = self._problem.kind.value if self._problem else ""
-        status = ConnectionStatus(self._name, "dialling", since, requests=self._past_requests, reason=reason)
+        status = ConnectionStatus(self._name, "dialling", since, requests=self._past_request_count, reason=reason)
         # A node that was refused its key exits, so that complaint is the cause of any dial error that follows it.
-        if self._previous_connection and self._previous_connection.complaint:
-            return replace(
-                status, detail=self._previous_connection.complaint, diagnosis=self._previous_connection.complaint
-            )
+        previous = self._previous_connection
+        if previous and previous.complaint:
+            return replace(status, detail=previous.complaint, diagnosis=previous.complaint)
         if self._problem:
             return replace(status, detail=self._problem.detail, diagnosis=self._problem.diagnosis)
         if slow_dns := self._host.delay:
@@ -259,7 +259,7 @@ class NodeLink:
 
     def _record_ended(self, connection: NodeConnection) -> None:
         """Keep what the status needs to know about a connection that has just ended."""
-        self._past_requests += connection.requests
+        self._past_request_count += connection.requests
         self._dialing_since = Moment.now()
         was_usable = _is_usable(connection)
         if was_usable:

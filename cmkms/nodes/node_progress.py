@@ -6,7 +6,7 @@ from typing import Final
 
 from cmkms.privval.messages import PubKeyRequest, Request, SignProposalRequest, SignVoteRequest
 
-_ASKED_AT_STARTUP: Final = 4
+_KEY_REQUESTS_AT_STARTUP: Final = 4
 """How many times a starting node may request its public key before its first vote."""
 
 
@@ -22,7 +22,7 @@ class NodeProgress:
     def skipped(self) -> int:
         """The number of consecutive heights at which the node received a key but did not vote with it."""
         # One key request before each vote is normal, and a node that has just started makes several.
-        normal_requests = 1 if self.height else _ASKED_AT_STARTUP
+        normal_requests = 1 if self.height else _KEY_REQUESTS_AT_STARTUP
         return max(0, self.unvoted - normal_requests)
 
     def follow(self, request: Request) -> None:

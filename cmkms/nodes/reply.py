@@ -51,8 +51,8 @@ def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: by
 
 def describe_wrong_chain(chain_id: str, served: str) -> str:
     """Return the error message for a node that asks for a different chain than its address is configured for."""
-    shown = inert(chain_id[:_MAX_SHOWN_CHAIN_ID])
-    return f"the node is asking for chain {shown!r}, but its address is configured for {served!r}"
+    requested_chain = inert(chain_id[:_MAX_SHOWN_CHAIN_ID])
+    return f"the node is asking for chain {requested_chain!r}, but its address is configured for {served!r}"
 
 
 def sign_event(

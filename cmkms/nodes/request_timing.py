@@ -18,8 +18,10 @@ _NOISE_SECONDS: Final = 0.1
 PAUSES: Final = 4
 """The number of requests that an estimate rests on, which covers a whole height."""
 _EQUAL_RATIO: Final = 1.1
+"""The factor by which two durations may differ and still count as equal."""
 _HISTORY: Final = 256
 _VALID_SECONDS: Final = 30.0
+"""How long after the last request an estimate is still reported."""
 
 
 class RequestTiming:
@@ -73,7 +75,8 @@ class RequestTiming:
         shortest = min(pauses)
         vote_types = set(self._vote_types) - {None}
         # The node does different work before each type of vote, so equal pauses are due to the link.
-        if len(vote_types) > 1 and max(pauses) <= _EQUAL_RATIO * shortest:
+        are_pauses_equal = max(pauses) <= _EQUAL_RATIO * shortest
+        if len(vote_types) > 1 and are_pauses_equal:
             return shortest
         one_way = self._one_way_delay()
         if one_way > _EQUAL_RATIO * shortest:

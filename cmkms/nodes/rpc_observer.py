@@ -260,8 +260,9 @@ class RpcObserver:
 
     def inspect(self, height: int) -> tuple[ChainObservation | None, Problem | None]:
         """Run the queries of `show`, and return the blocks and the problem, if there are any."""
-        blocks = [shown for shown in self.show(height) if isinstance(shown, ChainObservation)]
-        return blocks[-1] if blocks else None, self.problem
+        blocks = [observed for observed in self.show(height) if isinstance(observed, ChainObservation)]
+        final_blocks = blocks[-1] if blocks else None
+        return final_blocks, self.problem
 
     def explain_standstill(self, tip: int) -> Standstill:
         """Ask why the node has no block after `tip`. This changes only `unreadable`, so any thread may call it."""
@@ -288,25 +289,26 @@ class RpcObserver:
         last_decided_height = max(undecided_height - 1, 1)
 
         peer_heights = sorted(peer.peer_state.round_state.height for peer in dump.peers or ())
-        stopped_peers = sum(last_decided_height <= height <= undecided_height for height in peer_heights)
+        stopped_peer_count = sum(last_decided_height <= height <= undecided_height for height in peer_heights)
         # A single peer can claim any height. If several peers have stopped, believe only a height that two have
         # reached.
-        highest = peer_heights[-2:] if stopped_peers > 1 else peer_heights[-1:]
-        peers_height = min(highest, default=0)
+        peers_needed = 2 if stopped_peer_count > 1 else 1
+        peers_height = min(peer_heights[-peers_needed:], default=0)
 
         voted = max(self._own_votes(state), default=NEVER)
         holds_up_peers = power.is_needed and peers_height > state.height
         is_vote_overdue = state.height > tip and voted < _latest_due_vote(state, power)
+        has_peer_per_validator = stopped_peer_count >= power.validators - 1  # The node itself stands for one.
         return Standstill(
             tip,
             height=state.height,
-            peers=stopped_peers,
+            peers=stopped_peer_count,
             peers_height=peers_height if peers_height > undecided_height else 0,
             voted=voted,
             awaits_vote=holds_up_peers or is_vote_overdue,
             needs_key=power.is_needed,
             is_own=is_own,
-            is_idle=state.step == _NEW_ROUND_STEP and stopped_peers >= power.validators - 1,
+            is_idle=state.step == _NEW_ROUND_STEP and has_peer_per_validator,
         )
 
     def query_power(self, height: int) -> PowerReport:
@@ -486,6 +488,7 @@ class RpcObserver:
         raise _UnknownFormatError(problem, voted)
 
     def _last_vote(self, state: RoundState, height: int) -> HRS | None:
+        """Return this key's last vote at the node's height, or None if there is none or the node is past `height`."""
         return max(self._own_votes(state), default=None) if state.height <= height else None
 
     def _last_vote_in_text(self, body: bytes | bytearray, height: int) -> HRS | None:

@@ -89,8 +89,8 @@ class ChainKeys:
         """Log the key that a node is given, unless it is unchanged or the only one."""
         previous_address = self._last_offered.get(node, "")
         self._last_offered[node] = address
-        is_only_key = not previous_address and len(self.all) <= 1
-        if previous_address != address and not is_only_key:
+        is_first_offer_of_only_key = not previous_address and len(self.all) <= 1
+        if previous_address != address and not is_first_offer_of_only_key:
             self._log.info(
                 "offering a key to the node", chain=chain_id, node=node, address=address, before=previous_address
             )
@@ -191,7 +191,7 @@ class SignerEndpoint(NodeConnection):
         return next((signing for signing in keys if signing.key.address == address), keys[0])
 
     def _submit(self, request: SignVoteRequest | SignProposalRequest) -> None:
-        self._check_chain(request.chain_id)
+        self._update_complaint(request.chain_id)
         pending = PendingRequest(
             request,
             lambda answer: self._send_answer(pending, answer),
@@ -257,13 +257,13 @@ class SignerEndpoint(NodeConnection):
             )
         )
 
-    def _check_chain(self, chain_id: str) -> None:
-        """Update `complaint`. Votes are checked too, because a node that already has the key may not request it."""
+    def _update_complaint(self, chain_id: str) -> None:
+        """Note whether the node asks for our chain. Votes count too, as a node that has the key may not request it."""
         is_ours = chain_id in self._current_key.signer.chain_ids
         self.complaint = "" if is_ours else describe_wrong_chain(chain_id, self.chain_id)
 
     def _send_pub_key(self, chain_id: str) -> None:
-        self._check_chain(chain_id)
+        self._update_complaint(chain_id)
         if self.complaint:
             self._report_refusal(RejectedBecause.UNKNOWN_CHAIN.value, self.complaint)
             answer = encode_error_response(

@@ -118,8 +118,8 @@ class _Source:
         if len(self._running_threads) >= _MAX_THREADS:
             return None
         # If the last lookup succeeded, assume that the node is still on our chain, which saves a request.
-        is_verified = self.latest is not None
-        thread_result = run_detached(partial(_read_set, self._node, query, is_verified=is_verified))
+        is_on_our_chain = self.latest is not None
+        thread_result = run_detached(partial(_read_set, self._node, query, is_on_our_chain=is_on_our_chain))
         self._running_threads.add(thread_result)
         thread_result.add_done_callback(partial(self._store_result, fatal))
         lookup = begin_job(self._score_lookup(thread_result, query, fatal), fatal)
@@ -167,16 +167,16 @@ class _Source:
             await asyncio.sleep(_PROBE_SECONDS)
 
 
-def _read_set(node: NodeRpc, query: KeyQuery, *, is_verified: bool) -> _ValidatorSet | None:
+def _read_set(node: NodeRpc, query: KeyQuery, *, is_on_our_chain: bool) -> _ValidatorSet | None:
     """Return the set at the query's height if the node has it or is about to, and otherwise its latest set.
 
-    `is_verified` says that the node is known to be on the right chain. Return None if it is on another, or fails.
+    Set `is_on_our_chain` if that is known already. Return None if the node is on another chain, or fails.
     """
     deadline = time.monotonic() + PATIENCE_SECONDS
     height = query.height
     with suppress(RpcError):
         while True:
-            if height and is_verified:
+            if height and is_on_our_chain:
                 with suppress(RpcError):
                     return _ValidatorSet(height, node.powers(_REQUEST_SECONDS, height))
                 time.sleep(_RETRY_SECONDS)  # The node may be about to receive the block that it needs for that.
@@ -184,7 +184,7 @@ def _read_set(node: NodeRpc, query: KeyQuery, *, is_verified: bool) -> _Validato
             if status.node_info.network not in query.chain_ids:
                 return None
             node_height = status.sync_info.latest_block_height + 1
-            is_verified = True
+            is_on_our_chain = True
             is_within_reach = 0 < height <= node_height + 1  # The height is known, and at most one block ahead.
             if not is_within_reach or time.monotonic() >= deadline:
                 return _ValidatorSet(node_height, node.powers(_REQUEST_SECONDS))

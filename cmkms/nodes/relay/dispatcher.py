@@ -245,7 +245,7 @@ class Dispatcher:
                 call.timers.append(self._timer(HEDGE_SECONDS, lambda: self._hedge(call)))
                 break
         # If the node has used a key before, it can keep that one should the replicas not agree in time.
-        if isinstance(request, PubKeyRequest) and self._node_key.address:
+        if isinstance(request, PubKeyRequest) and self._node_key.was_used:
             call.timers.append(self._timer(KEY_SECONDS, lambda: self._fall_back_to_last_key(call)))
 
     def _fall_back_to_last_key(self, call: _Call) -> None:
@@ -342,7 +342,10 @@ class Dispatcher:
             self._accept_answer(call, connection, answer)
 
     def _count_key_report(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
-        """Count the key in a replica's response, if any, and return True if more replicas must report it."""
+        """Count the key in a replica's response, if any, and return True if more replicas must report it.
+
+        In that case, this asks the other replicas too, and limits how long the node has to wait for them.
+        """
         if not isinstance(call.request, PubKeyRequest):
             return False
         key = read_pub_key(message)
@@ -459,7 +462,8 @@ class Dispatcher:
         """
         for queue in self._connections.values():
             # A replica that still has not answered an earlier request gets no more time.
-            if queue and queue[0].since >= call.since:
+            has_earlier_request = bool(queue) and queue[0].since < call.since
+            if not has_earlier_request:
                 for pending in queue:
                     pending.since = self._clock()
 

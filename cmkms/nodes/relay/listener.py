@@ -166,8 +166,7 @@ class ListenerConnection(asyncio.Protocol):
     # ----------------------------------------------------------------------------------------- called by the dispatcher
 
     def start_handshake(self) -> None:
-        has_started = self._handshake_timer is not None
-        if has_started or self._transport is None:
+        if self._has_started_handshake or self._transport is None:
             return
         self._transport.write(self._secret_connection.start() + self._secret_connection.take_outgoing())
         reason = f"no handshake within {HANDSHAKE_SECONDS:.0f} s"
@@ -198,6 +197,10 @@ class ListenerConnection(asyncio.Protocol):
 
     # -------------------------------------------------------------------------------------------------------- internals
 
+    @property
+    def _has_started_handshake(self) -> bool:
+        return self._handshake_timer is not None  # The timer is kept even after it has been canceled.
+
     def _start(self) -> None:
         """Queue a new connection for its handshake, or resume an inherited one if the node is still there."""
         if self._inherited is None or (keys := self._inherited.session.keys) is None:
@@ -224,8 +227,7 @@ class ListenerConnection(asyncio.Protocol):
 
     def _flush_handshake(self) -> None:
         """Send any handshake bytes that are due, but none before `start_handshake`."""
-        has_started = self._handshake_timer is not None
-        if not has_started or self._transport is None:
+        if not self._has_started_handshake or self._transport is None:
             return
         if outgoing := self._secret_connection.take_outgoing():
             self._transport.write(outgoing)

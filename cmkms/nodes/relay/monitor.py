@@ -39,8 +39,8 @@ class RelayMonitor:
         self._log = log
         self._node = node
         self._replicas: list[str] = []
-        self._order = order
-        self._name_problems = name_problems
+        self._connected_replicas = order
+        self._dns_problems = name_problems
         self.node_state = "dialling"
         self._node_detail = ""
         self._last_responder = ""
@@ -49,7 +49,8 @@ class RelayMonitor:
         self.config_error: str | None = None
         """Why `config.toml` could not be reloaded, if it could not."""
         self._repeats = {name: RepeatFilter() for name in ("node", "callers", "refusals")}
-        self._registry = registry = new_registry()
+        registry = new_registry()
+        self._registry = registry
         self._requests = Counter(
             "cmkms_relay_requests", "Requests from the node, by result.", ["result"], registry=registry
         )
@@ -125,11 +126,11 @@ class RelayMonitor:
         if self._repeats[replica].should_log("connected", time.monotonic()):
             self._log.info("replica connected", replica=replica)
 
-    def hung_up(self, who: str, reason: str) -> None:
-        """Log the reason for a disconnection. `who` is a replica name or an unknown caller's address."""
-        repeats = self._repeats.get(who, self._repeats["callers"])
+    def hung_up(self, caller: str, reason: str) -> None:
+        """Log the reason for a disconnection. `caller` is a replica's name or an unknown caller's address."""
+        repeats = self._repeats.get(caller, self._repeats["callers"])
         if times := repeats.should_log(reason, time.monotonic()):
-            self._log.warning("connection closed", to=who, reason=reason, times=times)
+            self._log.warning("connection closed", to=caller, reason=reason, times=times)
 
     # ---------------------------------------------------------------------------------------------------------- reports
 
@@ -137,21 +138,21 @@ class RelayMonitor:
         problems: list[str] = []
         if self.node_state != "connected":
             problems.append(f"the node at {self._node}: {self._node_detail or 'no request yet'}")
-        if not self._order():
+        if not self._connected_replicas():
             reason = self.trouble or "check the replicas' validator_addr and the firewall"
             problems.append(f"no replica is connected: {reason}")
         return problems
 
     def status(self) -> str:
         """Return the body of `GET /status`."""
-        connected = self._order()
+        connected = self._connected_replicas()
         responder = connected[0] if connected else None
         replicas = [
             {"id": name, "connected": name in connected, "answers": name == responder} for name in self._replicas
         ]
         node = {"address": self._node, "state": self.node_state, "detail": self._node_detail}
         body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
-        if problems := self._name_problems():
+        if problems := self._dns_problems():
             body["troubles"] = [*map(str, problems)]
         if self.config_error is not None:
             body["config_error"] = self.config_error
@@ -159,7 +160,7 @@ class RelayMonitor:
 
     def expose(self) -> bytes:
         """Return the body of `GET /metrics`."""
-        connected = self._order()
+        connected = self._connected_replicas()
         self._node_connected.set(self.node_state == "connected")
         for replica in self._replicas:
             self._replica_connected.labels(replica).set(replica in connected)

@@ -41,6 +41,11 @@ class NodeKey:
         """The key that the node is known to be using on its present connection."""
         return self.latest if self._is_confirmed_on_connection else None
 
+    @property
+    def was_used(self) -> bool:
+        """Whether the node is known to have used `latest`, on its present connection or an earlier one."""
+        return bool(self.address)
+
     def node_disconnected(self) -> None:
         """Record that the node has disconnected. Another signer may give it a different key before it returns."""
         self._is_confirmed_on_connection = False
@@ -88,8 +93,7 @@ class NodeKey:
         """Stay with the latest key after a timeout, or return False if nothing suggests that the node is using it."""
         if _asks_for_named_key(request):
             return False
-        has_node_used_key = bool(self.address)
-        is_plausible = has_node_used_key or self.latest.address in reports
+        is_plausible = self.was_used or self.latest.address in reports
         if is_plausible:
             self.use(self.latest)
         return is_plausible

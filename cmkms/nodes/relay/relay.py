@@ -70,7 +70,7 @@ class Relay:
         """Set whenever the node connection changes state."""
         self._chain_state_wanted = asyncio.Event()
         self.monitor: Final = RelayMonitor(
-            log, str(config.node), config.replicas.values(), lambda: self._dispatcher.order, self._name_problems
+            log, str(config.node), config.replicas.values(), lambda: self._dispatcher.order, self._dns_problems
         )
         self._dispatcher = Dispatcher(
             ValidatorKey.of(config.pub_key),
@@ -184,7 +184,7 @@ class Relay:
         self.monitor.trouble = "" if problem is None else f"listen {problem}"
         await self._listener.open(sock)
 
-    def _name_problems(self) -> list[Problem]:
+    def _dns_problems(self) -> list[Problem]:
         """Return the DNS problems of the host names in the relay's settings."""
         return [*filter(None, [self._address_follower.problem]), *self._lookups.problems]
 

@@ -45,6 +45,6 @@ async def keep_reloading(relay: Relay, initial: RelayConfig, read: Callable[[], 
             relay.use_replicas(applied_replicas)
             log.info("reloaded the list of replicas", replicas=", ".join(sorted(applied_replicas.values())))
         # Only the list of replicas can be reloaded, so check whether anything else differs from the initial settings.
-        other_settings = replace(config, replicas=initial.replicas, values=initial.values)
-        if other_settings != initial:
+        with_initial_replicas = replace(config, replicas=initial.replicas, values=initial.values)
+        if with_initial_replicas != initial:
             log.warning("config.toml has changes that require a restart of the relay")

@@ -18,19 +18,22 @@ _MAX_SPEEDUP: Final = 4
 """How much faster than usual a chain can plausibly produce blocks."""
 
 
-def find_contradicted(shown: Mapping[str, Mapping[int, Block]], node_height: int) -> dict[str, str]:
+def find_contradicted(blocks_by_endpoint: Mapping[str, Mapping[int, Block]], node_height: int) -> dict[str, str]:
     """Return the endpoints to ignore, each mapped to a more credible endpoint that contradicts it.
 
-    `shown` holds each endpoint's blocks by height. Of two that disagree, the more credible is the one that fewer others
-    contradict, then the one whose tip is closer to the validator's node, and then the one that shows more misses.
+    Of two endpoints that disagree, the more credible is the one that fewer others contradict, then the one whose tip is
+    closer to the validator's node, and then the one that shows more misses.
     """
-    tips = {name: max(blocks) for name, blocks in shown.items() if blocks}
+    tips = {name: max(blocks) for name, blocks in blocks_by_endpoint.items() if blocks}
     opponents: dict[str, list[str]] = {}
     for name in tips:
-        opponents[name] = [other for other in tips if other != name and _disagree(shown[name], shown[other])]
+        opponents[name] = [
+            other for other in tips if other != name and _disagree(blocks_by_endpoint[name], blocks_by_endpoint[other])
+        ]
 
     def credibility_rank(name: str) -> tuple[int, int, int, str]:
-        misses = sum(block.presence is Presence.MISSED for block in shown[name].values())
+        misses = sum(block.presence is Presence.MISSED for block in blocks_by_endpoint[name].values())
+        # Round the distance down, so that an ordinary lag of a few blocks does not decide the ranking.
         coarse_distance = abs(tips[name] - node_height) // (2 * MAX_LAG_BLOCKS)
         return len(opponents[name]), coarse_distance, -misses, name
 
@@ -81,8 +84,13 @@ def _times(blocks: Mapping[int, Block]) -> dict[int, float]:
 
 def combine_blocks(by_key: Iterable[Mapping[int, Block]]) -> dict[int, Block]:
     """Merge the blocks that were read for each of one validator's keys. At each height, the highest `Presence` wins."""
+
+    def presence_of(entry: tuple[int, Block]) -> Presence:
+        _height, block = entry
+        return block.presence
+
     entries = [entry for blocks in by_key for entry in blocks.items()]
-    return dict(sorted(entries, key=lambda entry: entry[1].presence))  # A later entry overwrites an earlier one.
+    return dict(sorted(entries, key=presence_of))  # At the same height, a later entry overwrites an earlier one.
 
 
 def combine(reports: Sequence[OnChain]) -> OnChain:

@@ -137,7 +137,8 @@ class BlockReader:
     def _last_signed_height(self) -> int:
         """Return the latest height with our precommit, or 0 if the last few commits have none."""
         signed_heights = [height for height, entry in self._commits.items() if entry.block.presence is Presence.SIGNED]
-        if max(signed_heights, default=0) <= self._tip.height - SEARCHED_COMMITS:
+        has_signed_recently = max(signed_heights, default=0) > self._tip.height - SEARCHED_COMMITS
+        if not has_signed_recently:
             return 0
         # Key rotation relies on this height, so do not take a peer's word for it.
         read_here = [height for height in signed_heights if self._commits[height] is not _READ_BY_PEER]
@@ -172,7 +173,7 @@ class BlockReader:
                     break
                 entry = self._read(height, may_skip=True) if needs_backfill else self._commits[height]
                 if entry.is_final and not entry.is_evaluated:
-                    block = self._evaluate(height, entry.block, was_inside=was_in_set, is_outside=is_outside)
+                    block = self._evaluate(height, entry.block, was_in_set=was_in_set, is_outside=is_outside)
                     entry = entry._replace(block=block, voters=None)
                     self._commits[height] = entry
                     # Peers may skip this commit, unless it took several rounds and may show a lost proposal.
@@ -188,14 +189,14 @@ class BlockReader:
                 return entry.block.presence
         return Presence.UNKNOWN
 
-    def _evaluate(self, height: int, block: Block, *, was_inside: bool, is_outside: bool) -> Block:
+    def _evaluate(self, height: int, block: Block, *, was_in_set: bool, is_outside: bool) -> Block:
         """Complete a block with what its commit does not show.
 
         If our precommit is absent, that is whether the key was in the validator set. If the block took several rounds,
         it is whether this validator was the proposer of one that failed.
         """
         if block.presence is Presence.UNKNOWN:
-            presence = self._classify_absence(height, was_inside=was_inside, is_outside=is_outside)
+            presence = self._classify_absence(height, was_in_set=was_in_set, is_outside=is_outside)
             return block._replace(presence=presence)
         has_failed_rounds = block.presence is Presence.SIGNED and block.round > 0
         if has_failed_rounds and height > 1:  # The prediction starts from an earlier height's validator set.
@@ -203,19 +204,19 @@ class BlockReader:
                 return block._replace(lost_turn=self._address in self._failed_proposers(height, block.round))
         return block
 
-    def _classify_absence(self, height: int, *, was_inside: bool, is_outside: bool) -> Presence:
+    def _classify_absence(self, height: int, *, was_in_set: bool, is_outside: bool) -> Presence:
         """Decide whether a commit lacks our precommit because of a miss, or because the key was not in the set.
 
-        `was_inside` is whether the key was in the set at the latest block for which that is known, and `is_outside` is
+        `was_in_set` is whether the key was in the set at the latest block for which that is known, and `is_outside` is
         whether it is known to be outside it now.
         """
-        if is_outside and not was_inside:
+        if is_outside and not was_in_set:
             return Presence.OUTSIDE
         is_member = self.was_member(height)
         if is_member is not None:
             return Presence.MISSED if is_member else Presence.OUTSIDE
         # The set is unavailable, so assume that a key is still in it unless it is known to have left.
-        return Presence.MISSED if was_inside and not is_outside else Presence.UNKNOWN
+        return Presence.MISSED if was_in_set and not is_outside else Presence.UNKNOWN
 
     def _failed_proposers(self, height: int, rounds: int) -> list[str]:
         """Return the proposers of the first `rounds` rounds, or none unless the nearby blocks confirm the prediction.
@@ -253,12 +254,10 @@ class BlockReader:
         If `may_skip` is set and a peer has already found our precommit in it, a placeholder is stored instead.
         """
         cached = self._commits.get(height)
-        if cached is _READ_BY_PEER:
-            is_read_by_peer = True
-        elif cached is not None and cached.is_final:
+        is_placeholder = cached is _READ_BY_PEER
+        if cached is not None and cached.is_final and not is_placeholder:
             return cached
-        else:
-            is_read_by_peer = height in self.read_by_peers
+        is_read_by_peer = is_placeholder or height in self.read_by_peers
         self._commits[height] = _READ_BY_PEER if may_skip and is_read_by_peer else self._fetch(height)
         return self._commits[height]
 
@@ -287,6 +286,7 @@ class BlockReader:
         return _CommitEntry(
             block,
             # A proxy that drops the query string, or caches without it, returns some other commit.
+            # A height of 0 means that the response omits it.
             is_final=result.canonical and commit.height in {0, height},
             precommit=None if ours is None else _precommit(self._chain_id, commit, ours),
             voters=frozenset(signature.validator_address for signature in present[:_MAX_VOTERS]),
@@ -303,9 +303,18 @@ def _absent_mask(commit: Commit) -> int:
 
 def _median_time(present: list[CommitSignature], ours: CommitSignature | None) -> float | None:
     """Return the median time of the other validators' precommits, or the time of ours if it is the only one."""
+    counted = present if len(present) == 1 else [signature for signature in present if signature is not ours]
     # RFC 3339 timestamps sort chronologically to within a second, so only the median needs parsing.
-    times = sorted(signature.timestamp for signature in present if signature is not ours or len(present) == 1)
+    times = sorted(signature.timestamp for signature in counted)
     return unix(times[len(times) // 2]) if times else None
+
+
+def _exact_timestamp(text: str) -> Timestamp:
+    """Parse an RFC 3339 time in UTC without losing its nanoseconds. Raises `ValueError` if it is malformed."""
+    whole_seconds, _, fraction = text.removesuffix("Z").partition(".")
+    seconds = int(datetime.fromisoformat(whole_seconds).replace(tzinfo=UTC).timestamp())
+    nanos = int(fraction.ljust(9, "0"))
+    return Timestamp(seconds, nanos)
 
 
 def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
@@ -316,16 +325,13 @@ def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Pre
     parts = block.parts
     try:
         block_id = BlockID(bytes.fromhex(block.hash), PartSetHeader(parts.total, bytes.fromhex(parts.hash)))
-        whole_seconds, _, fraction = signature.timestamp.removesuffix("Z").partition(".")
-        seconds = int(datetime.fromisoformat(whole_seconds).replace(tzinfo=UTC).timestamp())
-        nanos = int(fraction.ljust(9, "0"))
         vote = CanonicalMessage(
             SignedMsgType.PRECOMMIT,
             commit.height,
             commit.round,
             pol_round=0,
             block_id=block_id if signature.is_for_block else NIL_BLOCK,
-            timestamp=Timestamp(seconds, nanos),
+            timestamp=_exact_timestamp(signature.timestamp),
             chain_id=chain_id,
         )
         return Precommit(encode_sign_bytes(vote), b64decode(signature.signature))

@@ -25,17 +25,17 @@ class CommitDates:
 
     def estimate(self, signed: SignedHeader) -> float | None:
         """Date a commit without a request. If its validator set is not cached, the result is only a lower bound."""
-        return _date(signed.commit, self._powers.get(_set_of(signed), {}))
+        return _date(signed.commit, self._powers.get(_cache_key(signed), {}))
 
     def read(self, signed: SignedHeader) -> float | None:
         """Like `estimate`, but first request the validator set if necessary."""
-        if _set_of(signed) not in self._powers:
+        if _cache_key(signed) not in self._powers:
             with suppress(RpcError):  # A proxy may not allow this call.
-                self._powers = {_set_of(signed): self._node.all_powers(signed.commit.height)}
+                self._powers = {_cache_key(signed): self._node.all_powers(signed.commit.height)}
         return self.estimate(signed)
 
 
-def _set_of(signed: SignedHeader) -> str | int:
+def _cache_key(signed: SignedHeader) -> str | int:
     """Return the cache key for a commit's validator set: its hash or, failing that, the height."""
     if signed.header and signed.header.validators_hash:
         return signed.header.validators_hash

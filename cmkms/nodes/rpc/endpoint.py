@@ -47,8 +47,10 @@ _MIN_SECRET_CHARS: Final = 6
 """URL components shorter than this, such as `rpc` or `v1`, are not redacted from a node's messages."""
 
 CHECK_ADDRESS: Final = "check that this is the RPC endpoint of a running CometBFT node (usually on port 26657)"
-_TO_TRUST: Final = "add the issuer to the system's trust store, or point SSL_CERT_FILE at it"
-_TO_IDENTIFY: Final = "cmkms does not present one to nodes, so use a password in the URL or a tunnel instead"
+_UNTRUSTED_ISSUER_REMEDY: Final = "add the issuer to the system's trust store, or point SSL_CERT_FILE at it"
+_CLIENT_CERTIFICATE_REMEDY: Final = (
+    "cmkms does not present one to nodes, so use a password in the URL or a tunnel instead"
+)
 
 
 class RpcError(UnavailableError):
@@ -95,6 +97,7 @@ class _Throttle:
 
     def __init__(self) -> None:
         self.until = -MAX_PAUSE_SECONDS
+        """The monotonic time until which requests are suspended. It starts out too early for `was_throttled`."""
         self.reason: Problem | None = None
         """The reason for the backoff, or None once a request has succeeded again."""
         self._backoff = _FIRST_PAUSE_SECONDS
@@ -259,7 +262,7 @@ class Endpoint:
 
     def _connection_error(self, call: str, cause: Exception, deadline: float) -> RpcError:
         """Convert a low-level failure into the `RpcError` that explains it."""
-        if reason := explain_tls(cause, _TO_TRUST, _TO_IDENTIFY):
+        if reason := explain_tls(cause, _UNTRUSTED_ISSUER_REMEDY, _CLIENT_CERTIFICATE_REMEDY):
             _tls_context.cache_clear()  # Reload the trust store next time, since the operator may add the issuer.
             return RpcError(EndpointFails(self.name, reason))
         if isinstance(cause, ResolveError):

@@ -167,7 +167,8 @@ class NodeRpc:
                 page = replies.ValidatorsPage(initial, total=len(initial))
             validators |= {validator.address.upper(): validator for validator in page.validators}
             total = max(total, page.total)
-            if not page.validators or len(validators) >= min(page.total, _MAX_PAGES * _PER_PAGE):
+            expected_count = min(page.total, _MAX_PAGES * _PER_PAGE)
+            if not page.validators or len(validators) >= expected_count:
                 break
         return validators, total
 
@@ -178,7 +179,8 @@ class NodeRpc:
         """
         with suppress(RpcError, ValueError):
             status = self.status(seconds)
-            if status.sync_info.latest_block_height or status.node_info.version in HANGING_VERSIONS:
+            has_block = status.sync_info.latest_block_height > 0
+            if has_block or status.node_info.version in HANGING_VERSIONS:
                 return []
             validators = self.consensus_state(_GENESIS_SECONDS).round_state.validators
             if validators is not None:

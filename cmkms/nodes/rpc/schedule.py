@@ -100,10 +100,13 @@ class RefreshSchedule:
         self._changed_at = -math.inf
         self._voted_at = -math.inf
         self._failing_since = math.inf
+        """Since when the polls have been failing, or infinity if the last one succeeded."""
         self.quiet_until = -math.inf
         """Callers can skip their turns until this time, unless there is a new signature or report."""
         self._event_state: object = None
+        """The values whose change counts as an event, as of `_changed_at`."""
         self._was_served: bool | None = None
+        """Whether a node was being served at the last poll of the statistics, or None before the first."""
         self._voted_height = 0
         self._turn_height = 0
         self._tip_height = -1
@@ -167,7 +170,9 @@ class RefreshSchedule:
             return True
         # Otherwise, a turn comes every `period` heights, staggered by the replica's rank.
         period = min(pace.replicas, _MAX_TURNS)
-        return (activity.height + pace.rank) // period != (our_last_turn + pace.rank) // period
+        current_cycle = (activity.height + pace.rank) // period
+        cycle_of_last_turn = (our_last_turn + pace.rank) // period
+        return current_cycle != cycle_of_last_turn
 
     def _next_standstill_poll(self, report: OnChain, pace: Pace) -> float:
         """Return when to ask the node why there is no new block.
@@ -177,6 +182,7 @@ class RefreshSchedule:
         """
         is_first_poll = self._standstill_polled_at < self._tip_seen_at
         if is_first_poll:
+            # A node that is behind may keep showing new tips, so time its polls from the previous one instead.
             start = self._standstill_polled_at if report.is_behind else self._tip_seen_at
             return start + pace.max_age / 2
         standstill_seconds = max(self._standstill_polled_at - self._tip_seen_at, _RECENT_SECONDS)
@@ -210,10 +216,10 @@ class RefreshSchedule:
     def _statistics_interval(self, now: float, activity: Activity, report: OnChain, block_seconds: float) -> float:
         """Return the interval at which to poll the statistics: the shortest of those that apply."""
         is_voting = now <= self._vote_overdue_at(block_seconds)
-        each_block = max(block_seconds, _ROUTINE_SECONDS)
+        per_block_seconds = max(block_seconds, _ROUTINE_SECONDS)
         candidates = [IDLE_SECONDS if activity.is_active else INACTIVE_SECONDS]
-        if now <= self._changed_at + _SETTLING_BLOCKS * each_block:
-            candidates.append(each_block)
+        if now <= self._changed_at + _SETTLING_BLOCKS * per_block_seconds:
+            candidates.append(per_block_seconds)
         if report.trouble:
             # Exponential backoff: waiting as long as the failure has lasted doubles the interval each time.
             failing_seconds = self._statistics_polled_at - self._failing_since
@@ -221,7 +227,7 @@ class RefreshSchedule:
         elif activity.is_urgent:
             candidates.append(block_seconds / 4)
         elif _may_change(report, has_stalled=activity.is_active and not is_voting):
-            candidates.append(each_block)
+            candidates.append(per_block_seconds)
         return max(min(candidates), _MIN_SECONDS)
 
 

@@ -157,7 +157,8 @@ class ValidatorReader:
     def _with_set_membership(self, report: OnChain, tip: int, poll: Poll) -> OnChain:
         """Add whether the key is outside the validator set. A recent precommit shows that it is not."""
         try:
-            return replace(report, is_outside=not report.signed and self._is_outside(tip, poll))
+            is_outside = not report.signed and self._is_outside(tip, poll)
+            return replace(report, is_outside=is_outside)
         except RpcError as error:  # A proxy may not allow this call, but the blocks are still worth reporting.
             return replace(report, incomplete=str(error), is_set_unknown=True)
 
@@ -231,9 +232,8 @@ class ValidatorReader:
         if report.is_in_set:
             self._last_finished_jail_time = info.jailed_until
             return False
-        has_not_returned = (
-            report.is_outside and info.is_idle_since_jailing and info.jailed_until != self._last_finished_jail_time
-        )
+        was_seen_in_set_since = info.jailed_until == self._last_finished_jail_time
+        has_not_returned = report.is_outside and info.is_idle_since_jailing and not was_seen_in_set_since
         return True if has_not_returned else None
 
 

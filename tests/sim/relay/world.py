@@ -382,7 +382,7 @@ class World:
     @property
     def order(self):
         """The names of the connected replicas, in the order in which the relay asks them."""
-        return self.monitor._order()
+        return self.monitor._connected_replicas()
 
     @property
     def first(self):
