@@ -80,32 +80,32 @@ class CatchUp:
         `record` is None unless the guard is active under the current roster.
         """
         self._guards.announcement.unapplied_state = None
-        log_event = "found a state file"
+        event = "found a state file"
         problem: Problem | None = None
         try:
             state = read_home_state(self._guards.files)
             if state is None:
                 return
             if record is None:
-                log_event = "cannot apply the state file, because this replica has no active guard"
+                event = "cannot apply the state file, because this replica has no active guard"
                 problem = StateAtNonMember()
             elif problem := state_objection(self._guards.files, record):
-                log_event = "the state file in this home was not applied to the guard"
+                event = "the state file in this home was not applied to the guard"
             elif self._apply_state(state, guard, record):
                 # A majority of the guards now reflect the file, so it is no longer needed.
                 notice = set_state_file_aside(self._guards.files, self._disk, guard.record or record)
                 if notice:
-                    self._warn(log_event, str(notice))
+                    self._warn(event, str(notice))
             else:
                 problem = StateUnknownToMost()
         except OperatorError as error:
             # The file may be incomplete because it is still being copied.
-            log_event = "the state file in this home cannot be used"
+            event = "the state file in this home cannot be used"
             problem = problem_of(error)
         if problem:
             # Announce this to the peers too, since an operator may check any replica before starting a node.
             self._guards.announcement.unapplied_state = StateUnapplied(problem)
-            self._warn(log_event, str(problem))
+            self._warn(event, str(problem))
 
     def _apply_state(self, state: SignState, guard: Guard, record: GuardRecord) -> bool:
         """Raise the local guard to `state`, tell the peers, and return True once a majority of guards reflect it."""
