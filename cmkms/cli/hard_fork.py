@@ -140,18 +140,22 @@ class HardFork:
         return Owner(self._config.id, key_id)
 
 
-def duplicate_shares(config: NodeConfig, chain: ChainId) -> list[Path]:
-    """Return a chain's share files for the keys of which another active chain has shares too."""
+def redundant_share_files(config: NodeConfig, chain: ChainId) -> list[Path]:
+    """Return those of a chain's share files whose key is also in shares on another, active chain."""
     home = config.home
+    pub_keys = _pub_keys_in_shares(config)
+    activated = [key_id for key_id in pub_keys if not is_missing(home.activation_marker(key_id))]
+    used_by_other_chains = {pub_keys[key_id] for key_id in activated if chain_of(key_id) != chain}
+    redundant = [entry.id for entry in config.keys_of(chain) if pub_keys.get(entry.id) in used_by_other_chains]
+    return [path for key_id in redundant for path in share_files(home, key_id)]
+
+
+def _pub_keys_in_shares(config: NodeConfig) -> dict[KeyId, bytes]:
+    """Return the public key of each key that has share files in this home, unless its marker cannot be read."""
     pub_keys = dict[KeyId, bytes]()
-    for key in config.chains:
+    for entry in config.chains:
         with suppress(OperatorError):
-            if (marker := read_key_marker(home, key.id)) is not None and share_files(home, key.id):
-                pub_keys[key.id] = marker.key
-    active_on_other_chains = {
-        pub_key
-        for key_id, pub_key in pub_keys.items()
-        if chain_of(key_id) != chain and not is_missing(home.activation_marker(key_id))
-    }
-    duplicated = [key.id for key in config.keys_of(chain) if pub_keys.get(key.id) in active_on_other_chains]
-    return [path for key_id in duplicated for path in share_files(home, key_id)]
+            marker = read_key_marker(config.home, entry.id)
+            if marker is not None and share_files(config.home, entry.id):
+                pub_keys[entry.id] = marker.key
+    return pub_keys

@@ -129,7 +129,7 @@ class ChainWatch:
             height=self._signed_height or 0,
             missed=missed,
             is_urgent=self._is_urgent(now),
-            read_by_peer=in_use.on_chain.read_by_peer,
+            height_read_by_peer=in_use.on_chain.height_read_by_peer,
             is_unconfirmed=blocks.included.time is None or now - blocks.included.time > pace.max_age,
         )
         if poll := self._schedule.take_poll(now, activity, report, pace):

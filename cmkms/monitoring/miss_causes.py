@@ -227,7 +227,11 @@ def _relevant_evidence(evidence: Evidence, signed: CompletedRequest | None, star
 
 
 def _describe_delay(timeline: Timeline, end: float, evidence: Evidence) -> str:
-    """Describe the stages of the last vote before `end` if it was slow in the same way, or else the whole timeline."""
+    """Describe how long each stage took.
+
+    The timeline adds up all the recent votes. If the last vote before `end` stalled in the timeline's slowest
+    stage, that vote alone explains the miss, so only its stages are described.
+    """
     votes = [request for request in evidence.requests if request.asked_at < end]
     if votes:
         last_vote_stages = evidence.timeline_of(votes[-1]).seconds

@@ -14,7 +14,7 @@ import typer
 
 from cmkms.cli.commands.guard import allow_height
 from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.hard_fork import HardFork, duplicate_shares
+from cmkms.cli.hard_fork import HardFork, redundant_share_files
 from cmkms.cli.home_setup import displacement_warning
 from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
@@ -188,7 +188,7 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
             replica_home, content, f"Remove the settings for {chain} from config.toml, then run this command again"
         )
     _reload_and_report(home, chain, should_serve=False)
-    if shares := duplicate_shares(config, chain_named(chain)):
+    if shares := redundant_share_files(config, chain_named(chain)):
         typer.echo("Another chain has the same key, and this chain's shares of it are no longer renewed.")
         typer.echo(f"If you will never resume {chain}, delete them: shred -u {shlex.join(map(str, shares))}")
 

@@ -24,9 +24,9 @@ def key_statuses(keys: ValidatorKeys) -> tuple[KeyStatus, ...]:
 
 def missing_key(rotation: KeyRotation, keys: ValidatorKeys) -> Problem | None:
     """Return the problem to report if this replica serves no node because it is missing a key."""
-    outlook = rotation.exchange.local_problem(keys) or FetchingKey()
+    explanation = rotation.exchange.local_problem(keys) or FetchingKey()
     missing = tuple(address_of(report.pub_key) for report in rotation.exchange.missing_keys(keys))
-    return KeyMissing(missing, outlook) if missing else None
+    return KeyMissing(missing, explanation) if missing else None
 
 
 def rotation_note(rotation: KeyRotation, keys: ValidatorKeys, served: Iterable[OpenKey]) -> str:

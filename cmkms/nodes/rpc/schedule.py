@@ -76,7 +76,7 @@ class Activity(NamedTuple):
         height: The height of the last signature.
         missed: The number of recent heights without a precommit.
         is_urgent: Whether a block was just missed, so that the next ones decide whether to alert.
-        read_by_peer: The last block in which a peer has found our precommit.
+        height_read_by_peer: The last block in which a peer has found our precommit.
         is_unconfirmed: Whether this replica has found no recent one. It then checks a peer's report out of turn.
     """
 
@@ -86,7 +86,7 @@ class Activity(NamedTuple):
     height: int
     missed: int
     is_urgent: bool = False
-    read_by_peer: int = 0
+    height_read_by_peer: int = 0
     is_unconfirmed: bool = False
 
 
@@ -160,12 +160,12 @@ class RefreshSchedule:
         """Return True if this replica should read the latest final commit, which the replicas take turns to do."""
         our_last_turn = self._turn_height
         # A turn at height h reads the commit of h - 2, so this is the height of the last turn that a peer reported.
-        last_peer_turn = activity.read_by_peer + 2
+        last_peer_turn = activity.height_read_by_peer + 2
         # A peer reports only commits that have our precommit, so a turn without a report may mean a missed block.
         is_turn_unreported = activity.height > max(our_last_turn, last_peer_turn) + 1
         if is_turn_unreported:
             return True
-        has_report_to_check = activity.is_unconfirmed and activity.read_by_peer > report.signed
+        has_report_to_check = activity.is_unconfirmed and activity.height_read_by_peer > report.signed
         if has_report_to_check and activity.height > our_last_turn:
             return True
         # Otherwise, a turn comes every `period` heights, staggered by the replica's rank.
@@ -202,7 +202,7 @@ class RefreshSchedule:
         is_voting_but_not_in_blocks = now <= overdue_at and not report.signed
         # The fields that change from block to block are blanked, so that only events count as changes.
         state = (
-            activity._replace(height=0, is_urgent=False, read_by_peer=0, is_unconfirmed=False),
+            activity._replace(height=0, is_urgent=False, height_read_by_peer=0, is_unconfirmed=False),
             is_voting_but_not_in_blocks,
             report.missed,
             report.is_outside,

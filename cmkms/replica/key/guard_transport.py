@@ -64,9 +64,9 @@ class GuardTransport:
         self.raw_bytes: Final = RawBytes(first_key_id, config.raw_bytes, self.key)
         self._cosigning: CosigningGuard | None = None
         if sharing is not None:
-            objection = self.raw_bytes.refuses
+            refuses_raw_bytes = self.raw_bytes.refuses
             self._cosigning = CosigningGuard(
-                local_guard, sharing, files.verify, environment.timer, objection, guards.local
+                local_guard, sharing, files.verify, environment.timer, refuses_raw_bytes, guards.local
             )
 
     def _log_invalid_share(self, member: str) -> None:

@@ -125,7 +125,7 @@ class OnChainSignatures:
         """The height of our last vote when each node first reported its current height."""
         self._stuck_nodes: dict[str, Problem] = {}
         """The nodes whose height stayed the same while we voted on many more blocks. This is only for display."""
-        self.read_by_peer = 0
+        self.height_read_by_peer = 0
         """The last block in which a peer has found our precommit. It affects only when monitoring polls."""
         self._contradicted: Mapping[str, str] = {}
         """The nodes that monitoring does not follow, each with one that contradicts it. Decisions ignore this."""
@@ -140,14 +140,14 @@ class OnChainSignatures:
         self._last_foreign_vote = _Position(0, 0)
         """The other signer's last vote."""
         self._last_resolved_vote = _Position(0, 0)
-        """Its last vote whose warning a reclaim has ended."""
+        """The other signer's last vote before the key was reclaimed. Votes up to this one raise no further warning."""
         self._custody_at_warning = NEVER_TRANSFERRED
-        """The custody when the current warning began. A later one that is ours shows a reclaim."""
+        """The custody when the current warning began. If it has since returned to us, the key was reclaimed."""
         self._foreign_vote_seen_at = 0.0
         self._stopped_at_height = 0
         """The conflicting height at which signing was last stopped. Only later ones count toward another stop."""
-        self._confirming_until = 0.0
-        """The time until which votes are held, 0 if they are not, or infinity if signing is about to stop."""
+        self._hold_votes_until = 0.0
+        """Votes are held until this time, while the next blocks show whether the other signer is still voting."""
 
     @property
     def newest_report(self) -> OnChain | None:
@@ -346,7 +346,7 @@ class OnChainSignatures:
         is_taken = self._is_conclusive
         if is_taken:
             self._stopped_at_height = max(self._foreign_heights)
-            self._confirming_until = 0.0
+            self._hold_votes_until = 0.0
         return Findings(unknown_vote, is_taken)
 
     def _compare_with_guards(self) -> Watermark | None:
@@ -432,7 +432,7 @@ class OnChainSignatures:
         is_new_incident = not self.signed_elsewhere and position > self._last_resolved_vote
         if is_new_incident:
             self._custody_at_warning = self._custody
-            self._confirming_until = now + CONFIRMING_SECONDS
+            self._hold_votes_until = now + CONFIRMING_SECONDS
             # Poll the nodes repeatedly while the votes are held, to find a second conflict quickly.
             for delay in range(_POLL_SECONDS, CONFIRMING_SECONDS, _POLL_SECONDS):
                 self._environment.timer(delay, lambda: self._ask_nodes(LATEST_BLOCKS))
@@ -440,7 +440,7 @@ class OnChainSignatures:
         self._foreign_vote_seen_at = now
         self._last_foreign_vote = max(self._last_foreign_vote, position)
         if self._is_conclusive:
-            self._confirming_until = math.inf  # Hold every vote until the finding has been applied.
+            self._hold_votes_until = math.inf  # Hold every vote until the finding has been applied.
 
     @property
     def _is_conclusive(self) -> bool:
@@ -450,7 +450,7 @@ class OnChainSignatures:
     @property
     def is_confirming(self) -> bool:
         """Whether votes are being held while we check the next blocks for a second conflicting signature."""
-        return self._confirming_until > 0 and self._others.clock() < self._confirming_until
+        return self._hold_votes_until > 0 and self._others.clock() < self._hold_votes_until
 
     @property
     def signed_elsewhere(self) -> int:

@@ -754,7 +754,7 @@ class OpenKey:
         """
         if self.signatures.has_first_round_precommit(height, sign_bytes):
             self.rpc.skip(height)
-            self.on_chain.read_by_peer = height
+            self.on_chain.height_read_by_peer = height
 
     def export_key(self) -> None:
         """Stop signing, so that another signer can take over. No replica may be serving a node.

@@ -168,7 +168,7 @@ class _GuardSnapshot:
         """The ID of the roster that the present guard files would form."""
 
     def in_phase(self, phase: GuardPhase) -> dict[str, GuardStatus]:
-        """Return the members whose guards reached `phase`, even if they have since been disabled."""
+        """Return the members whose guards are in `phase`, or were when they were disabled."""
         return {
             member: guard.report for member, guard in self._present.items() if _phase_reached(guard.report) is phase
         }

@@ -51,7 +51,7 @@ from cmkms.replica.membership.messages import (
     Prepare,
     Ready,
 )
-from cmkms.replica.membership.operator_approvals import UNUSABLE, Approvals, readable
+from cmkms.replica.membership.operator_approvals import UNUSABLE, Approvals, read_if_valid
 from cmkms.replica.ports import Environment, ReplicaInfo
 from cmkms.signing.last_signature import Signatures
 
@@ -317,9 +317,10 @@ class BallotLeader:
                 self._promised_ballots[member] = min(promised, self._current_ballot_number + MAX_BALLOT_INCREMENT)
                 if reason and ballot is not None:
                     self.waiting_for = MemberRejects(member, quoted(reason))
-            case Ready(agrees=False) if not self._guards.is_closed:
+            case Ready(is_approval_recent=False) if not self._guards.is_closed:
                 # The approval is recent by our clock but not by the member's. If the guards closed now, they would
-                # deadlock until it had expired on both clocks.
+                # deadlock until it had expired on both clocks. Once they have closed, only a ballot can reopen them,
+                # so such a member then counts as ready.
                 self.waiting_for = ClocksDiffer(member, self._info.me)
             case Ready(ballot=number) if ballot is not None and ballot.number == number and member in identities:
                 self._count_ready(ballot, member)
@@ -365,7 +366,7 @@ class BallotLeader:
     def _count_promise(self, ballot: _Ballot, closing: _Closing, member: str, signed: SignedStatement) -> None:
         """Count the promise that a member signs when it closes its guard, and decide how long to wait for the rest."""
         previous_ballot = self._promised_ballots.get(member, LEGACY_BALLOT)
-        match readable(signed, Promise, self._roster):
+        match read_if_valid(signed, Promise, self._roster):
             case Promise(ballot=ballot.number):
                 closing.promises[member] = signed
                 self._set_closing_deadline(closing)

@@ -367,7 +367,7 @@ class RosterChange:
                     # This is a dry run, which raises if the guard could not close.
                     guard.next_promise(roster, ballot, approved)
                     guard.check_room()
-                    return Ready(ballot, agrees=self.approvals.is_recent(message.approved, roster))
+                    return Ready(ballot, is_approval_recent=self.approvals.is_recent(message.approved, roster))
                 case AskToClose(ballot=ballot):
                     was_open = guard.closed is None
                     approved = self._admit_close(member, message, roster)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
 from cmkms.core.guard.roster import Roster
 from cmkms.core.membership.rules import Choice
@@ -36,10 +36,10 @@ class Prepare(Struct, frozen=True, tag="prepare"):
 
 
 class Ready(Struct, frozen=True, tag="ready"):
-    """The member is ready. `agrees` is True if the plan's approval is also recent by the member's clock."""
+    """The member is ready. It also tells whether the plan's approval is recent by its own clock."""
 
     ballot: int
-    agrees: bool = True
+    is_approval_recent: bool = field(default=True, name="agrees")
 
 
 class AskToClose(Struct, frozen=True, tag="close"):

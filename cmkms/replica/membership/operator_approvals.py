@@ -202,12 +202,12 @@ class Approvals:
         for signed in (*news.approvals, *news.joins):
             if signed.identity != sender:
                 continue
-            approval = readable(signed, Approval, roster)
+            approval = read_if_valid(signed, Approval, roster)
             if approval is not None and self._is_recent(approval):
                 if newest_approval is None or approval.at > newest_approval.at:
                     self._approvals[sender] = signed
                     newest_approval = approval
-            elif readable(signed, JoinStatement, roster) is not None:
+            elif read_if_valid(signed, JoinStatement, roster) is not None:
                 self._joins[sender] = signed
         return newest_approval
 
@@ -237,7 +237,7 @@ class Approvals:
             return False  # The new shares have not been dealt yet.
         statement = JoinStatement(roster.id.hash, own.member, epoch)
         previous = self._joins.get(self._info.identity)
-        if previous and readable(previous, JoinStatement, roster) == statement:
+        if previous and read_if_valid(previous, JoinStatement, roster) == statement:
             return False  # We have already signed this statement.
         self._joins[self._info.identity] = self._sign(statement)
         return True
@@ -311,7 +311,7 @@ class Approvals:
 
         # The host needs a new entry, so it must have signed a join statement for this guard file and these shares.
         signed = self._joins.get(machine.identity)
-        statement = None if signed is None else readable(signed, JoinStatement, roster)
+        statement = None if signed is None else read_if_valid(signed, JoinStatement, roster)
         if statement is None or statement.member != guard.member or statement.epoch != epoch:
             return NewMemberNotReady(machine.id)
         return statement.member
@@ -401,7 +401,7 @@ def _start_dealing(sharing: Sharing, approval: Approval) -> Problem:
     return sharing.deal_to_list() or DealingShares()
 
 
-def readable(signed: SignedStatement, kind: type[_Kind], roster: Roster) -> _Kind | None:
+def read_if_valid(signed: SignedStatement, kind: type[_Kind], roster: Roster) -> _Kind | None:
     """Return the statement, or None if it is invalid, of another kind or about another roster."""
     try:
         return read(signed, kind, roster.id.hash)

@@ -280,11 +280,12 @@ class Holdings:
         if not guards or not all(self._reports_newer_epoch(guard) for guard in guards):
             return False
         if not self.keeps_fallback:
-            return True
-        # We have only the guards' word for it, so at least one of them must be honest. Assume that as many may lie as
-        # our epochs can afford to lose shares, and always at least one.
+            return True  # Deleting the share promptly matters more here than either of the precautions below.
+        # We have only the guards' word for it, so at least one of them must be honest. The rules tolerate as many liars
+        # as lost shares, and here always at least one.
         spare_shares = max((len(epoch.holders) - epoch.threshold for epoch in self._store.epochs), default=0)
-        has_honest_guard = len(guards) > max(spare_shares, 1)
+        max_liars = max(spare_shares, 1)
+        has_honest_guard = len(guards) > max_liars
         # If signing needs every guard, one lost disk would destroy the key, so our share remains as a fallback.
         has_spare_guard = len(guards) > self._threshold
         return has_honest_guard and has_spare_guard

@@ -202,8 +202,9 @@ class ShareStore:
         for epoch in other.epochs:
             if epoch not in self.epochs:
                 self.stage(epoch)
-            is_staged_only_here = epoch.id in self.staged and epoch.id not in other.staged
-            if is_staged_only_here:
+            # Every epoch arrives as a staged one. Put it into use if the other store had done so.
+            was_in_use = epoch.id not in other.staged
+            if was_in_use and epoch.id in self.staged:
                 self.use(epoch.id)
         # Move the other replicas' backups, and then delete what is left of the other store.
         for path in other._directory.glob(f"{_SEALED}*"):

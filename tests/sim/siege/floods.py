@@ -160,7 +160,7 @@ def one_of_each(siege):
     messages = [
         *(decode(bytes.fromhex(frame)) for frame in FRAMES),
         *(envelope(b"\0") for envelope in (RaftMessage, partial(Shares, CHAIN), partial(RosterMessage, CHAIN))),
-        RosterMessage(CHAIN, msgpack.encode(Ready(2, agrees=True))),
+        RosterMessage(CHAIN, msgpack.encode(Ready(2, is_approval_recent=True))),
         *outdated_plans(siege, 0),
         *_shares(
             EpochsAnnouncement(KEY.pub_key, ()),

@@ -36,7 +36,9 @@ class Replica:
             self.now += TICK_SECONDS
             if votes and self.now % self.block_seconds < TICK_SECONDS:
                 self.activity = self.activity._replace(height=self.activity.height + 1)
-                self.activity = self.activity._replace(read_by_peer=(self.activity.height - 3) * self.peers_report)
+                self.activity = self.activity._replace(
+                    height_read_by_peer=(self.activity.height - 3) * self.peers_report
+                )
                 self.report = replace(self.report, height=self.activity.height - 1)
             has_changed = self._seen != (self.activity, self.report)
             self._seen = (self.activity, self.report)

@@ -89,18 +89,18 @@ def add(
         print_relay_step({name: new[name].pin for name in joining or new})
 
 
-def _show_share_command(replica: ReplicaClient, new: Collection[str], deadline: Deadline) -> None:
+def _show_share_command(replica: ReplicaClient, new_replicas: Collection[str], deadline: Deadline) -> None:
     """Print the command that authorizes a new replica to accept a share.
 
     A replica accepts a share only of the public key that its own operator entered.
     """
-    served = deadline.wait_for(replica.served_keys)[0]
-    if served.in_shares:
-        chain = replica.chain or served.chain_id
+    first_key = deadline.wait_for(replica.served_keys)[0]
+    if first_key.in_shares:
+        chain = replica.chain or first_key.chain_id
         key = replica.call(GetShares()).pub_key
         typer.echo(
-            f"{', '.join(new)} will accept a share only if the public key was entered on that host. If it was not, "
-            "run this there:"
+            f"{', '.join(new_replicas)} will accept a share only if the public key was entered on that host. If it was "
+            "not, run this there:"
         )
         typer.echo(f"  {command_for_home(SERVICE_HOME, f'init --shares --chain-id {quote(chain)} --public-key {key}')}")
 
