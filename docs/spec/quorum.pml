@@ -88,7 +88,7 @@ inline accepted(k, h, v, f)
 #endif
 
 /* The responses that a durable record gives to anyone who asks, any number of times. Implemented by
- * GuardService.accept and Guard.claim. */
+ * GuardService.accept and Guard.report. */
 inline say()
 {
 	if

@@ -54,5 +54,5 @@ def count_the_lease_from_the_acknowledgement(product):
 def vote_while_a_leader_is_heard(product):
     """A replica votes for any candidate, even while it is hearing from a leader."""
 
-    product.setattr(Election, "hears_leader", lambda *_: False)
+    product.setattr(Election, "may_have_leader", lambda *_: False)
     product.setattr(Election, "defends_lease", lambda *_: False)
