@@ -27,7 +27,7 @@ def render_health(view: ChainView, found: Obstacles, *, task: Problem | None, wa
     hears = tuple(sorted(view.hears.items()))
     spare = fault_tolerance(found.participants, view.needed, view.shared, hears)
     blocker = _blocker(view, found)
-    # The precedence of these codes is part of the released JSON format. `rules.py` ranks what an operator sees.
+    # The precedence of these codes is part of the released JSON. `diagnosis/rules.py` ranks what an operator sees.
     if isinstance(blocker, VoteHeld) and view.stall is not None:
         health = ChainHealth(code=blocker.code, cause=code_of(CAUSE_OF[view.stall.stage]))
     elif blocker is not None:
