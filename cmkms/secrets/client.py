@@ -248,9 +248,8 @@ class KMSClient:
 
         def proof(rsa_digest: str) -> dict[str, Any]:
             now = int(time.time())
-            return {"attest_time": now} | _sign(
-                signing_key, statement(app_id, image_digest="", at=now, rsa_digest=rsa_digest)
-            )
+            to_sign = statement(app_id, image_digest="", at=now, rsa_digest=rsa_digest)
+            return {"attest_time": now} | _sign(signing_key, to_sign)
 
         return _run_sync(self._fetch_app_key("/app/sign", app_id, proof)).key
 

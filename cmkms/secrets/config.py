@@ -150,6 +150,11 @@ class Service(Struct, frozen=True, dict=True):
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
+def is_url(jwks: str) -> bool:
+    """Return True if the issuer's keys are given as a URL rather than as a path."""
+    return "://" in jwks
+
+
 def is_local(url: str) -> bool:
     try:
         return urlsplit(url).hostname in {"localhost", "127.0.0.1", "::1"}
@@ -217,7 +222,7 @@ def read_service(path: Path | None, chain_id: int, *, skip_unreadable: bool = Fa
     if path:
         files.append(path)
         check_developers(releases, content.developers, path, all_signed=False)
-        if tokens is not None and "://" not in tokens.jwks:  # It is a path, relative to the configuration file.
+        if tokens is not None and not is_url(tokens.jwks):  # It is a path, relative to the configuration file.
             tokens = tokens.model_copy(update={"jwks": str(path.parent / tokens.jwks)})
     if path and content.releases:
         signed_file = path.parent / content.releases

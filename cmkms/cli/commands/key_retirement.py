@@ -64,8 +64,8 @@ def delete_retired(
     harden_process()
     options = _Options(home, yes, confirmed_chain)
     config = options.load_config()
+    # The public key of each key to delete, or None if the key is already gone from this host.
     pub_keys: dict[KeyId, bytes | None] = _discarded_keys(config, home) if discarded else {}
-    """The public key of each key to delete, or None if the key is already gone from this host."""
     for key_id, entry in read_rotated_keys(config.home).items():
         if entry.is_retired:
             pub_keys[key_id] = bytes.fromhex(entry.pub_key)

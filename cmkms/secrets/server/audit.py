@@ -12,7 +12,7 @@ from cmkms.core.errors import CmkmsError
 from cmkms.diagnosis.doctor import Finding
 from cmkms.secrets.access import Access, AccessReport, Grant, Published, merge_by_server
 from cmkms.secrets.client import NotFoundError
-from cmkms.secrets.config import Service, TokenRules
+from cmkms.secrets.config import Service, TokenRules, is_url
 
 Reports = Mapping[str, AccessReport | CmkmsError]
 """Each key server's report, or the error that prevented fetching it, by URL."""
@@ -65,7 +65,7 @@ def _predict_from_files(old: Service | None, new: Service, errors: str) -> Itera
 
 def _jwks_source(tokens: TokenRules) -> str:
     """Return the URL or the file's name. Its directory depends on where this copy of the configuration is."""
-    return tokens.jwks if "://" in tokens.jwks else PurePath(tokens.jwks).name
+    return tokens.jwks if is_url(tokens.jwks) else PurePath(tokens.jwks).name
 
 
 def _predict_for_app(app: str, before: Access, new: Service, images: Mapping[str, str]) -> Iterator[Finding]:

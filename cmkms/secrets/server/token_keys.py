@@ -20,7 +20,7 @@ from cmkms.monitoring.logs import Log
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.problems import Problem
 from cmkms.problems.key_server import IssuerKeysMissing, IssuerKeysStale
-from cmkms.secrets.config import TokenRules
+from cmkms.secrets.config import TokenRules, is_url
 from cmkms.secrets.http_client import fetch
 
 _MAX_BYTES: Final = 256 * 1024
@@ -77,7 +77,7 @@ class TokenKeys:
         """Return a key if the issuer lists it. Raises `UnavailableError` if the issuer's keys are missing."""
         # For a URL, avoid a request where possible. Applications are served one at a time, so waiting for an issuer
         # that hangs would stop all of them.
-        if _is_url(rules.jwks):
+        if is_url(rules.jwks):
             if key := self._keys_by_source.get(rules.jwks, {}).get((key_id, algorithm)):
                 return key
             if self.are_missing(rules) and rules.jwks in self._failure_by_source:
@@ -95,7 +95,7 @@ class TokenKeys:
         async with self._lock:
             cached = self._keys_by_source.get(source)
             now = self._clock()
-            current_version = None if _is_url(source) else file_version(Path(source))
+            current_version = None if is_url(source) else file_version(Path(source))
             is_recent = now - self._fetched_at < max_age
             # A file is fresh until it changes. Without a version to compare, as for a URL, only the age counts.
             is_fresh = (current_version == self._file_version) if current_version else is_recent
@@ -118,16 +118,12 @@ class TokenKeys:
             return keys
 
     async def _load(self, source: str) -> bytes:
-        if not _is_url(source):
+        if not is_url(source):
             return read_bounded(Path(source), _MAX_BYTES)
         answer = await fetch(self._http, "GET", source, max_bytes=_MAX_BYTES, seconds=_REQUEST_SECONDS)
         if answer.status != httpx.codes.OK:
             raise ValueError(f"HTTP status {answer.status}")
         return answer.body
-
-
-def _is_url(source: str) -> bool:
-    return "://" in source
 
 
 def _parse_key_set(key_set: Any) -> _Keys:
