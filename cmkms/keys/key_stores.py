@@ -94,7 +94,10 @@ class KeyStores:
         self._open_stores: dict[tuple[str, Owner], TextStore | SigningStore] = {}
 
     def load(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
-        """Read a key and check it against its reference. Raises `OperatorError` or `UnavailableError`."""
+        """Read a key and check it against its reference. Raises `OperatorError` or `UnavailableError`.
+
+        A signing store may show a key with which it will not sign, so call `probe` before relying on the key.
+        """
         began = time.monotonic()
         key = self._read(reference, owner)
         if reference.pub_key and reference.pub_key != key.pub_key.hex():
@@ -108,12 +111,18 @@ class KeyStores:
         )
         return key
 
+    def probe(self, key: ConsensusKey, reference: KeyReference, owner: Owner) -> None:
+        """Check that a signing store produces a valid signature with a loaded key. Raises the same errors as `load`."""
+        store = self._open(reference.store, owner)
+        if isinstance(store, SigningStore):
+            store.probe(key, reference.name)
+
     def load_for_service(self, reference: KeyReference, owner: Owner, *, waits: bool) -> tuple[ConsensusKey, str]:
         """Read a key for a running replica, and return it with a notice, which is empty unless the fallback was used.
 
         If the store is unreachable, the fallback copy is used if there is one. Otherwise, if the public key is known,
         the result is a key that keeps trying to load in the background. The same applies if the store has lost a key
-        that this replica has read before.
+        that this replica has read before, or does not sign with it.
 
         Unless `waits` is set, the store is tried only once, because the caller retries. Raises `OperatorError` or
         `UnavailableError`.
@@ -140,10 +149,16 @@ class KeyStores:
             if isinstance(error, LoginSuspendedError) and not waits:
                 raise
             return self.defer(best_reference, owner), ""
+        pinned_reference = replace(reference, pub_key=key.pub_key.hex())
         if reference.store != FILE:
-            self._cache_pub_key(replace(reference, pub_key=key.pub_key.hex()), owner)
+            self._cache_pub_key(pinned_reference, owner)
         if fallback is not None:
             self._write_fallback(fallback, owner, key)
+        try:
+            self.probe(key, reference, owner)
+        except CmkmsError:
+            # The guard can still record votes. The deferred key keeps trying to sign, and reports why it cannot.
+            return self.defer(pinned_reference, owner), ""
         return key, ""
 
     def _load_fallback(
@@ -201,12 +216,14 @@ class KeyStores:
                 time.sleep(_RETRY_SECONDS)
 
     def check(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
-        """Load a key for `cmkms doctor`, also checking for faults that would surface only during a store outage."""
+        """Load and probe a key for a command, also checking for faults that would surface only in a store outage."""
         source = self._default_passphrase_source
         if self.fallback(reference, owner) and _store_named_in(source) == reference.store:
             reason = f"the fallback copy's passphrase is in {source}, so it is unavailable whenever the key is"
             raise ConfigError(f"[{reference.store}] fallback: {reason}; keep it somewhere else: {FORMS}")
-        return self.load(reference, owner)
+        key = self.load(reference, owner)
+        self.probe(key, reference, owner)
+        return key
 
     def fallback(self, reference: KeyReference, owner: Owner) -> KeyReference | None:
         """Return the reference to a key's fallback copy in the home, or None if no fallback is configured."""

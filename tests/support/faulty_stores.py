@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import pkcs11
 import urllib3
 
+from cmkms.keys.stores.store import PROBE
 from tests.support import aws_kms
 from tests.support.key_stores import SOFTHSM, InfisicalStandIn, make_token
 from tests.support.timeouts import within
@@ -72,6 +73,7 @@ class FaultyStore:
         sessions: Counts the sessions that the store holds for its clients.
         sockets: The open TCP connections to the store.
         credential: The setting that holds the secret, if wrong ones lock the account.
+        probe_marker: Text that occurs in a request to sign the probe, but in no request that loads a key.
     """
 
     reference: str = ""
@@ -80,6 +82,7 @@ class FaultyStore:
     sessions: object = int
     sockets: set = field(default_factory=set)
     credential: str = ""
+    probe_marker: str = ""
     requests: Gate = field(default_factory=Gate)
     logins: Gate = field(default_factory=Gate)
 
@@ -156,7 +159,7 @@ def _http_store(store, url, denied_login):
 @contextmanager
 def vault(bao, place):
     """Yield a store in OpenBao, in the KV or Transit engine according to `place`."""
-    store = FaultyStore(f"{place}-{secrets.token_hex(4)}", credential="secret_id")
+    store = FaultyStore(f"{place}-{secrets.token_hex(4)}", credential="secret_id", probe_marker="/sign/")
     bao.add_role(role := secrets.token_hex(4), SECRET)
     store.sessions = lambda: len(
         bao.ask("LIST", "sys/leases/lookup/auth/approle/login")[1].get("data", {}).get("keys", ())
@@ -183,7 +186,7 @@ def infisical():
 @contextmanager
 def aws(monkeypatch, folder):
     """Yield a store in the emulated AWS KMS, for which an emulated STS issues sessions of 15 minutes."""
-    store = FaultyStore("aws-kms:alias/validator")
+    store = FaultyStore("aws-kms:alias/validator", probe_marker="SigningAlgorithm")
     tokens = set()
     store.expire = tokens.clear
 
@@ -270,6 +273,7 @@ def softhsm(monkeypatch, folder):
     table = {"module": str(SOFTHSM), "token": "cmkms", "pin": SECRET}
     logged_in = set()
     store = FaultyStore("pkcs11:validator", {"pkcs11": table}, module.reinitialize, logged_in.__len__, credential="pin")
+    store.probe_marker = PROBE.decode()
     monkeypatch.setattr(pkcs11, "lib", lambda _path: _wrap_module(store, module, logged_in))
     try:
         yield store

@@ -169,7 +169,10 @@ def _describe_key(config: NodeConfig, key_config: ChainConfig, chain_id: str | N
 
 @app.command()
 def check(home: HomeDir = None) -> None:
-    """Check that every key can be loaded, and find unused copies."""
+    """Check that every key can be used, and find unused copies.
+
+    Each key is loaded. If it is in an HSM, Vault Transit or AWS KMS, it must also sign a test message.
+    """
     harden_process()
     config = load_config(Flags(home=home), os.environ)
     faults: list[str] = []
@@ -261,7 +264,7 @@ def _move(
         make_private_dir(target.path.parent)
     if isinstance(key, WholeKey):
         stores.create(target, owner, key)
-    elif target.place != source.place:
+    else:
         _require_key_at_target(stores, owner, source, target)
 
     next_step = "\nThen run the same command again to delete the old copy"
@@ -296,14 +299,15 @@ def _is_left_behind(config: NodeConfig, source: KeyReference, target: KeyReferen
 
 
 def _require_key_at_target(stores: KeyStores, owner: Owner, source: KeyReference, target: KeyReference) -> None:
-    """Check that `target` already holds a key that `source` will not reveal."""
+    """Check that `target` already holds a key that `source` will not reveal, and that it signs with that key."""
     try:
-        stores.load(target, owner)
+        key = stores.load(target, owner)
     except (OperatorError, UnavailableError) as error:
         raise OperatorError(
             f"{source.place}: a key cannot be exported from this store; copy your offline backup into priv/, and pass "
             f"that file to --to\n{error}"
         ) from None
+    stores.probe(key, target, owner)
 
 
 @contextmanager

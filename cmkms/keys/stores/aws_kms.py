@@ -25,7 +25,6 @@ from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.stores.aws_client import AliasTakenError, KmsClient, Region
 from cmkms.keys.stores.deferred_key import DeferredKey
 from cmkms.keys.stores.store import (
-    PROBE,
     REQUEST_SECONDS,
     KeyLog,
     MissingKeyError,
@@ -109,9 +108,7 @@ class AwsKms(SigningStore):
         sign = partial(_sign, client, resolved.key_id)
         limit = size_limit(self._table)
         raw_pub_key = resolved.public_key[-SEED_BYTES:]  # without its DER header
-        key = DeferredKey(raw_pub_key, sign, log, limit=limit, credentials=region.credentials)
-        key.sign(PROBE)  # Permission to read the public key does not imply permission to sign.
-        return key
+        return DeferredKey(raw_pub_key, sign, log, limit=limit, credentials=region.credentials)
 
     def _resolve(self, client: KmsClient, name: str, pub_key: str) -> _PublicKey:
         """Return the ARN and public key that a name refers to, from the cache if that has the expected `pub_key`.

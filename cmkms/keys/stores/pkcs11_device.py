@@ -6,14 +6,15 @@ Requires the `cmkms[pkcs11]` extra.
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from cmkms.common.background import in_background
 from cmkms.core.errors import AlreadyThereError, OperatorError
+from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.stores.deferred_key import DeferredKey, Sign
 from cmkms.keys.stores.store import (
@@ -37,6 +38,8 @@ except ImportError:
         "a key in a PKCS#11 device requires an optional dependency: pip install 'cmkms[pkcs11]'"
     ) from None
 
+_Result = TypeVar("_Result")
+
 _ED25519_PARAMS: Final = (bytes.fromhex("06032b6570"), b"\x13\x0cedwards25519")
 """The DER values of `CKA_EC_PARAMS` for Ed25519: OID 1.3.101.112 (RFC 8410), or the curve name for a YubiHSM 2."""
 _POINT_PREFIXES: Final = (b"\x04\x20", b"", b"\x03\x21\x00")
@@ -56,16 +59,22 @@ class Device(SigningStore):
         self._token = Token(table)
         self._max_message_bytes = size_limit(table)
         self._load_lock = threading.Lock()
-        """Lets one key load at a time, so that a vote never queues behind all of them."""
+        """Lets one key be loaded or probed at a time, so that a vote never queues behind all of them."""
 
     def close(self) -> None:
         self._token.close()
 
     def load(self, name: str, pub_key: str, log: KeyLog) -> DeferredKey:
-        """Open a key on another thread, so that a hung device cannot keep the replica from starting."""
+        return self._call_with_deadline(name, partial(self._load, name, pub_key, log))
+
+    def probe(self, key: ConsensusKey, name: str) -> None:
+        self._call_with_deadline(name, partial(key.sign, PROBE))
+
+    def _call_with_deadline(self, name: str, call: Callable[[], _Result]) -> _Result:
+        """Run `call` on another thread, so that a hung device cannot block a command or a replica's startup."""
         with self._load_lock:
             try:
-                return in_background("PKCS#11 load", partial(self._load, name, pub_key, log)).result(DEADLINE_SECONDS)
+                return in_background("PKCS#11 load", call).result(DEADLINE_SECONDS)
             except TimeoutError:
                 raise self._token.timeout_error(name) from None
 
@@ -119,7 +128,14 @@ class Device(SigningStore):
 
         def sign(sign_bytes: bytes) -> bytes:
             with self._token.session(name) as session:
-                return bytes(find_private_key(session).sign(sign_bytes, mechanism=Mechanism.EDDSA))
+                private_key = find_private_key(session)
+                # python-pkcs11 gives a key this method only if it has read that the key may sign.
+                if not hasattr(private_key, "sign"):
+                    raise OperatorError(
+                        f"pkcs11:{name}: the device does not report that this key may sign (CKA_SIGN); allow that with "
+                        "the vendor's tools, or see the supported devices in docs/KEYS.md"
+                    )
+                return bytes(private_key.sign(sign_bytes, mechanism=Mechanism.EDDSA))
 
         with self._token.session(name) as session:
             find_private_key(session)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import pkcs11
-from pkcs11 import TokenFlag
+from pkcs11 import SlotFlag, TokenFlag
 
 from cmkms.common.background import in_background
 from cmkms.common.binary import inert
@@ -31,8 +31,6 @@ DEADLINE_SECONDS: Final = 10.0
 _LOGOUT_SECONDS: Final = 1.0
 """How long the process waits for the logout when it exits."""
 _PIN_REJECTED: Final = (pkcs11.PinIncorrect, pkcs11.PinLocked, pkcs11.PinExpired, pkcs11.PinInvalid, pkcs11.PinLenRange)
-_USER_TYPE_INVALID: Final = "User type invalid"
-"""The message for `CKR_USER_TYPE_INVALID`, which has no exception class. A NetHSM reports a wrong PIN that way."""
 _FAILED_LOGINS: Final = TokenFlag.USER_PIN_COUNT_LOW | TokenFlag.USER_PIN_FINAL_TRY | TokenFlag.USER_PIN_LOCKED
 _WORKING_SECONDS: Final = 2 * PROBE_SECONDS
 """How long one key's success shows that the session works. A key that is being served is used at least that often."""
@@ -188,6 +186,9 @@ class Token:
         token = pkcs11.lib(self._module_path).get_token(
             token_label=self._label, token_serial=self._serial.encode() or None
         )
+        # Some modules list a device that is locked or starting. Its answer to a login would say nothing about the PIN.
+        if SlotFlag.TOKEN_PRESENT not in token.slot.flags:
+            raise pkcs11.TokenNotPresent
         try:
             session = token.open(user_pin=pin)
         except pkcs11.UserAlreadyLoggedIn:
@@ -196,8 +197,6 @@ class Token:
             if not _is_pin_rejection(error, token):
                 raise
             code = str(error) or type(error).__name__
-            if _USER_TYPE_INVALID in code:
-                code = "CKR_USER_TYPE_INVALID"
             self._accepted_pin = ""
             # The failed login has left a session open. Counting a failure makes `_connect` reset the module next time.
             self._consecutive_failures = 1
@@ -214,6 +213,8 @@ class Token:
         match error:
             case pkcs11.NoSuchToken() | pkcs11.TokenNotPresent() if is_yubihsm:
                 return "; check that yubihsm-connector is running at the address in the module's configuration file"
+            case pkcs11.TokenNotPresent():
+                return "; its slot reports no token, so check that the device is connected and unlocked"
             case pkcs11.NoSuchToken():
                 tokens = self._list_tokens("label")
                 return (
@@ -248,7 +249,7 @@ class Token:
 
 def _is_pin_rejection(error: pkcs11.PKCS11Error, token: Any) -> bool:
     """Return True if a login failed because of the PIN. `token` holds the flags from before the login."""
-    if isinstance(error, _PIN_REJECTED) or _USER_TYPE_INVALID in str(error):
+    if isinstance(error, _PIN_REJECTED):
         return True
     # Vendors use other codes too, so check whether the token has counted a failed attempt.
     with suppress(pkcs11.PKCS11Error):

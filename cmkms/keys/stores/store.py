@@ -116,6 +116,10 @@ class SigningStore(KeyStore):
     def load(self, name: str, pub_key: str, log: KeyLog) -> ConsensusKey:
         """Open a key. `pub_key` is the expected public key in hex, or empty if it is unknown."""
 
+    def probe(self, key: ConsensusKey, _name: str) -> None:
+        """Have a loaded key sign `PROBE`. The key verifies the signature, and raises if there is no valid one."""
+        key.sign(PROBE)
+
 
 @dataclass(frozen=True, slots=True)
 class StoreTable:

@@ -62,6 +62,7 @@ def new_process():
     """Forget everything that a replica keeps in memory."""
     CONNECTIONS.close()
     CONNECTIONS.is_unattended = True
+    aws_kms._RESOLVED.clear()
 
 
 class Replica:
@@ -195,6 +196,18 @@ async def test_replica_starts_during_an_outage_and_signs_promptly_after_it(repli
     store.requests.heal()
     assert await asyncio.wait_for(held, PROMPTLY)
     assert not key_problem(replica.key)
+
+
+@signing_stores
+@pytest.mark.parametrize("fault", ["error", "denied"])
+async def test_key_that_loads_but_does_not_sign_has_a_problem_from_the_start(replica, store, fault):
+    store.requests.fail(fault, key=store.probe_marker)
+    await replica.start()
+    assert key_problem(replica.key)
+    await eventually(lambda: isinstance(key_problem(replica.key), KeyStoreFails))
+    store.requests.heal()
+    await eventually(lambda: not key_problem(replica.key))
+    assert await replica.signs()
 
 
 @every_store
@@ -418,7 +431,6 @@ class Chains:
         for chain, key in self.keys.items():
             self._stores().create(self._references[chain], Owner("kms-0", chain), key)
         store.expire()
-        aws_kms._RESOLVED.clear()
         new_process()
         counts(store)
 
@@ -543,6 +555,32 @@ def test_command_presents_a_wrong_credential_once_for_all_chains(chains, store, 
     counts(store)
     ran = home.operator.at_home(*command)
     assert (ran.code != 0, "was rejected" in ran.out + ran.err, counts(store)) == (True, True, (0, 1))
+
+
+@signing_stores
+@pytest.mark.parametrize("fault", ["error", "denied"])
+def test_checks_fail_if_the_store_shows_a_key_but_does_not_sign(chains, store, no_pauses, fault):
+    operator = chains(1).operator
+    store.requests.fail(fault, key=store.probe_marker)
+    error = operator.at_home("key", "check").failed.removeprefix("cmkms: chain-0: ").strip()
+    assert error in operator.at_home("config", "check").refused
+    findings = json.loads(operator.at_home("doctor", "--output", "json").out)
+    assert [finding["kind"] for finding in findings if error in finding["text"]] == ["bad"]
+    assert operator.at_home("key", "show").code == 0
+
+    store.requests.heal()
+    assert operator.at_home("key", "check").code == 0
+
+
+@only("vault-transit", "pkcs11")
+def test_key_check_does_not_wait_for_a_hung_signature(chains, store):
+    operator = chains(1).operator
+    store.requests.fail("hung", key=store.probe_marker)
+    with short_timeouts():
+        assert "chain-0: " in operator.at_home("key", "check").failed
+
+    store.requests.heal()
+    assert operator.at_home("key", "check").code == 0
 
 
 @every_store

@@ -18,6 +18,7 @@ from threading import Timer
 from urllib.parse import urlsplit
 
 import jwt
+import pkcs11
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -411,6 +412,15 @@ async def test_rate_limited_extension_is_held_although_short_messages_are_signed
         remote.end()
 
 
+def test_policy_that_denies_signing_fails_the_key_check(ready, transit):
+    transit.do("POST", "transit/keys/read-only", {"type": "ed25519"})
+    transit.allow({"transit/keys/read-only": ["read"]})
+    ready.append(vault(transit))
+    ready.prepend('key = "vault-transit:read-only"')
+    assert "no policy allows it to update transit/sign/read-only" in ready.at_home("key", "check").failed
+    assert ready.at_home("key", "show").code == 0
+
+
 def test_pinned_key_version_signs_after_transit_rotation(ready, transit):
     transit.do("POST", "transit/keys/made-there", {"type": "ed25519"})
     ready.append(vault(transit))
@@ -450,6 +460,27 @@ def softhsm(tmp_path, monkeypatch):
     """SoftHSM with a token labeled `cmkms` and two tokens that share a label."""
     for name, value in make_token(tmp_path, SECRET, "twin", "twin").items():
         monkeypatch.setenv(name, value)
+    module = pkcs11.lib(str(SOFTHSM))
+    module.reinitialize()  # SoftHSM reads its configuration when it is initialized.
+    yield
+    module.finalize()
+
+
+def test_key_file_is_kept_while_the_device_does_not_sign(ready, softhsm):
+    key_file = ready.key_file.read_text()
+    moved(ready, f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\npin = "{SECRET}"\n', "pkcs11:validator")
+    ready.write_secret(ready.key_file.name, key_file)
+    token = pkcs11.lib(str(SOFTHSM)).get_token(token_label="cmkms")
+    with token.open(rw=True, user_pin=SECRET) as session:
+        session.get_key(pkcs11.ObjectClass.PRIVATE_KEY)[pkcs11.Attribute.SIGN] = False
+
+    checked = ready.refused("key", "check")
+    assert ("CKA_SIGN" in checked, "unused copy" in checked) == (True, False)
+    assert "CKA_SIGN" in move(ready, "pkcs11:validator").refused
+    assert ready.key_file.exists()
+
+    assert move(ready, str(ready.key_file)).code == 0
+    assert ready.at_home("key", "check").code == 0
 
 
 def test_missing_or_wrong_pkcs11_settings_are_reported(ready, softhsm):

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pkcs11
 import pytest
-from pkcs11 import Attribute, ObjectClass, TokenFlag
+from pkcs11 import Attribute, ObjectClass, SlotFlag, TokenFlag
 
-from cmkms.core.errors import CmkmsError, OperatorError
+from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.key import Unsignable
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.stores import pkcs11_device, pkcs11_token
@@ -38,6 +38,7 @@ class PickyDevice:
         self.objects = []
         self.header = b""
         self.makes_both = True
+        self.slot = SimpleNamespace(flags=SlotFlag.TOKEN_PRESENT)
 
     def get_token(self, **_):
         return self
@@ -88,7 +89,7 @@ FINAL = TokenFlag.USER_PIN_FINAL_TRY
     ("error", "before", "after", "logins"),
     [
         pytest.param(pkcs11.PKCS11Error("Unmapped error code 0x80000001"), NO_FLAGS, LOW, 1, id="vendor-code"),
-        pytest.param(pkcs11.PKCS11Error("User type invalid. Should never see this."), LOW, LOW, 1, id="nethsm"),
+        pytest.param(pkcs11.PKCS11Error("User type invalid. Should never see this."), LOW, LOW, 3, id="not-counted"),
         pytest.param(pkcs11.FunctionFailed(), LOW, LOW | FINAL, 1, id="one-attempt-left"),
         pytest.param(pkcs11.DeviceError(), NO_FLAGS, NO_FLAGS, 3, id="outage"),
         pytest.param(pkcs11.DeviceError(), LOW, LOW, 3, id="outage-after-an-earlier-typo"),
@@ -104,7 +105,7 @@ def test_failed_login_is_not_repeated_if_the_token_counted_it(table, monkeypatch
     def get_token(**_):
         return SimpleNamespace(open=log_in, slot=module, flags=after if presented else before)
 
-    module = SimpleNamespace(get_token=get_token, reinitialize=lambda: None)
+    module = SimpleNamespace(get_token=get_token, reinitialize=lambda: None, flags=SlotFlag.TOKEN_PRESENT)
     monkeypatch.setattr(pkcs11, "lib", lambda _: module)
     monkeypatch.setattr(pkcs11_token, "RECONNECT_SECONDS", 0.0)
     device = pkcs11_device.Device(table)
@@ -112,6 +113,33 @@ def test_failed_login_is_not_repeated_if_the_token_counted_it(table, monkeypatch
         with pytest.raises(CmkmsError):
             device.load("validator", "", SILENT)
     assert len(presented) == logins
+
+
+def test_pin_is_not_presented_until_the_slot_reports_a_token(table, monkeypatch):
+    there = pkcs11.lib("")
+    there.slot.flags = SlotFlag(0)
+    there.reinitialize = lambda: None
+    there.open = lambda **_: pytest.fail("logged in to a locked device")
+    monkeypatch.setattr(pkcs11_token, "RECONNECT_SECONDS", 0.0)
+    device = pkcs11_device.Device(table)
+    for _ in range(3):
+        with pytest.raises(UnavailableError, match="TokenNotPresent"):
+            device.create("validator", KEY)
+
+    there.slot.flags = SlotFlag.TOKEN_PRESENT
+    del there.open
+    device.create("validator", KEY)
+    assert device.load("validator", "", SILENT).sign(b"vote") == KEY.sign(b"vote")
+
+
+def test_probe_rejects_a_signature_from_another_key(table):
+    (store := pkcs11_device.Device(table)).create("validator", KEY)
+    key = store.load("validator", "", SILENT)
+    store.probe(key, "validator")
+    private, _ = pkcs11.lib("").objects
+    private[Attribute.VALUE] = bytes(32)
+    with pytest.raises(UnavailableError, match="does not match the key"):
+        store.probe(key, "validator")
 
 
 def test_key_written_concurrently_by_two_replicas_signs(table):
