@@ -125,7 +125,7 @@ class Vault(TextStore):
         if self._mount and name.startswith(f"{self._mount}/"):
             mount = self._mount
             path = name.removeprefix(f"{self._mount}/")
-        if not mount or not path:
+        if not mount or not path or "//" in name:
             raise ConfigError(f"vault:{name}: expected vault:MOUNT/PATH, such as vault:secret/validator")
         return mount, path
 

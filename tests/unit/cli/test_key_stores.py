@@ -302,12 +302,21 @@ def test_existing_secret_is_not_overwritten(ready, bao):
     bao.do("POST", "secret/data/validator", {"data": {"user": "a", "password": "b"}})
     ready.append(vault(bao))
     assert "already exists and will not be overwritten" in move(ready).refused
-    ran = move(ready, "vault:secret//validator")
-    assert (ran.code, ("redirects to another path; check the name") in ran.err, ready.key_file.exists()) == (
-        1,
-        True,
-        True,
-    )
+    assert ready.key_file.exists()
+
+
+def test_doubled_slash_in_a_name_is_reported_as_a_typo(ready, bao):
+    """OpenBao would redirect the request, and HashiCorp Vault would reject it."""
+    ready.append(vault(bao))
+    assert "expected vault:MOUNT/PATH" in move(ready, "vault:secret//validator").refused
+    assert ready.key_file.exists()
+
+
+def test_redirect_to_another_path_is_not_followed(ready):
+    with web(lambda *_: (301, b"", ("Location", "/v1/elsewhere"))) as url:
+        ready.append(f'[vault]\naddr = "{url}"\n')
+        assert "redirects to another path; check the name" in move(ready).failed
+    assert ready.key_file.exists()
 
 
 def test_deleted_and_destroyed_secrets_get_different_advice(ready, bao):
