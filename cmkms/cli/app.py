@@ -97,7 +97,7 @@ _FOREIGN_COMMANDS: Final = {
 """Commands from other tools that operators type out of habit, with the cmkms equivalent to suggest.
 
 Each key is the first word of the command line, optionally followed by a word that must appear anywhere in it. See
-docs/INSTALL.md#tmkms for the full tmkms mapping.
+docs/MIGRATING.md#tmkms for the full tmkms mapping.
 """
 
 

@@ -300,7 +300,7 @@ def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ())
             f"Warning: do not run the replicas while another signer serves the node at {where}.\n"
             "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss "
             f"blocks.\nStop the other signer first, or point validator_addr at a relay on port {RELAY_PORT} (see "
-            "docs/INSTALL.md#running-beside-the-old-signer)."
+            "docs/WITHOUT_ANSIBLE.md#running-beside-the-old-signer)."
         )
     ]
 
@@ -329,8 +329,8 @@ def _relay_step(plan: HomeSet) -> list[str]:
         return []
     lines = [
         (
-            "With a relay, the node misses no blocks when a replica's host fails (see docs/INSTALL.md). On the "
-            "validator host, run:"
+            "With a relay, the node misses no blocks when a replica's host fails (see docs/WITHOUT_ANSIBLE.md). On "
+            "the validator host, run:"
         ),
         *commands,
         "Set validator_addr in every home to the relay's --listen address, as tcp://HOST:PORT.",

@@ -1,4 +1,15 @@
-"""The causes of a missed block. The cause is the stage that refused the vote or took the time, if there is one."""
+"""The causes of a missed block, and how to find the one that applies.
+
+The question is whether the node asked for its precommit in time (`grace_seconds`), and whether it received the
+signature in time. The first of these that applies is the cause:
+
+1. The node asked in time, but was refused. The cause follows from the reason for the refusal.
+2. The stages of signing account for most of the delay. The cause is that of the slowest stage. A node does not move on
+   while it waits, so one delayed signature can explain several misses.
+3. The node had the signature in time, so the vote was lost after it left the node.
+4. Nothing shows that a request would have reached a replica at the time (`link_watch.py`), so the cause is unknown.
+5. The node asked too late, or never.
+"""
 
 from __future__ import annotations
 

@@ -79,11 +79,12 @@ def readme_claims():
         f"| {bugs} bugs deliberately injected",
         f"in about {round(median(gaps), -1):.0f} ms",
         f"[{cmkms['power failures']} worst-case power failures]",
-        f"| {tmkms['double-signs']} | Not measured | {cmkms['double-signs']} |",
-        f"| {latency['tmkms']} | Not measured | {latency['x3 at leader']} ({latency['x3 shares']} with key shares) |",
+        f"tmkms double-signed {tmkms['double-signs']} times, and cmkms {cmkms['double-signs']} times",
+        f"takes {latency['tmkms']}, against {latency['x3 at leader']} for three replicas",
+        f"({latency['x3 shares']} with key shares)",
     ]
 
 
 def test_readme_quotes_the_published_results():
-    readme = (repository() / "README.md").read_text()
+    readme = " ".join((repository() / "README.md").read_text().split())
     assert [claim for claim in readme_claims() if claim not in readme] == []

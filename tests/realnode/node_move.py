@@ -14,7 +14,8 @@ from tests.support.binaries import MINID, binary_or_skip
 from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
 
-PAGE = Section("OPERATING.md", "Moving the node")
+PAGE = Section("WITHOUT_ANSIBLE.md", "Connecting another node") | Section("OPERATING.md", "Moving the node")
+"""The whole procedure, with the first step done by hand."""
 
 
 class Move:

@@ -60,7 +60,8 @@ BUDGETS = {
     "rpc-edit": Budget(0, 0),
     "node-move": Budget(0, 0),
     "rolling-reboot": Budget(INTERRUPTION, 0),
-    # The previous release's relay cannot pass on its connections. From this release on, see `relay-restart`.
+    "upgrade-with-handover": Budget(INTERRUPTION, 0),
+    # This one starts from a build whose relay cannot pass on its connections.
     "upgrade": Budget(INTERRUPTION, INTERRUPTION),
     # Installing a roster is an interruption. Without the relay, so is the loss of the replica that serves the node.
     "replica-replaced": Budget(2 * INTERRUPTION, INTERRUPTION),

@@ -92,7 +92,8 @@ FAULTS = {
     # Faults that need a dedicated disk or destroy the cluster affect a guard, not a connection.
     if not case.disk_bytes and not case.final
 } | {case.name: case for case in _WITH_THE_RELAY}
-PREVIOUS_RELEASE = "5922f8e7"
+UPGRADED_FROM = {"upgrade": "5922f8e7", "upgrade-with-handover": "a22300ff"}
+"""The release that each upgrade starts from. Only the later one's relay can pass its connections to a successor."""
 _WITH_TWO_NODES = {
     "either-node-restarted": TwoNodes.restart_each,
     "either-node-upgraded": TwoNodes.upgrade_each,
@@ -106,6 +107,7 @@ ROUTINE = {
     "rolling-reboot": Validator.rolling_reboot,
     "all-rebooted": Validator.full_reboot,
     "upgrade": Validator.upgrade,
+    "upgrade-with-handover": Validator.upgrade,
     "relay-restart": Validator.relay_handover,
     "rpc-edit": Validator.rpc_edit,
     "node-restart": Validator.node_restart,
@@ -288,7 +290,7 @@ def _work(name, *, relayed):
         def make_node(*arguments, **how):
             return ended.enter_context(closing(_make_node(directory, *arguments, **how)))
 
-        program = command_of(PREVIOUS_RELEASE, directory) if name == "upgrade" else NOW
+        program = command_of(UPGRADED_FROM[name], directory) if name in UPGRADED_FROM else NOW
         setup = TwoNodes if name in _WITH_TWO_NODES else Validator
         validator = setup(directory, make_node, ended, has_relay=relayed, program=program)
         sentry = validator.sentry

@@ -13,7 +13,7 @@ README_ROWS = {
     "A replica hangs": ["leader-frozen-at-node", "leader-disk-hangs-3s", "follower-disk-hangs-3s"],
     "A replica is slow": [name for name in BUDGETS if {"slow", "link", "packets", "starved"} & {*name.split("-")}],
     "Rolling reboot": ["rolling-reboot"],
-    "Upgrade of the replicas and the relay": ["upgrade"],
+    "Upgrade of the replicas and the relay": ["upgrade-with-handover"],
     "Node move": ["node-move"],
     "Reboot of all hosts, not counting their boot time": ["all-rebooted"],
     "One of two nodes is restarted, upgraded, moved or lost": [name for name in BUDGETS if "either-node" in name],

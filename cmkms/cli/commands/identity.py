@@ -54,7 +54,8 @@ def show(
     if output is OutputFormat.TEXT:
         with suppress(ConfigError):
             for command in relay_commands_of(load_unfinished(Flags(home=home, id=replica_id), os.environ), pin):
-                typer.echo(f"To set up the relay on the validator host (see docs/INSTALL.md):\n{command}", err=True)
+                typer.echo("To set up the relay on the validator host (see docs/WITHOUT_ANSIBLE.md):", err=True)
+                typer.echo(command, err=True)
 
 
 @app.command()

@@ -432,13 +432,13 @@ def combine(
         raise OperatorError(
             "tmkms cannot use this key: it was generated as shares, and half of all such keys cannot be represented "
             "in tmkms's format. Nothing was written. Add --cmkms to write a whole key for cmkms instead. To move to "
-            "another signer, rotate to a new key (see docs/INSTALL.md#migrating-back)"
+            "another signer, rotate to a new key (see docs/MIGRATING.md#migrating-back)"
         )
     reader = "cmkms (set it as `key` in config.toml)" if cmkms else "the softsign provider of tmkms 0.15"
     typer.echo(f"Wrote the key of validator {key.address} to {out}, for use with {reader}.")
     typer.echo(
         "Do not start a signer with this key until the replicas have permanently stopped signing with it (see "
-        "docs/INSTALL.md#migrating-back): two signers with the same key will double-sign."
+        "docs/MIGRATING.md#migrating-back): two signers with the same key will double-sign."
     )
     for other in others:
         typer.echo(f"This chain has another key in shares. To rebuild it, add `--chain-id {shlex.quote(other)}`.")

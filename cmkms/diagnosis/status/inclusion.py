@@ -2,6 +2,10 @@
 
 There are only two good answers, and each needs evidence that this replica has read itself: a recent final commit has
 the precommit, or no vote is due. Everything else is unconfirmed, including a replica that has seen nothing at all.
+
+No vote is due on a halted or idle chain, but a sentry that shows no new block may just be cut off. A halt therefore
+counts only if more of the sentry's peers are stuck at its height than the operator's own nodes could account for
+(`_proves_halt`). A sentry that is partitioned together with that many other nodes is mistaken for a halt.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 It queries the members and counts their responses. Each guard validates every request against
 `core/membership/rules.py`, so this module is responsible only for liveness, not for safety.
 
+A ballot has the four steps that docs/SAFETY_REVIEW.md describes: close, agree, vote and install. The leader collects
+responses in the first three, and each guard takes the last one by itself. Before step 1, the leader also checks that
+enough members are ready, so that a ballot that cannot succeed does not pause signing.
+
 The ballot number determines the leader, and each member advances to the next ballot on a growing monotonic timeout.
 `docs/adr/0014-members-choose-the-next-roster.md` explains why the members converge.
 """
@@ -70,14 +74,14 @@ The more statements it collects, the more precisely it can determine the last si
 
 @dataclass(slots=True)
 class _Preparing:
-    """Phase 1: members report whether they are ready, and keep signing. Once enough are, `_Closing` follows."""
+    """Before step 1: members report whether they are ready, and keep signing. Once enough are, `_Closing` follows."""
 
     ready: set[str] = field(default_factory=set)
 
 
 @dataclass(slots=True)
 class _Closing:
-    """Phase 2: the ready members close. `_Agreeing` follows once all have, or a quorum has and the wait expires."""
+    """Step 1: the ready members close. `_Agreeing` follows once all have, or a quorum has and the wait expires."""
 
     request: AskToClose
     ready: set[str]
@@ -88,7 +92,7 @@ class _Closing:
 
 @dataclass(slots=True)
 class _Agreeing:
-    """Phase 3: the closed members agree to the roster that their statements imply. `_Voting` follows on a quorum."""
+    """Step 2: the closed members agree to the roster that their statements imply. `_Voting` follows on a quorum."""
 
     choice: Choice
     closed_members: Collection[str]
@@ -97,7 +101,7 @@ class _Agreeing:
 
 @dataclass(slots=True)
 class _Voting:
-    """Phase 4: the members vote for the roster. A quorum of votes proves it was chosen, and ends the election."""
+    """Step 3: the members vote for the roster. A quorum of votes proves it was chosen, and ends the election."""
 
     choice: Choice
     votes: dict[str, SignedStatement] = field(default_factory=dict)

@@ -9,6 +9,7 @@ from tests.realnode.ansible.chain import deploy_and_sign
 from tests.realnode.ansible.site import REPLICAS, add_command
 from tests.realnode.manual import Section, with_addresses
 from tests.support.binaries import COMETBFT_0_38, MINID
+from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(800)]
 PROGRAMS = (COMETBFT_0_38, MINID)
@@ -35,17 +36,23 @@ def cut_over(site, chain):
     site.follow("kms-0", page[f"{CMKMS} cluster activate"] + " --yes")
 
 
-def list_in_relay(site, names, restart):
+def list_in_relay(site, names):
+    """Edit the relay's list of replicas, and wait until the relay has reloaded it."""
+    reloads = count_relay_reloads(site)
     entries = [re.sub(r"=.*#", "#", identity(site, name)) for name in names]
     config = site["validator"].path("/var/lib/cmkms-relay/config.toml")
     config.write_text(re.sub(r"(?ms)^replica = \[.*?\]", f"replica = {json.dumps(entries)}", config.read_text()))
-    site.follow("validator", f"cd /usr/local/src; {restart.replace('0.1.0', '*')}")
+    wait_until(lambda: count_relay_reloads(site) > reloads)
+
+
+def count_relay_reloads(site):
+    return site.follow("validator", "journalctl -u cmkms-relay").count("reloaded the list of replicas")
 
 
 def replace_compromised_host(site, chain, archive, *, shares):
     page = Section("INCIDENTS.md", "Host compromised")
     site["kms-2"].destroy()
-    list_in_relay(site, SURVIVORS, page["sudo cmkms-"])
+    list_in_relay(site, SURVIVORS)
     site.approve(page["cmkms cluster remove"].replace("ID", "kms-2"), SURVIVORS, concurrently=shares)
     chain.wait_for_vote()
 
@@ -63,7 +70,7 @@ def replace_compromised_host(site, chain, archive, *, shares):
     site.follow("kms-2", page["sudo systemctl"])
 
     site.approve(add, SURVIVORS, concurrently=shares)
-    list_in_relay(site, REPLICAS, page["sudo cmkms-"])
+    list_in_relay(site, REPLICAS)
     site.host_variables("kms-2")["ansible_host"] = host.address
     site.follow("kms-0", f"sudo -u cmkms {page['cmkms cluster wait']}")
     if shares:
@@ -126,7 +133,7 @@ def point_at_relay(site, name, page):
 
 @pytest.mark.parametrize("shares", [False, True], ids=["whole key", "shares"])
 def test_node_moves_without_missing_a_block_and_is_replaced_once_lost(site, sdk_chain, archive, shares, figure):
-    page = Section("OPERATING.md", "Moving the node")
+    page = Section("WITHOUT_ANSIBLE.md", "Connecting another node") | Section("OPERATING.md", "Moving the node")
     both, only_new = (page[f'validator_addr = ["tcp://{first}'] for first in ("OLD_ID", "NEW_ID"))
     site.variables["cmkms_shares"] = shares
     deploy_and_sign(site, sdk_chain)
@@ -136,7 +143,7 @@ def test_node_moves_without_missing_a_block_and_is_replaced_once_lost(site, sdk_
     new = install_relay(site, "successor", archive, page)
     edit_replicas(site, both, OLD_ID=node_address(site), NEW_ID=new)
     point_at_relay(site, "successor", page)
-    site.wait_for_status("kms-0", page["2 nodes are voting,"])
+    site.wait_for_status("kms-0", page["2 nodes are voting"])
     site.follow("validator", page["sudo systemctl disable"])
     edit_replicas(site, only_new, NEW_ID=new)
     check_voting(site, sdk_chain)
