@@ -105,7 +105,7 @@ def activate(
         str | None, flag("--above HEIGHT", "Sign only above this height. Use `now` for the node's current height.")
     ] = None,
     never_signed: Annotated[
-        bool, flag("--never-signed", "Declare that the key is new and has never signed anywhere.")
+        bool, flag("--never-signed", "Declare that the key has never signed on this chain.")
     ] = False,
     without: Annotated[
         list[str] | None,
