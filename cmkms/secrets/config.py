@@ -140,9 +140,17 @@ class Service(Struct, frozen=True, dict=True):
     def applications(self) -> list[str]:
         return sorted({*self.releases, *self.developers})
 
+    def pinned_key(self, app_id: str) -> bytes:
+        """Return the developer key that this server accepts, even if the application has left the file, or `b""`."""
+        return self.developers.get(app_id) or self.pinned_developers.get(app_id, b"")
+
     @cached_property
     def digest(self) -> str:
-        """A digest of the key servers, releases and token rules, for checking that all servers have the same file."""
+        """A digest of the key servers, releases and token rules, for checking that all servers have the same file.
+
+        Earlier releases must compute the same value, so it ignores the developers and the order of the releases.
+        `POST /access` reports both.
+        """
         operators = [(server.id, server.url, server.public_key.hex()) for server in self.operators.values()]
         releases = [release.statement().decode() for app_releases in self.releases.values() for release in app_releases]
         issuer = [self.tokens.issuer, self.tokens.audience] if self.tokens else []

@@ -12,11 +12,13 @@ from nacl.signing import SigningKey
 
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
-from cmkms.core.json_text import read_json
+from cmkms.core.json_text import read_json, read_json_as
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.config import Service
 from cmkms.secrets.encoding import signed_fields, to_base64
 
+_UNPINNED_FILE: Final = "unpinned.json"
+"""The applications whose pin the operator has removed. Earlier releases would misread an empty key in the pins."""
 _MAX_FILE_BYTES: Final = 4 * 1024 * 1024
 
 _R = TypeVar("_R")
@@ -57,16 +59,19 @@ class Developers:
     """The developer keys that this server has pinned on first use (TOFU), stored in its home directory.
 
     Whoever maintains the shared configuration file could substitute another key. A pinned key is therefore replaced
-    only with its own signature, or by the operators of a threshold of key servers.
+    only with its own signature, or by the operators of a threshold of key servers. A pin outlasts the application's
+    entry in the file, so a server that never saw that entry adopts the pin from the others.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self._unpinned_path = path.with_name(_UNPINNED_FILE)
 
     def accept_config(self, new: Service, last: Service | None) -> Service:
         """Return the accepted part of a new configuration, and pin its developer keys. May raise `DiskError`."""
         already_pinned = self._read()
-        previous_releases = last.releases if last else {}
+        # Unsigned releases that were served before a pin was adopted must not stay while a change awaits approval.
+        signed_releases = {app: last.releases.get(app, ()) for app in last.developers} if last else {}
         developers: dict[str, bytes] = {}
         unapproved: dict[str, bytes] = {}
         releases = dict(new.releases)
@@ -76,7 +81,7 @@ class Developers:
                 new,
                 pinned=already_pinned.get(app, b""),
                 listed=new.releases.get(app, ()),
-                previous=previous_releases.get(app, ()),
+                previous=signed_releases.get(app, ()),
             )
             if accepted_key:
                 developers[app] = accepted_key
@@ -100,7 +105,26 @@ class Developers:
             raise OperatorError(f"{app_id} has no developer key, here or in the configuration file; check the name")
         if key:
             pinned[app_id] = key
+        else:
+            unpinned = self._read_unpinned() | {app_id}
+            write_durably(self._unpinned_path, json.dumps(sorted(unpinned)).encode())
         self._write(pinned)
+
+    def adopt(self, keys: Mapping[str, bytes]) -> None:
+        """Pin other key servers' keys, for the applications that never had one here. May raise `CmkmsError`."""
+        pinned = self._read()
+        # Operators remove a pin one at a time, so the first must not get it back from those who have yet to.
+        new_apps = keys.keys() - pinned.keys() - self._read_unpinned()
+        if new_apps:
+            self._write(pinned | {app: keys[app] for app in new_apps})
+
+    def _read_unpinned(self) -> set[str]:
+        try:
+            return read_json_as(read_bounded(self._unpinned_path, _MAX_FILE_BYTES), set[str])
+        except FileNotFoundError:
+            return set()
+        except (OSError, ValueError) as error:
+            raise CmkmsError(f"cannot read {self._unpinned_path}: {error}") from None
 
     def _read(self) -> dict[str, bytes]:
         try:

@@ -73,6 +73,8 @@ class Inventory(Struct, frozen=True):
         methods: The attestation methods that the server accepts.
         revoked: The application's publications, if the newest is revoked. Earlier releases would serve them if they
             were in `log`.
+        pinned: Each application's pinned developer key, if the request names no application. Earlier releases omit it.
+        revoked_numbers: The numbers of each application's revoked publications, if the request names no application.
     """
 
     digests: dict[str, str] = {}
@@ -80,6 +82,8 @@ class Inventory(Struct, frozen=True):
     served: tuple[ReleaseOutline, ...] = ()
     methods: frozenset[str] = frozenset()
     revoked: PublicationLog | None = None
+    pinned: dict[str, bytes] | None = None
+    revoked_numbers: dict[str, tuple[int, ...]] = {}
 
     def seal(self, public_key: bytes) -> bytes:
         return SealedBox(VerifyKey(public_key).to_curve25519_public_key()).encrypt(msgspec.json.encode(self))

@@ -15,6 +15,7 @@ from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.logs import Log
 from cmkms.secrets.config import DEV_CHAIN, read_service, trial_seed
 from cmkms.secrets.curve import G2
+from cmkms.secrets.developers import Developers
 from cmkms.secrets.http_client import new_http
 from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.catch_up import CatchUp
@@ -57,7 +58,10 @@ class FakeKeyServer:
         self.http = new_http()
         self.token_keys = TokenKeys(self.http)
         self.published = PublishedReleases(home.releases_file)
-        self.catch_up = CatchUp(self.id, self.key, self.published, self.master.can_vouch, self.http, Log())
+        self.developers = Developers(home.developers_file)
+        self.catch_up = CatchUp(
+            self.id, self.key, self.published, self.developers, self.master.can_vouch, self.http, Log()
+        )
         self.catch_up.ready.set()
 
     def service_with_peers(self):

@@ -350,6 +350,8 @@ class _Routes:
             served=tuple(map(ReleaseOutline.of, published.releases(app_id, service))),
             methods=frozenset(method for method, is_accepted in methods.items() if is_accepted),
             revoked=revoked_log,
+            pinned=None if app_id else dict(service.pinned_developers),
+            revoked_numbers={} if app_id else published.revoked_numbers,
         )
         return self._signed_reply(
             {"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce

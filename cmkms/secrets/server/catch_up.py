@@ -3,6 +3,10 @@
 Each server regularly compares digests with every other, and fetches the logs that differ (anti-entropy). Nothing
 depends on what was sent before. `published.py` decides which parts of a fetched log count.
 
+This includes the applications that have left the configuration file. Their revocations and pinned developer keys decide
+what is served if they return, and would otherwise be lost with the last host that saw them leave. A server that never
+knew an application has no key to verify anything with, so it needs the word of enough servers to read every secret.
+
 A server that has just started may have missed a revocation, so it holds applications' requests until it has compared
 with every other server. A threshold would not do, because those may have been offline or restored too.
 """
@@ -11,10 +15,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from http import HTTPStatus
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
 import httpx
 import msgspec
@@ -27,10 +31,11 @@ from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.problems import Problem
 from cmkms.problems.key_server import PublicationsMissing
 from cmkms.secrets.config import Operator, Service
+from cmkms.secrets.developers import Developers
 from cmkms.secrets.http_client import HttpAnswer, fetch
 from cmkms.secrets.inventory import MAX_INVENTORY_BYTES, Inventory, InventoryRequest, SealedInventory
 from cmkms.secrets.publications import PublicationLog, ReleaseHistory, history_path, latest_number
-from cmkms.secrets.server.published import PublishedReleases, versions_in_effect
+from cmkms.secrets.server.published import PublishedReleases, servers_by_item, versions_in_effect
 
 _ROUND_SECONDS: Final = 1.0
 _REQUEST_SECONDS: Final = 10.0
@@ -39,19 +44,29 @@ _START_SECONDS: Final = 10.0
 _GRACE_SECONDS: Final = 5.0
 """How long this server may be behind before that is a problem. It covers a few rounds."""
 
+_T = TypeVar("_T")
+
 
 class _EarlierReleaseError(PeerError):
     """The key server runs an earlier release, which does not fetch publications."""
 
 
+class _PeerState(NamedTuple):
+    """What another key server has stored: its inventory of all applications, and the logs that we have fetched."""
+
+    inventory: Inventory
+    logs: Mapping[str, PublicationLog]
+
+
 class CatchUp:
-    """Fetches the publications that this key server lacks."""
+    """Fetches the publications, revocations and pinned developer keys that this key server lacks."""
 
     def __init__(
         self,
         me: str,
         key: SigningKey,
         published: PublishedReleases,
+        developers: Developers,
         can_vouch: Callable[[AbstractSet[str]], bool],
         http: httpx.AsyncClient,
         log: Log,
@@ -59,11 +74,12 @@ class CatchUp:
         self._me = me
         self._key = key
         self._published = published
+        self._developers = developers
         self._can_vouch = can_vouch
         self._http = http
         self._log = log
-        self._peer_logs: dict[Operator, Mapping[str, PublicationLog]] = {}
-        """The logs of each key server that responded to its last request, by application."""
+        self._peers: dict[Operator, _PeerState] = {}
+        """The state of each key server that responded to its last request."""
         self._up_to_date_at = time.monotonic()
         self._repeats = RepeatFilter()
         self.trouble: Problem | None = None
@@ -79,16 +95,19 @@ class CatchUp:
             while True:
                 service = current_service()
                 next_round = time.monotonic() + _ROUND_SECONDS
-                peers = self._peers_to_compare(service)
+                peers = {peer for peer in service.operators.values() if peer.id != self._me}
+                if service.operators and not service.developers:  # No publication can be served, so none is outdated.
+                    self.ready.set()
                 # Start a comparison with each peer, unless its previous one is still running.
                 running = {peer: task for peer, task in running.items() if not task.done()}
                 for peer in peers - set(running):
                     running[peer] = tasks.create_task(self._sync_with(peer, service))
                 if running:
                     await asyncio.wait(running.values(), timeout=_ROUND_SECONDS)
-                self._peer_logs = {peer: logs for peer, logs in self._peer_logs.items() if peer in peers}
+                self._peers = {peer: state for peer, state in self._peers.items() if peer in peers}
                 self._merge_peer_logs(current_service())
-                ever_compared |= self._peer_logs.keys()
+                self._copy_records(current_service())
+                ever_compared |= self._peers.keys()
                 if service.operators and peers <= ever_compared:  # Without operators, the registry has yet to respond.
                     self.ready.set()
                 elif time.monotonic() > startup_deadline and not self.ready.is_set():
@@ -97,25 +116,30 @@ class CatchUp:
                     self.ready.set()
                 await asyncio.sleep(next_round - time.monotonic())
 
-    def _peers_to_compare(self, service: Service) -> set[Operator]:
-        if not service.developers:  # Only developers can publish, so there is nothing to compare.
-            return set()
-        return {peer for peer in service.operators.values() if peer.id != self._me}
-
     def differing(self) -> set[str]:
         """Return the key servers that give applications other published releases than this one does."""
         local = versions_in_effect(self._published.logs)
-        return {peer.id for peer, logs in self._peer_logs.items() if versions_in_effect(logs) != local}
+        return {peer.id for peer, state in self._peers.items() if versions_in_effect(state.logs) != local}
+
+    def _vouched_for(self, items: Callable[[_PeerState], Iterable[_T]]) -> set[_T]:
+        """Return the items that so many peers have that we may take their word."""
+        states = {peer.id: state for peer, state in self._peers.items()}
+        return {item for item, holders in servers_by_item(states, items).items() if self._can_vouch(holders)}
+
+    def _apps_to_compare(self, service: Service) -> set[str]:
+        """Return the applications whose logs we fetch. One peer alone cannot add any, or it could fill memory."""
+        known_to_peers = self._vouched_for(lambda state: state.inventory.digests)
+        return {*service.developers, *service.pinned_developers, *known_to_peers}
 
     def _merge_peer_logs(self, service: Service) -> None:
         """Store what the peers' logs add to ours, and report a problem if we stay behind them."""
         reasons_by_app = dict[str, str]()
         now = time.monotonic()
         stored = self._published.logs
-        for app in service.developers:
-            logs_by_peer = {peer.id: logs[app] for peer, logs in self._peer_logs.items() if app in logs}
+        for app in self._apps_to_compare(service):
+            logs_by_peer = {peer.id: state.logs[app] for peer, state in self._peers.items() if app in state.logs}
             if all(log is stored.get(app) for log in logs_by_peer.values()):
-                continue  # `_fetch_logs` reuses the stored object if the digests match.
+                continue  # `_fetch_state` reuses the stored object if the digests match.
             reason = (
                 "they are not signed by the developer key that this server accepts, or conflict with other releases"
             )
@@ -128,9 +152,22 @@ class CatchUp:
             # We count as behind only if two peers are ahead, or the only one that responds, so that one faulty server
             # cannot raise the alarm on all the others.
             newer_logs = [log for log in logs_by_peer.values() if log.newest.number > latest and not log.revocation]
-            if len(newer_logs) >= min(2, len(self._peer_logs)):
+            if app in service.developers and len(newer_logs) >= min(2, len(self._peers)):
                 reasons_by_app[app] = reason
         self._update_trouble(reasons_by_app, now)
+
+    def _copy_records(self, service: Service) -> None:
+        """Store what has no signature: the peers' pinned keys, and which superseded publications they had revoked."""
+        pins = self._vouched_for(lambda state: _pinned_keys(state, service).items())
+        missing_pins = {app: key for app, key in pins if not service.pinned_key(app)}
+        try:
+            if missing_pins:
+                self._developers.adopt(missing_pins)  # This takes effect when the server notices the changed file.
+            for app, number in self._vouched_for(_revoked_publications):
+                self._published.mark_revoked(app, number)
+        except CmkmsError as error:
+            if self._repeats.should_log(str(error), time.monotonic()):
+                self._log.error("cannot store the releases that other key servers have", reason=str(error))
 
     def _update_trouble(self, reasons_by_app: Mapping[str, str], now: float) -> None:
         """Report the applications whose newer releases we could not store, once that has lasted a few rounds."""
@@ -147,26 +184,26 @@ class CatchUp:
         """Fetch a peer's logs or, if its release cannot exchange them, send it the publications that it lacks."""
         try:
             try:
-                self._peer_logs[peer] = await self._fetch_logs(peer, service)
+                self._peers[peer] = await self._fetch_state(peer, service)
             except _EarlierReleaseError:
-                self._peer_logs.pop(peer, None)
+                self._peers.pop(peer, None)
                 await self._push_publications(peer, service)
         except (CmkmsError, ValueError) as error:
-            self._peer_logs.pop(peer, None)
+            self._peers.pop(peer, None)
             self._log.debug("cannot compare publications", operator=peer.id, reason=str(error))
 
-    async def _fetch_logs(self, peer: Operator, service: Service) -> dict[str, PublicationLog]:
-        """Return a peer's logs by application, fetching only those whose digest we have not seen."""
+    async def _fetch_state(self, peer: Operator, service: Service) -> _PeerState:
+        """Return what a peer has stored, fetching only the logs whose digest we have not seen."""
         inventory = await self._request_inventory(peer, app_id="")  # An empty ID asks for the digests of all logs.
         digests = inventory.digests
-        previous = self._peer_logs.get(peer, {})
+        previous = self._peers[peer].logs if peer in self._peers else {}
         known_by_digest = {log.digest: log for log in (*previous.values(), *self._published.logs.values())}
         logs = dict[str, PublicationLog]()
-        for app in digests.keys() & service.developers.keys():
+        for app in digests.keys() & self._apps_to_compare(service):
             log = known_by_digest.get(digests[app]) or await self._fetch_log(peer, app)
             if log:
                 logs[app] = log
-        return logs
+        return _PeerState(inventory, logs)
 
     async def _fetch_log(self, peer: Operator, app_id: str) -> PublicationLog | None:
         inventory = await self._request_inventory(peer, app_id)
@@ -198,3 +235,17 @@ class CatchUp:
         return await fetch(
             self._http, method, url, max_bytes=MAX_INVENTORY_BYTES, seconds=_REQUEST_SECONDS, content=content
         )
+
+
+def _pinned_keys(state: _PeerState, service: Service) -> Mapping[str, bytes]:
+    """Return the developer keys that a peer has pinned, by application."""
+    if state.inventory.pinned is not None:
+        return state.inventory.pinned
+    # An earlier release does not report them, so assume that the last publisher is still the developer. That does not
+    # hold for an application that the file lists without one, since its operators may have approved this.
+    return {app: log.signer for app, log in state.logs.items() if app not in service.applications}
+
+
+def _revoked_publications(state: _PeerState) -> list[tuple[str, int]]:
+    """Return the application and the number of each publication that a peer has revoked."""
+    return [(app, number) for app, numbers in state.inventory.revoked_numbers.items() for number in numbers]

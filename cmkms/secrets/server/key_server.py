@@ -225,7 +225,9 @@ class Server:
         )
         self._http = new_http(options.ca_file)
         self.token_keys = TokenKeys(self._http)
-        self.catch_up = CatchUp(self.id, self.key, self.published, self.master.can_vouch, self._http, log)
+        self.catch_up = CatchUp(
+            self.id, self.key, self.published, self._developers, self.master.can_vouch, self._http, log
+        )
         self._links: dict[str, Link] = {}
         self._polls: dict[str, asyncio.Task[None]] = {}
         self._peer_errors: dict[str, RepeatFilter] = {}

@@ -39,6 +39,7 @@ A build that predates revocations drops them when it rewrites the logs, but leav
 """
 _MAX_BYTES: Final = 64 * 1024 * 1024
 
+_P = TypeVar("_P")
 _T = TypeVar("_T")
 _log: Final = Log()
 
@@ -64,6 +65,11 @@ class PublishedReleases:
         """All logs by application, including the revoked ones."""
         return self._logs
 
+    @property
+    def revoked_numbers(self) -> dict[str, tuple[int, ...]]:
+        """The numbers of the revoked publications by application, including those that have been superseded."""
+        return {app: tuple(revocations) for app, revocations in self._revocations.items()}
+
     def digest(self) -> str:
         return digest_of(versions_in_effect(self._logs))
 
@@ -84,7 +90,7 @@ class PublishedReleases:
         return replace(
             access,
             listed=service.unapproved_developers.get(app_id, access.developer),
-            pinned=service.pinned_developers.get(app_id, access.developer),
+            pinned=service.pinned_key(app_id),
             published=published,
             revoked=tuple(self._revocations.get(app_id, ())),
         )
@@ -109,6 +115,8 @@ class PublishedReleases:
             OperatorError: If the publication is invalid or outdated.
             DiskError: If it cannot be stored.
         """
+        if new.app_id not in service.developers:
+            raise OperatorError(f"the key servers have no [developers] key for {new.app_id}")
         stored_log = self._logs.get(new.app_id)
         signer = self._verify(new, service)
         # Sending the newest publication again is harmless, but any other must have a higher number.
@@ -155,6 +163,15 @@ class PublishedReleases:
                 if revocation or is_superseded:
                     self._revoke(local_log, revocation or Revocation())
 
+    def mark_revoked(self, app_id: str, number: int) -> None:
+        """Mark a superseded publication as revoked in the history, and ignore any other. May raise `DiskError`."""
+        recorded = self._revocations.get(app_id, {})
+        if number in recorded:
+            return
+        superseded = self.changes(app_id)[:-1]
+        if any(change.number == number for change in superseded):
+            self._write_revocations(self._revocations | {app_id: recorded | {number: Revocation()}})
+
     def _new_publications(
         self,
         app_id: str,
@@ -168,7 +185,7 @@ class PublishedReleases:
         """
         stored = self._logs[app_id].signers if app_id in self._logs else {}
         new = dict[Publication, str]()
-        holders_by_publication = _servers_by_item(peers, lambda log: log.signers.items())
+        holders_by_publication = servers_by_item(peers, lambda log: log.signers.items())
         for (publication, signer), holders in holders_by_publication.items():
             if publication.app_id != app_id or publication in stored:
                 continue
@@ -181,9 +198,7 @@ class PublishedReleases:
 
     def _verify(self, new: Publication, service: Service) -> str:
         """Return the pinned key in hex if it has signed these releases and they are valid, or raise `OperatorError`."""
-        developer = service.developers.get(new.app_id)
-        if developer is None:
-            raise OperatorError(f"the key servers have no [developers] key for {new.app_id}")
+        developer = service.pinned_key(new.app_id)
         if not new.is_signed_by(developer):
             raise OperatorError(f"the releases for {new.app_id} are not signed by its developer")
         other_apps = {*service.releases, *self._logs} - {new.app_id}
@@ -231,13 +246,15 @@ class PublishedReleases:
         data = msgspec.json.encode(logs)
         if len(data) > _MAX_BYTES:
             raise DiskError(f"the published releases of all applications would exceed {_MAX_BYTES} bytes")
-        revocations = self._revocations_of(logs)
-        if revocations != self._revocations:
-            write_durably(self._revocations_path, msgspec.json.encode(revocations))
-            self._revocations = revocations
+        self._write_revocations(self._revocations_of(logs))
         write_durably(self._path, data)
         self._logs = logs
         self._is_saved = True
+
+    def _write_revocations(self, revocations: dict[str, dict[int, Revocation]]) -> None:
+        if revocations != self._revocations:
+            write_durably(self._revocations_path, msgspec.json.encode(revocations))
+            self._revocations = revocations
 
     def _revocations_of(self, logs: Mapping[str, PublicationLog]) -> dict[str, dict[int, Revocation]]:
         """Return the revocations to store for these logs, by application and publication number.
@@ -260,7 +277,7 @@ def _credible_changes(
 ) -> list[ReleaseChange]:
     """Return the history entries, which are unsigned, that a majority has or that enough servers vouch for."""
     changes = []
-    for change, holders in _servers_by_item(peers, lambda log: log.changes).items():
+    for change, holders in servers_by_item(peers, lambda log: log.changes).items():
         is_majority = 2 * len(holders) > len(service.operators)
         if is_majority or can_vouch(holders):
             changes.append(change)
@@ -284,12 +301,10 @@ def _log_revocation(log: PublicationLog) -> None:
     _log.warning("a publication has been revoked", app=log.newest.app_id, number=log.newest.number)
 
 
-def _servers_by_item(
-    peers: Mapping[str, PublicationLog], items: Callable[[PublicationLog], Iterable[_T]]
-) -> dict[_T, set[str]]:
-    """Return the key servers that have each item."""
+def servers_by_item(peers: Mapping[str, _P], items: Callable[[_P], Iterable[_T]]) -> dict[_T, set[str]]:
+    """Return the key servers that have each item. `items` lists them in what one server has sent."""
     holders = defaultdict[_T, set[str]](set)
-    for server, log in peers.items():
-        for item in items(log):
+    for server, sent in peers.items():
+        for item in items(sent):
             holders[item].add(server)
     return holders

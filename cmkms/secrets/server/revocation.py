@@ -65,7 +65,7 @@ def _proven_revocation(
     """
     app_id = log.newest.app_id
     number = log.newest.number
-    developer = service.developers[app_id]
+    developer = service.pinned_key(app_id)
     if log.signer != developer:  # The developer key has changed since this publication.
         for other in (local, *peers):
             if other is None or not other.revocation:
