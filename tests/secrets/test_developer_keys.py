@@ -74,6 +74,25 @@ def test_operator_can_accept_a_new_developer_key(read, server):
     assert list(server.accept_config(read("c", DEVELOPER), before).unapproved_developers) == ["bank"]
 
 
+def test_adopted_pin_ends_unsigned_releases(read, server):
+    before = server.accept_config(read("a"), None)
+    server.adopt({"bank": bytes(DEVELOPER.verify_key)})
+    assert served(server.accept_config(read("a"), before)) == []
+
+
+def test_adopting_never_replaces_a_pin(read, server):
+    before = server.accept_config(read("a", DEVELOPER), None)
+    server.adopt({"bank": bytes(THIEF.verify_key)})
+    assert server.accept_config(read("a", DEVELOPER), before).unapproved_developers == {}
+
+
+def test_pin_that_the_operator_has_removed_is_not_adopted_again(read, server):
+    before = server.accept_config(read("a", DEVELOPER), None)
+    server.accept("bank", b"")
+    server.adopt({"bank": bytes(DEVELOPER.verify_key)})
+    assert served(server.accept_config(read("b"), before)) == ["sha256:b"]
+
+
 def test_accepting_a_misspelled_application_is_refused(server):
     with pytest.raises(OperatorError, match="check the name"):
         server.accept("bnak", b"")

@@ -208,6 +208,54 @@ def test_earlier_release_is_never_offered_a_revoked_publication(servers, server)
     assert (inventory.log, inventory.revoked) == (None, server.published.logs["bank"])
 
 
+def remove_for_good(server):
+    """Drop the application from the file. The server keeps its pin."""
+    configure(server, developers={}, pinned_developers={"bank": bytes(DEVELOPER.verify_key)})
+
+
+async def test_new_server_copies_all_records_of_an_application_that_has_left_the_file(servers):
+    new, *old = servers
+    configure(new, developers={})
+    for server in old:
+        accept(server, 1)
+        delist(server)
+        accept(server, 2)
+        remove_for_good(server)
+    with connected(servers):
+        async with catching_up(new):
+            await eventually(lambda: {*new.published.revoked_numbers.get("bank", ())} == {1, 2})
+    assert new.published.logs == old[0].published.logs
+    assert new.developers.accept_config(new.service, None).pinned_key("bank") == bytes(DEVELOPER.verify_key)
+
+
+@pytest.mark.slow
+async def test_one_peer_cannot_plant_records_for_an_unlisted_application(servers):
+    new, honest, faulty = servers
+    configure(new, developers={})
+    configure(honest, developers={})
+    accept(faulty, 1 << 52)
+    remove_for_good(faulty)
+    with connected(servers):
+        async with catching_up(new):
+            await asyncio.sleep(2.5)  # Copying takes two rounds.
+    assert (new.published.logs, new.developers.path.exists()) == ({}, False)
+
+
+def test_pinned_key_lets_a_restored_server_copy_a_revocation_from_one_peer(servers, server):
+    restored = servers[1]
+    for one in (server, restored):
+        remove_for_good(one)
+    merge(restored, {"1": server.published.logs["bank"]})
+    assert restored.published.logs == server.published.logs
+
+
+def test_outdated_file_does_not_revoke_the_publication_of_an_application_that_it_lacks(servers):
+    late = servers[0]
+    configure(late, developers={})
+    merge(late, dict.fromkeys("23", log_of(publication(1))))
+    assert late.published.logs == {}
+
+
 def test_starting_server_is_not_ready_but_serves_applications_without_a_developer(servers):
     for server in servers:
         server.catch_up.ready.clear()

@@ -109,6 +109,48 @@ async def delist(site):
         require("[revoked" in history.out, f"the history of {app} shows no revocation")
 
 
+@step("kms-client sign-releases", "kms-server entry")
+async def outlive_revocation(site):
+    """Lock out an application, restore a key server, replace every host, and then put the old release back."""
+    if site.upgrades:
+        raise NotApplicableError("the earlier release keeps no record of a revocation")
+    await _ensure_spare(site)
+    app = f"till-{len(site.publications)}"
+    developer = site.new_key()
+    signed_before = site.signed
+    await _sign_release(site, app, developer)
+    leaked_release = site.signed.removeprefix(signed_before)
+    restored = site.any_server()
+    snapshot = site.new_path("snapshot")
+    async with restored.hung():
+        shutil.copytree(restored.home, snapshot)
+    await site.publish(app, developer=developer)
+    await site.wait()
+
+    site.revoke(app)
+    del site.developers[app]
+    site.signed = signed_before
+    await _reload(site)
+    async with restored.offline():
+        shutil.rmtree(restored.home)
+        snapshot.rename(restored.home)
+    await site.wait()
+    await replace(site)
+    await replace_all(site)
+
+    # Without its entry in [developers], the release would need no signature, were it not for the pinned key.
+    site.inline_releases = leaked_release
+    await _reload(site)
+    await check_revoked(site)
+    site.inline_releases = ""
+    site.signed += leaked_release
+    site.developers[app] = developer.public
+    await _reload(site)
+    await check_revoked(site)
+    history = await site.run("kms-client", "history", "--app-id", app)
+    require("[revoked]" in history.out, f"the history of {app} shows no revocation")
+
+
 async def _preview_revocation(site, app):
     """Before the new file is installed, `check` names the one key that it locks out, and `doctor` fails."""
     installed = site.servers[0].config

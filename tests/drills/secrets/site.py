@@ -122,6 +122,8 @@ class Site(Workspace):
         self.handed_over = {}
         self.settings = {"renew_seconds": _A_YEAR}
         self.signed = ""
+        self.inline_releases = ""
+        """The releases in the signed file, and those in the configuration file itself."""
         self.override = 0
         self.encrypts_shares = False
         self.passwords = {}
@@ -167,7 +169,7 @@ class Site(Workspace):
 
     @property
     def config_text(self):
-        text = _toml(self.settings) + "".join(server.entry for server in self.servers)
+        text = _toml(self.settings) + "".join(server.entry for server in self.servers) + self.inline_releases
         return f"{text}[developers]\n{_toml(self.developers)}[handed_over]\n{_toml(self.handed_over)}"
 
     def distribute(self):
