@@ -102,6 +102,11 @@ class Access(Struct, frozen=True):
         return self.published.is_revoked or file_revokes(self.published.signer, self.developer, self.in_file)
 
     @property
+    def is_locked_out(self) -> bool:
+        """Whether a revocation has left the application without releases."""
+        return self.is_revoked and not self.releases
+
+    @property
     def is_published(self) -> bool:
         """Whether the effective releases are those of the publication."""
         if self.published is None or not self.releases:
@@ -117,12 +122,25 @@ class Access(Struct, frozen=True):
             for credential in self._credentials(release)
         }
 
+    @property
+    def default_images(self) -> dict[str, str]:
+        """The image whose release each credential obtains if the request names none. It is the last that admits it."""
+        return {
+            credential: release.image_id
+            for release in self.releases
+            for credential in self._credentials_without_image(release)
+        }
+
     def _credentials(self, release: ReleaseSummary) -> Iterator[str]:
         """Yield a description of each way in which an application can authenticate for a release."""
-        yield from (f"key {key}..." for key in release.keys)
+        yield from self._credentials_without_image(release)
         if self.issuer:
             claims = f"claims {release.claims[:12]}" if release.claims else "any claims"
             yield f"a token (issuer {self.issuer[:12]}, {claims})"
+
+    def _credentials_without_image(self, release: ReleaseSummary) -> Iterator[str]:
+        """Yield the credentials with which a request need not name an image. A token always names one."""
+        yield from (f"key {key}..." for key in release.keys)
         if self.is_trial:
             yield "no proof"
 

@@ -22,6 +22,7 @@ from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import OperatorError
 from cmkms.core.json_text import read_json_as
 from cmkms.secrets.config import warn_without_claims
+from cmkms.secrets.differences import is_reordered
 from cmkms.secrets.encoding import decoded, from_base64, to_base64
 from cmkms.secrets.encryption import is_ciphertext
 from cmkms.secrets.environment import check_variables, read_environment, resembles_variables, warn_about_references
@@ -166,6 +167,8 @@ def _compare_with_served(
     served = {outline.image_digest: outline for outline in current.served}
     images = by_image(releases)
     yield from (f"image {image} will no longer get its secrets" for image in served if image not in images)
+    if is_reordered(served, images) and any(release.keys for release in releases):
+        yield "the order of the releases will change, and an application that names no image gets the last with its key"
     will_have_secrets = any(release.encrypted_env for release in releases)
     for image, release in images.items():
         if not release.keys and current.methods == {"challenge"}:

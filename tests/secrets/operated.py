@@ -94,7 +94,7 @@ class OperatedServer(ExitStack):
         self._server._save_pending()
 
     def approve(self):
-        _run(kms_server, "accept-developer", APP, "--config", self.config, "--home", self.home)
+        run(kms_server, "accept-developer", APP, "--config", self.config, "--home", self.home)
         self.install(self.file)
 
     def publish(self, developer, *releases):
@@ -119,19 +119,24 @@ class OperatedServer(ExitStack):
         answers = {who: self.ask(*who) for who in product(IMAGES, KEYS)}
         return {who: answer["public_env"]["VALUE"] for who, answer in answers.items() if "error" not in answer}
 
+    def default_images(self):
+        """Return the image whose release each key gets if it names none."""
+        answers = {key: self.ask("", key) for key in KEYS}
+        return {key: answer["image_digest"] for key, answer in answers.items() if "error" not in answer}
+
     def check(self, file):
-        result = _run(kms_server, "check", "--config", self.write(file), "--against", self.config)
+        result = run(kms_server, "check", "--config", self.write(file), "--against", self.config)
         assert result.exit_code == 0
         return result.stdout
 
-    def wait(self, file):
-        return _run(kms_server, "wait", "--config", self.write(file), "--timeout", 0)
+    def wait(self, file, *options):
+        return run(kms_server, "wait", "--config", self.write(file), "--timeout", 0, *options)
 
     def doctor(self, file):
-        return _run(kms_server, "doctor", "--config", self.write(file))
+        return run(kms_server, "doctor", "--config", self.write(file))
 
     def history(self):
-        return _run(kms_client, "history", "--config", self.config, "--app-id", APP)
+        return run(kms_client, "history", "--config", self.config, "--app-id", APP)
 
 
 def predicted(output, about=APP):
@@ -140,7 +145,13 @@ def predicted(output, about=APP):
     return sorted((image, key, verb) for image, start, verb in found for key in KEYS if public(key).startswith(start))
 
 
-def _run(group, *words):
+def predicted_defaults(output, about=APP):
+    """Return the image, by key, that `check` says a request without one will get from now on."""
+    found = re.findall(rf"(?m)^\w+ +{about}: a request with key (\S+)\.\.\. .* for image (\S+) from now on", output)
+    return {key: image for start, image in found for key in KEYS if public(key).startswith(start)}
+
+
+def run(group, *words):
     return CliRunner().invoke(group, [*map(str, words)], catch_exceptions=False)
 
 

@@ -62,7 +62,7 @@ def test_check_allows_for_a_publication_if_the_servers_are_unreachable(server, f
     assert "nobody gains" not in output
 
 
-@pytest.mark.parametrize("file", [File(), File("bob", (), "ann"), File("bob", (LEAKED,), "ann")])
+@pytest.mark.parametrize("file", [File("bob", (), "ann"), File("bob", (LEAKED,), "ann")])
 def test_wait_and_doctor_fail_until_the_file_is_installed(server, file):
     for result in (server.wait(file), server.doctor(file)):
         assert (result.exit_code, "install it on every key server" in result.output) == (1, True)
@@ -70,11 +70,54 @@ def test_wait_and_doctor_fail_until_the_file_is_installed(server, file):
     assert (server.wait(file).exit_code, "install it" in server.doctor(file).output) == (0, False)
 
 
+def test_wait_only_warns_about_a_file_without_applications_but_doctor_fails(server):
+    unnamed = server.wait(File())
+    assert (unnamed.exit_code, "still granted to 1 application" in unnamed.stderr) == (0, True)
+    named = server.wait(File(), "--against", server.config)
+    assert named.exit_code == 0
+    assert "shop: secrets that this file does not allow still go to image second-image" in named.stderr
+    assert server.doctor(File()).exit_code == 1
+    server.install(File())
+    assert server.wait(File()).stderr == ""
+
+
+def test_wait_fails_if_a_file_with_other_applications_has_not_revoked_this_one(server):
+    assert server.wait(File(settings=f'[developers]\nbank = "{public("bob")}"')).exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("file", "warning"),
+    [
+        (File("", (LEAKED, CURRENT)), "still refused to image second-image"),
+        (File("", (LEAKED, ("second-image", "leaked", "new"))), "still refused to image second-image"),
+        (File("", (LEAKED,), settings=f'recovery = "{"09" * 32}"'), "differs from this file"),
+        (File("", (LEAKED,), settings="renew_seconds = 3600"), "differs from this file"),
+    ],
+    ids=["release", "release-with-the-same-key", "recovery-key", "interval"],
+)
+def test_wait_warns_until_an_addition_is_installed(tmp_path, file, warning):
+    with OperatedServer(tmp_path, File("", (LEAKED,))) as server:
+        result = server.wait(file)
+        assert (result.exit_code, warning in result.stderr) == (0, True)
+        server.install(file)
+        assert server.wait(file).stderr == ""
+
+
+@pytest.mark.parametrize(("key", "exit_code"), [("leaked", 1), ("current", 0)])
+def test_order_of_releases_counts_only_if_they_share_a_key(tmp_path, key, exit_code):
+    releases = LEAKED, ("second-image", key, "new")
+    reordered = File("", releases[::-1])
+    with OperatedServer(tmp_path, File("", releases)) as server:
+        assert "the order of the releases: changed" in server.check(reordered)
+        assert server.wait(reordered).exit_code == exit_code
+        assert ("in a different order" in server.doctor(reordered).output) == bool(exit_code)
+
+
 def test_wait_accepts_a_copy_without_the_signed_releases_but_says_so(tmp_path):
     with OperatedServer(tmp_path, File("ann", (LEAKED,))) as server:
         result = server.wait(copy := File("ann", settings='releases = "signed.toml"'))
         assert (result.exit_code, "are not verified" in result.stderr) == (0, True)
-        assert server.wait(copy._replace(developer="")).exit_code == 1
+        assert server.wait(copy._replace(developer="bob")).exit_code == 1
         (tmp_path / "signed.toml").touch()
         assert server.wait(copy).exit_code == 1
 

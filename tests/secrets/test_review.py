@@ -123,6 +123,13 @@ def test_malformed_variables_are_refused_only_if_they_would_replace_variables(cl
     assert "swordfish" not in f"{refused.value} {warnings}"
 
 
+def test_reordering_releases_gets_a_warning(client):
+    other = RELEASE.replace("one", "two")
+    assert warnings_for(client, RELEASE + other, ENV) == []
+    [warning] = warnings_for(client, other + RELEASE, ENV)
+    assert "names no image" in warning
+
+
 def test_typo_is_recognized_by_the_published_name(client):
     with pytest.raises(OperatorError, match="line 1"):
         client.publish(RELEASE, DEVELOPER, env=b"PASSWORDswordfish")

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import CmkmsError
 from cmkms.diagnosis.doctor import Finding
+from cmkms.monitoring.status import Tone
 from cmkms.secrets.access import Access, AccessReport, Grant, Published, merge_by_server
 from cmkms.secrets.client import NotFoundError
 from cmkms.secrets.config import Service, TokenRules, is_url
@@ -72,7 +73,7 @@ def _predict_for_app(app: str, before: Access, new: Service, images: Mapping[str
     """Report how the file `new` changes one application's access, both at once and if operators approve a new key."""
     installed = before.once_installed(app, new)
     if_approved = before.as_written(app, new)
-    stays_locked_out = before.is_revoked and _is_locked_out(installed)
+    stays_locked_out = before.is_revoked and installed.is_locked_out
     if installed.is_revoked and not before.is_revoked:
         yield Finding("doubt", app, f"this file permanently revokes the publication, {_explain_revocation(installed)}")
     yield from _describe_grant_changes(app, before, installed, images)
@@ -114,7 +115,7 @@ def _describe_grant_changes(about: str, before: Access, after: Access, images: M
     # Editing a release in the file is meant to change access. If it changes because a publication ends or the developer
     # changes, the operator may not expect that, so it gets a warning.
     changes_developer = bool(before.developer) and before.developer != after.developer
-    is_side_effect = before.is_published or changes_developer
+    kind: Tone = "doubt" if before.is_published or changes_developer else "good"
     old_grants = before.grants
     new_grants = after.grants
     for grant in old_grants | new_grants:
@@ -126,11 +127,26 @@ def _describe_grant_changes(about: str, before: Access, after: Access, images: M
             effect = "gets new secrets"
         else:
             continue
-        yield Finding("doubt" if is_side_effect else "good", about, f"{_describe_grant(grant, images)} {effect}")
+        yield Finding(kind, about, f"{_describe_grant(grant, images)} {effect}")
+    for grant in _changed_defaults(before, after):
+        yield Finding(kind, about, f"{_describe_default(grant, images)} from now on")
+
+
+def _changed_defaults(before: Access, after: Access) -> list[Grant]:
+    """Return what requests that name no image get `after`, where they got the release for another image `before`."""
+    old_images = before.default_images
+    return [
+        Grant(image_id, credential)
+        for credential, image_id in after.default_images.items()
+        if old_images.get(credential, image_id) != image_id
+    ]
 
 
 def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
-    """Report an error for anything that a server serves but `service` does not allow, and what is in effect."""
+    """Report an error for anything that a server serves but `service` does not allow, and what is in effect.
+
+    Whatever `service` allows but a server refuses gets only a warning.
+    """
 
     def verify(report: AccessReport) -> Iterator[Finding]:
         for app, access in report.apps.items():
@@ -165,42 +181,35 @@ def _verify_app(app: str, access: Access, service: Service) -> Iterator[Finding]
         # We cannot read the signed releases, so assume that they are the ones that the server has.
         allowed = replace(allowed, in_file=access.in_file)
     images = _image_names(app, access, [service])
+    served_grants = access.grants
     allowed_grants = allowed.grants
-    excess_grants = [
-        _describe_grant(grant, images)
-        for grant, secrets in access.grants.items()
-        if allowed_grants.get(grant) != secrets
-    ]
+    excess = [grant for grant, secrets in served_grants.items() if allowed_grants.get(grant) != secrets]
+    missing = [grant for grant in allowed_grants if grant not in served_grants]
+    # If the server has the release that this file puts last but chooses another, its releases are in another order.
+    passed_over = [grant for grant in _changed_defaults(access, allowed) if grant in served_grants]
     has_same_entry = access.listed == allowed.listed  # The server's file lists the same developer key as this one.
     has_unlisted_developer = bool(access.developer) and access.developer != allowed.developer
-    if excess_grants:
-        remedy = f"; {_describe_unapproved(access)}" if awaits_approval and has_same_entry else f". {_INSTALL}"
-        yield Finding(
-            "bad", app, f"secrets that this file does not allow still go to {', '.join(excess_grants)}{remedy}"
-        )
+    needs_approval = awaits_approval and has_same_entry
+    remedy = f"; {_describe_unapproved(access)}" if needs_approval else f". {_INSTALL}"
+    if excess:
+        recipients = ", ".join(_describe_grant(grant, images) for grant in excess)
+        yield Finding("bad", app, f"secrets that this file does not allow still go to {recipients}{remedy}")
+    elif passed_over:
+        effect = f"with this file, {_describe_default(passed_over[0], images)}, but now it gets another"
+        yield Finding("bad", app, f"the releases are served in a different order: {effect}{remedy}")
     elif has_unlisted_developer and not has_same_entry:
         yield Finding("bad", app, f"a developer key that this file does not list can still publish. {_INSTALL}")
+    elif missing:
+        recipients = ", ".join(_describe_grant(grant, images) for grant in missing)
+        yield Finding("doubt", app, f"secrets that this file allows are still refused to {recipients}{remedy}")
     elif not has_same_entry:
         yield Finding("doubt", app, f"its entry in [developers] differs from the installed one. {_INSTALL}")
     elif awaits_approval:
         yield Finding("doubt", app, _describe_unapproved(access))
     else:
         yield from _warn_if_overridden(app, allowed)
-    if not excess_grants and (access.developer or access.published):
-        yield Finding("doubt" if _is_locked_out(access) else "good", app, access.describe())
-
-
-def locked_out(reports: Reports) -> set[str]:
-    """Return the applications that a revocation has left without releases on any key server."""
-    apps = set[str]()
-    for report in reports.values():
-        if isinstance(report, AccessReport):
-            apps.update(app for app, access in report.apps.items() if _is_locked_out(access))
-    return apps
-
-
-def _is_locked_out(access: Access) -> bool:
-    return access.is_revoked and not access.releases
+    if not excess and (access.developer or access.published):
+        yield Finding("doubt" if access.is_locked_out else "good", app, access.describe())
 
 
 def _warn_if_overridden(app: str, access: Access) -> Iterator[Finding]:
@@ -241,8 +250,16 @@ def _image_names(app: str, access: Access, files: Iterable[Service]) -> dict[str
 
 
 def _describe_grant(grant: Grant, images: Mapping[str, str]) -> str:
-    image = f"image {images[grant.image_id]}" if grant.image_id in images else "an image in the installed file"
-    return f"{image} with {grant.credential}"
+    return f"{_describe_image(grant.image_id, images)} with {grant.credential}"
+
+
+def _describe_default(grant: Grant, images: Mapping[str, str]) -> str:
+    image = _describe_image(grant.image_id, images)
+    return f"a request with {grant.credential} that names no image gets the release for {image}"
+
+
+def _describe_image(image_id: str, images: Mapping[str, str]) -> str:
+    return f"image {images[image_id]}" if image_id in images else "an image in the installed file"
 
 
 def _explain_error(url: str, error: CmkmsError) -> str:

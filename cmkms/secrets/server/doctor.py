@@ -9,6 +9,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from cmkms.core.errors import CmkmsError
 from cmkms.diagnosis.doctor import Finding
 from cmkms.monitoring.times import duration
@@ -101,9 +103,9 @@ def find_outliers(reported: Mapping[str, ServerStatus | str]) -> dict[str, str]:
 
 
 def diagnose_servers(
-    reported: Mapping[str, ServerStatus | str], service: Service, locked_out: Collection[str] = ()
+    reported: Mapping[str, ServerStatus | str], service: Service, unserved: Collection[str] = ()
 ) -> Iterator[Finding]:
-    """Diagnose each key server, and say whether applications, other than those `locked_out`, get their secrets."""
+    """Diagnose each key server, and say whether applications, other than the `unserved`, get their secrets."""
     statuses = {url: status for url, status in reported.items() if isinstance(status, ServerStatus)}
     outliers = find_outliers(reported)
     for url, status in reported.items():
@@ -113,8 +115,7 @@ def diagnose_servers(
         names = ", ".join(unreporting)
         text = f"key server {names} does not report which published releases it has; upgrade cmkms there"
         yield Finding("doubt", "releases", text)
-    # An earlier release reports no digest of its file.
-    with_other_file = [status.operator for status in statuses.values() if status.file not in {"", service.digest}]
+    with_other_file = find_other_files(reported, service)
     if with_other_file:
         names = ", ".join(with_other_file)
         text = (
@@ -123,11 +124,18 @@ def diagnose_servers(
             "be unable to retrieve their secrets"
         )
         yield Finding("bad", "files", text)
-    yield _diagnose_availability(reported, locked_out, releases_may_differ=bool(with_other_file or unreporting))
+    yield _diagnose_availability(reported, unserved, releases_may_differ=bool(with_other_file or unreporting))
+
+
+def find_other_files(reported: Mapping[str, ServerStatus | str], service: Service) -> list[str]:
+    """Return the key servers whose configuration differs from `service`."""
+    statuses = [status for status in reported.values() if isinstance(status, ServerStatus)]
+    # An earlier release reports no digest of its file.
+    return [status.operator for status in statuses if status.file not in {"", service.digest}]
 
 
 def _diagnose_availability(
-    reported: Mapping[str, ServerStatus | str], locked_out: Collection[str], *, releases_may_differ: bool
+    reported: Mapping[str, ServerStatus | str], unserved: Collection[str], *, releases_may_differ: bool
 ) -> Finding:
     """Say whether enough key servers are usable for applications to retrieve their secrets."""
     outliers = find_outliers(reported)
@@ -140,14 +148,16 @@ def _diagnose_availability(
         tally += " and can verify tokens"
     if usable < needed:
         effect = "cannot retrieve their secrets with a token" if refuses_tokens else "cannot retrieve their secrets"
+        if _count_ready_ignoring_publications(reported) >= needed:
+            effect = "cannot retrieve their secrets where their publications differ"
         if outliers or refuses_tokens:
             remedy = "fix the errors above"
         else:
             remedy = "start the ones that are offline, or remove the lost ones from the configuration file"
         return Finding("bad", "applications", f"{effect}: {tally}, but {needed} are needed; {remedy}")
     effect = "can retrieve their secrets"
-    if locked_out:
-        effect += f" (except {', '.join(sorted(locked_out))})"
+    if unserved:
+        effect += f" (except {', '.join(unserved)})"
     if releases_may_differ:
         text = f"{effect} if the servers' releases agree: {tally}, and {needed} are needed"
         return Finding("doubt", "applications", text)
@@ -169,6 +179,15 @@ def count_ready_and_needed(reported: Mapping[str, ServerStatus | str]) -> tuple[
     without_share = len(consistent) - len(holders)
     needed_by_clients = needed_answers(len(reported), without_share)
     return len(usable), max(needed_by_clients, commonest_threshold, 1)
+
+
+def _count_ready_ignoring_publications(reported: Mapping[str, ServerStatus | str]) -> int:
+    """Return how many key servers can serve an application whose publication is the same on all of them."""
+    statuses = {
+        url: replace(status, published="") for url, status in reported.items() if isinstance(status, ServerStatus)
+    }
+    ready, _ = count_ready_and_needed(statuses)
+    return ready
 
 
 def _diagnose_server(url: str, status: ServerStatus | str, service: Service, difference: str | None) -> Finding:

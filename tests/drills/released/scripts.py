@@ -244,6 +244,7 @@ async def application_secrets(sh, site):
     for number, host in enumerate((one, two), 1):
         config += await sh.run(f"kms-server entry --home server-{number} --node-id {number} --url http://{host}:8000")
     (site.directory / "kms.toml").write_text(config)
+    (site.directory / "client.toml").write_text(config[config.index("[[operator]]") :])
     await sh.run("kms-server --help")
     await sh.run("kms-server check --config kms.toml")
 
@@ -258,6 +259,7 @@ async def application_secrets(sh, site):
         sh.serve(f"kms-server --config kms.toml --home server-2 --node-id 2 --host {two} --dkg-at 0"),
     ):
         await sh.run("kms-server wait --config kms.toml")
+        await sh.run("kms-server wait --config client.toml --timeout 0")
         await sh.run("kms-server status --config kms.toml")
         await sh.run("kms-server doctor --config kms.toml")
         await sh.run("kms-client get-pubkey --config kms.toml")

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -31,8 +31,9 @@ from cmkms.secrets.answers import ServerStatus, ShareState
 from cmkms.secrets.config import DEV_CHAIN, Service, http_address, read_service
 from cmkms.secrets.developers import Developers
 from cmkms.secrets.encoding import to_base64
+from cmkms.secrets.server.agreement import Agreement
 from cmkms.secrets.server.app import create_app
-from cmkms.secrets.server.audit import Reports, locked_out, predict_access, verify_access
+from cmkms.secrets.server.audit import Reports, predict_access, verify_access
 from cmkms.secrets.server.dev import serve_here
 from cmkms.secrets.server.doctor import (
     count_ready_and_needed,
@@ -46,6 +47,7 @@ from cmkms.secrets.server.doctor import (
 from cmkms.secrets.server.home import open_home
 from cmkms.secrets.server.key_server import Options, run
 from cmkms.secrets.server.key_server import entry as entry_of
+from cmkms.secrets.server.rollout import assess_rollout
 from cmkms.secrets.server.shares import recover_shares
 
 _LAST_PORT: Final = 65535
@@ -53,6 +55,8 @@ _DEFAULT_CHAIN: Final = 1
 _INSTALLED_FILE: Final = Path("/etc/kms-server/kms.toml")
 _QUIET_SECONDS: Final = 15.0
 """How long `wait` stays silent before it says what it is waiting for, which may need the operator's help."""
+_SETTLE_SECONDS: Final = 3.0
+"""How long `wait` lets a difference last before it warns. Reloading a file or catching up takes a second or two."""
 _CHECK_SECONDS: Final = 3.0
 """How long `check` waits for the key servers. It also runs before they are set up, and where they are out of reach."""
 
@@ -194,9 +198,10 @@ def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
     """Show the state of each key server's share.
 
     Exits with 1 if too few servers can serve applications, which takes a share, the same releases and any token
-    issuer's keys.
+    issuer's keys. Warns if they disagree about an application in --config.
     """
-    statuses = settled_statuses(servers.client())
+    client = servers.client()
+    statuses = settled_statuses(client)
     ready, needed = count_ready_and_needed(statuses)
     if output is OutputFormat.JSON:
         print_json(to_builtins(statuses))
@@ -205,6 +210,8 @@ def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
         for url, state in statuses.items():
             typer.echo(printable(f"{url}  {_summary(state, outliers.get(url))}"))
         typer.echo(f"Key servers ready: {ready}; applications need {needed}.")
+    reports = _query_online_servers(client, _list_applications(servers.config), statuses)
+    _warn(Agreement(statuses, reports).diagnose())
     if ready < needed:
         raise typer.Exit(EXIT_FAILED)
 
@@ -250,49 +257,82 @@ def entry(
 def wait(
     servers: KeyServers,
     timeout: Annotated[int, flag("--timeout SECONDS", "Timeout in seconds.", min=0)] = 900,
+    against: Annotated[
+        Path, flag("--against FILE", "Earlier configuration file, which names the applications that --config omits.")
+    ] = _INSTALLED_FILE,
 ) -> None:
     """Wait until every key server is up to date.
 
-    Each must have a current share and the same published releases, and serve nothing that --config does not allow. Use
-    this after installing a file, and before restarting or removing a server. Exits with 1 on timeout.
+    Each must have a current share and the same published releases, and serve nothing that --config does not allow.
+    Other differences get a warning, as does whatever is served if --config lists no applications. Use this after
+    installing a file, and before restarting or removing a server. Exits with 1 on timeout.
     """
     client = servers.client()
+    if against == _INSTALLED_FILE:  # Only the default file may be missing or invalid.
+        earlier_apps = _list_applications(against)
+    else:
+        earlier_apps = read_service(against, DEV_CHAIN, skip_unreadable=True).applications
     start = time.monotonic()
+    last_obstacle_at = start
     has_explained = False
     while True:
         statuses = client.get_status()
-        findings = _compare_with_file(client, servers.config, statuses)
-        obstacles = _describe_unready(statuses)
-        obstacles += [f"{finding.about}: {finding.text}" for finding in findings if finding.kind == "bad"]
-        if not obstacles:
+        # Read it each time, because it may be the installed file, and be replaced while we wait.
+        service = _read_as_servers_do(servers.config, statuses)
+        apps = {*earlier_apps, *service.applications} if service else set()
+        reports = _query_online_servers(client, apps, statuses)
+        rollout = assess_rollout(statuses, reports, service, uses_registry=bool(servers.registry))
+        obstacles = [*_describe_unready(statuses), *map(_describe_finding, rollout.errors)]
+        now = time.monotonic()
+        is_overdue = now > start + timeout
+        if obstacles:
+            last_obstacle_at = now
+        elif not rollout.differences or is_overdue or now > last_obstacle_at + _SETTLE_SECONDS:
             break
-        if time.monotonic() > start + timeout:
+        if is_overdue:
             typer.echo("\n".join(map(printable, obstacles)), err=True)
             raise typer.Exit(EXIT_FAILED)
-        if not has_explained and time.monotonic() > start + _QUIET_SECONDS:
+        if obstacles and not has_explained and now > start + _QUIET_SECONDS:
             typer.echo("\n".join(printable(f"still waiting: {reason}") for reason in obstacles), err=True)
             has_explained = True
         time.sleep(1)
-    for finding in findings:
-        if finding.kind == "doubt":
-            typer.echo(printable(f"warning: {finding.about}: {finding.text}"), err=True)
+    _warn([*rollout.warnings, *rollout.differences])
     typer.echo("All key servers have a share.")
 
 
-def _compare_with_file(
-    client: KMSClient, config: Path | None, statuses: Mapping[str, ServerStatus | str]
-) -> list[Finding]:
-    """Compare what the servers serve with what the configuration file allows, if there is one."""
+def _read_as_servers_do(config: Path | None, statuses: Mapping[str, ServerStatus | str]) -> Service | None:
+    """Read a copy of the configuration file, if there is one, with the defaults of the key servers' chain."""
     if not (config and config.is_file()):
+        return None
+    chains = [status.chain for status in statuses.values() if isinstance(status, ServerStatus)]
+    commonest_chain = max(chains, key=chains.count, default=DEV_CHAIN)
+    return read_service(config, commonest_chain, skip_unreadable=True)
+
+
+def _list_applications(config: Path | None) -> list[str]:
+    """Return the applications in a configuration file, or none if it is missing or invalid."""
+    if config is None:
         return []
-    # Read it each time, because it may be the installed file, and be replaced while we wait.
-    service = read_service(config, DEV_CHAIN, skip_unreadable=True)
-    return [*verify_access(_query_online_servers(client, service, statuses), service)]
+    try:
+        return read_service(config, DEV_CHAIN, skip_unreadable=True).applications
+    except CmkmsError:
+        return []
 
 
-def _query_online_servers(client: KMSClient, service: Service, statuses: Mapping[str, ServerStatus | str]) -> Reports:
+def _describe_finding(finding: Finding) -> str:
+    return f"{finding.about}: {finding.text}"
+
+
+def _warn(findings: Iterable[Finding]) -> None:
+    for finding in findings:
+        typer.echo(printable(f"warning: {_describe_finding(finding)}"), err=True)
+
+
+def _query_online_servers(
+    client: KMSClient, apps: Iterable[str], statuses: Mapping[str, ServerStatus | str]
+) -> Reports:
     offline = [url for url, state in statuses.items() if isinstance(state, str)]
-    return client.get_access(service.applications, offline)
+    return client.get_access(sorted(apps), offline)
 
 
 def _is_up_to_date(server: ServerStatus | str) -> bool:
@@ -390,9 +430,11 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
             yield finding
         client = KMSClient(config=config, ca_file=ca_file)
         statuses = settled_statuses(client)
-        reports = _query_online_servers(client, service, statuses)
+        reports = _query_online_servers(client, service.applications, statuses)
+        agreement = Agreement(statuses, reports)
         yield from verify_access(reports, service)
-        yield from diagnose_servers(statuses, service, locked_out(reports))
+        yield from agreement.diagnose()
+        yield from diagnose_servers(statuses, service, agreement.unserved(expected=service.releases))
 
     print_findings(diagnose(), output)
 

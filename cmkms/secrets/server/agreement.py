@@ -1,0 +1,116 @@
+"""What applications get from the key servers as a whole, judging by each server's report.
+
+A client needs the same release from a threshold of servers. No single report therefore tells whether an application is
+served: one server's revocation may be outvoted, and servers that each allow a request may answer it differently.
+
+A server that is online but sent no report may serve anything, so it never counts against an application. Nor do
+differing ciphertexts, because clients compare the secrets after decrypting them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+from cmkms.diagnosis.doctor import Finding
+from cmkms.secrets.access import Access, AccessReport
+from cmkms.secrets.answers import ServerStatus
+from cmkms.secrets.server.audit import Reports
+from cmkms.secrets.server.doctor import count_ready_and_needed
+
+
+class Agreement:
+    """The reports of the key servers that have a share, counted as a client counts their responses."""
+
+    def __init__(self, statuses: Mapping[str, ServerStatus | str], reports: Reports) -> None:
+        holders = [url for url, status in statuses.items() if isinstance(status, ServerStatus) and status.epoch]
+        self._reports = [report for url in holders if isinstance(report := reports.get(url), AccessReport)]
+        self._unreported = len(holders) - len(self._reports)
+        _, self._needed = count_ready_and_needed(statuses)
+        self._apps = sorted({app for report in self._reports for app in report.apps})
+
+    def unserved(self, expected: Collection[str]) -> list[str]:
+        """Name the applications that get no secrets, although they have had releases or are among the `expected`."""
+        names = []
+        for app in self._apps:
+            accesses = self._by_server(app).values()
+            has_had_releases = any(access.releases or access.is_revoked for access in accesses)
+            if self._lacks_threshold(_images(accesses)):
+                if has_had_releases or app in expected:
+                    names.append(app)
+            elif self._is_default_disputed(accesses):
+                names.append(f"{app} if it names no image")
+        return names
+
+    def diagnose(self) -> Iterator[Finding]:
+        """Report the differences between the servers that change what an application gets, now or later."""
+        for app in self._apps:
+            yield from self._diagnose_app(app)
+        yield from self._diagnose_unshared_revocations()
+
+    def _diagnose_app(self, app: str) -> Iterator[Finding]:
+        by_server = self._by_server(app)
+        accesses = by_server.values()
+        images = _images(accesses)
+        revokers = ", ".join(server for server, access in by_server.items() if access.is_locked_out)
+        if not images or self._are_too_few(len(accesses)):
+            return  # The servers agree or too few are running, and other findings cover both.
+        if self._lacks_threshold(images):
+            yield Finding(
+                "bad", app, f"gets no secrets, because fewer than {self._needed} key servers have any one release"
+            )
+        elif revokers and _commonest_count(images) >= self._needed:
+            text = (
+                f"still gets its secrets, because only key server {revokers} has revoked the publication. To end it "
+                "everywhere, have the developer publish again, or remove the application from [developers]"
+            )
+            yield Finding("bad", app, text)
+        elif self._is_default_disputed(accesses):
+            text = (
+                "gets no secrets if it names no image, because the key servers differ in which release comes last. "
+                "Install the same file on every key server"
+            )
+            yield Finding("bad", app, text)
+
+    def _diagnose_unshared_revocations(self) -> Iterator[Finding]:
+        counts = {report.operator: _count_unlisted_revocations(report) for report in self._reports}
+        most = max(counts.values(), default=0)
+        if lacking := ", ".join(server for server, count in counts.items() if count < most):
+            text = (
+                f"key server {lacking} lacks a revocation that others have, and that would be lost with them. If this "
+                "lasts, list the revoked application in [developers] until all have copied it"
+            )
+            yield Finding("doubt", "access", text)
+
+    def _by_server(self, app: str) -> dict[str, Access]:
+        return {report.operator: report.apps[app] for report in self._reports if app in report.apps}
+
+    def _is_default_disputed(self, accesses: Collection[Access]) -> bool:
+        """Return True if enough servers admit a request that names no image, but too few choose the same release."""
+        defaults = [access.default_images for access in accesses]
+        for credential in {credential for default in defaults for credential in default}:
+            choices = [default[credential] for default in defaults if credential in default]
+            is_admitted = not self._are_too_few(len(choices))
+            if is_admitted and self._lacks_threshold(choices):
+                return True
+        return False
+
+    def _lacks_threshold(self, images: Iterable[str]) -> bool:
+        """Return True if no image occurs often enough. `images` has an entry for each server that offers one."""
+        return self._are_too_few(_commonest_count(images))
+
+    def _are_too_few(self, server_count: int) -> bool:
+        return server_count + self._unreported < self._needed
+
+
+def _images(accesses: Iterable[Access]) -> list[str]:
+    return [release.image_id for access in accesses for release in access.releases]
+
+
+def _commonest_count(images: Iterable[str]) -> int:
+    return max(Counter(images).values(), default=0)
+
+
+def _count_unlisted_revocations(report: AccessReport) -> int:
+    """Count the revoked applications, except for those that the report shows to have a developer."""
+    return report.other_revoked + sum(access.is_revoked and not access.developer for access in report.apps.values())
