@@ -108,6 +108,15 @@ def test_server_that_lacks_a_revocation_is_named_without_knowing_the_application
             assert finding.text.startswith("key server 3 lacks a revocation")
 
 
+def test_server_that_missed_the_file_is_not_told_to_copy_the_revocation(servers):
+    for server in servers:
+        accept(server, 1)
+    for server in servers[:2]:
+        configure(server, developers={})
+    with served(servers) as urls:
+        assert list(agreement_of(KMSClient(urls), apps=[]).diagnose()) == []
+
+
 @pytest.mark.parametrize("command", [("status",), ("wait", "--timeout", 0)], ids=["status", "wait"])
 def test_commands_warn_about_servers_that_disagree_even_without_the_signed_releases(servers, tmp_path, command):
     install(servers, "abc", "bca", "cab")

@@ -16,7 +16,7 @@ from cmkms.diagnosis.doctor import Finding
 from cmkms.secrets.access import Access, AccessReport
 from cmkms.secrets.answers import ServerStatus
 from cmkms.secrets.server.audit import Reports
-from cmkms.secrets.server.doctor import count_ready_and_needed
+from cmkms.secrets.server.doctor import count_ready_and_needed, find_outliers
 
 
 class Agreement:
@@ -27,6 +27,7 @@ class Agreement:
         self._reports = [report for url in holders if isinstance(report := reports.get(url), AccessReport)]
         self._unreported = len(holders) - len(self._reports)
         _, self._needed = count_ready_and_needed(statuses)
+        self._has_outliers = bool(find_outliers(statuses))
         self._apps = sorted({app for report in self._reports for app in report.apps})
 
     def unserved(self, expected: Collection[str]) -> list[str]:
@@ -46,7 +47,9 @@ class Agreement:
         """Report the differences between the servers that change what an application gets, now or later."""
         for app in self._apps:
             yield from self._diagnose_app(app)
-        yield from self._diagnose_unshared_revocations()
+        # A server that still serves the publication is reported as an outlier, and needs the file rather than a copy.
+        if not self._has_outliers:
+            yield from self._diagnose_unshared_revocations()
 
     def _diagnose_app(self, app: str) -> Iterator[Finding]:
         by_server = self._by_server(app)
@@ -54,11 +57,10 @@ class Agreement:
         images = _images(accesses)
         revokers = ", ".join(server for server, access in by_server.items() if access.is_locked_out)
         if not images or self._are_too_few(len(accesses)):
-            return  # The servers agree or too few are running, and other findings cover both.
+            return  # No server has a release, or too few are running. Other findings cover both.
         if self._lacks_threshold(images):
-            yield Finding(
-                "bad", app, f"gets no secrets, because fewer than {self._needed} key servers have any one release"
-            )
+            text = f"gets no secrets, because fewer than {self._needed} key servers have the same release"
+            yield Finding("bad", app, text)
         elif revokers and _commonest_count(images) >= self._needed:
             text = (
                 f"still gets its secrets, because only key server {revokers} has revoked the publication. To end it "

@@ -1,7 +1,7 @@
 """Decide which differences between a file and the key servers hold up `wait`, and which only get a warning.
 
-Applications run `wait` too, with a copy of the file that may list nothing but the key servers. It therefore fails only
-if a server serves something that the file rules out, and never for a file without applications.
+Applications run `wait` too, with a copy of the file that may list nothing but the key servers. The file therefore holds
+it up only if a server serves something that the file rules out, and never if the file lists no applications.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from cmkms.secrets.server.doctor import find_other_files
 
 _WITHOUT_APPLICATIONS: Final = (
     "this file lists no applications, which is fine for a client's copy. If it is meant to revoke them all, it has not "
-    "taken effect. Key servers keep the applications' names private, so only those in the --against file are shown"
+    "taken effect. The servers disclose no names, so applications are only counted unless the --against file lists them"
 )
 
 

@@ -61,7 +61,7 @@ async def _wait_for_doctor(site):
         doctor = "kms-server", "doctor", "--json", "--config", site.servers[0].config
         findings = (await site.terminal.attempt(None, *doctor)).json()
         doubts = [one["text"] for one in findings if one["kind"] != "good" and "no fault tolerance" not in one["text"]]
-        # Only a key server that has had the publication knows of its revocation, so the warning is optional.
+        # A key server that joined under an earlier release may not know of a revocation, so the warning is optional.
         revoked = {app for app, _ in site.revoked} - {*site.passwords}
         for one in findings:
             if one["about"].split()[0] in revoked and "has been revoked" in one["text"]:

@@ -273,7 +273,7 @@ def wait(
     else:
         earlier_apps = read_service(against, DEV_CHAIN, skip_unreadable=True).applications
     start = time.monotonic()
-    last_obstacle_at = start
+    ready_since = None
     has_explained = False
     while True:
         statuses = client.get_status()
@@ -285,14 +285,14 @@ def wait(
         obstacles = [*_describe_unready(statuses), *map(_describe_finding, rollout.errors)]
         now = time.monotonic()
         is_overdue = now > start + timeout
-        if obstacles:
-            last_obstacle_at = now
-        elif not rollout.differences or is_overdue or now > last_obstacle_at + _SETTLE_SECONDS:
-            break
-        if is_overdue:
+        if not obstacles:
+            ready_since = ready_since or now
+            if not rollout.differences or is_overdue or now > ready_since + _SETTLE_SECONDS:
+                break
+        elif is_overdue:
             typer.echo("\n".join(map(printable, obstacles)), err=True)
             raise typer.Exit(EXIT_FAILED)
-        if obstacles and not has_explained and now > start + _QUIET_SECONDS:
+        elif not has_explained and now > start + _QUIET_SECONDS:
             typer.echo("\n".join(printable(f"still waiting: {reason}") for reason in obstacles), err=True)
             has_explained = True
         time.sleep(1)
