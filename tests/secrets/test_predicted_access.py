@@ -1,5 +1,6 @@
 """After any sequence of edits, reorderings, publications and hand-overs, a key server serves what `check` predicted."""
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -44,6 +45,7 @@ def changed_defaults(before, after):
     return {key: image for key, image in after.items() if before.get(key, image) != image}
 
 
+@pytest.mark.timeout(600)  # It takes 45 s of CPU time, which it shares with the other workers.
 @example([("edit", "ann", UPGRADE, False), ("reorder", "ann", (), False)])
 @example([("edit", "ann", UPGRADE, False), ("change key", "bob", UPGRADE[::-1], True)])
 @example([("delist", "ann", (), False), ("change key", "bob", (CURRENT,), True)])  # The pin outlasts the listing.
