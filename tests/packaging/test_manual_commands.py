@@ -79,7 +79,7 @@ def site(tmp_path):
             shell(host, f"chown -R cmkms:cmkms {HOME}; systemctl start cmkms")
         for host in hosts:
             shell(host, f"{CMKMS} cluster wait --skip-inactive")
-        shell(hosts[0], printed("INSTALL", "--never-signed") + " --yes")
+        shell(hosts[0], printed("MIGRATING", "--never-signed") + " --yes")
         yield hosts, networks
 
 
@@ -141,9 +141,9 @@ async def test_one_of_two_chains_moves_to_tmkms_and_back(site):
         assert KEY.address in await run(printed("KEYS", "shares combine"))
         await signed(node, vote(2))
 
-    assert "cmkms chain remove testnet-1" in await run(printed("INSTALL", "state export"))
+    assert "cmkms chain remove testnet-1" in await run(printed("MIGRATING", "state export"))
     assert json.loads(await run("cat testnet-1-consensus.json"))["height"] == "2"
-    await everywhere("echo y | " + printed("INSTALL", "chain remove"))
+    await everywhere("echo y | " + printed("MIGRATING", "chain remove"))
     async with node_of("testnet-2", 1, SECOND_KEY) as node:
         await signed(node, vote(1))
 
