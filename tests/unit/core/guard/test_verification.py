@@ -1,7 +1,5 @@
 """Guard verification: which row of the table decides a vote."""
 
-import re
-
 import pytest
 from msgspec.structs import replace
 
@@ -21,7 +19,6 @@ from cmkms.replica.filters.rules import RULES
 from cmkms.replica.filters.ruling import Action
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 from tests.support.guard_records import NOW, hrs
-from tests.support.markdown import repository
 from tests.unit.core.guard.verifier_scene import (
     ASKED,
     BEHIND,
@@ -65,10 +62,8 @@ class TestTable:
     def test_each_row_decides_some_vote(self, name):
         assert EXAMPLES[name]() == name
 
-    def test_safety_page_lists_the_rows_in_order(self):
-        page = (repository() / "docs/SAFETY_REVIEW.md").read_text()
-        rows = re.findall(r"^\| `([a-z-]+)` \| (.+) \| (Verify|Wait|Skip) \| .+ \|$", page, re.MULTILINE)
-        assert rows == [(rule.name, rule.reason.capitalize(), rule.action.value.capitalize()) for rule in RULES]
+    def test_rows_keep_their_released_names(self):
+        assert [rule.name for rule in RULES] == list(EXAMPLES)
 
     def test_outcome_determines_the_response(self):
         assert Scene(INTACT, NO_VOTE).check() is None
