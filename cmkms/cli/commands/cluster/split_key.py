@@ -60,7 +60,7 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
         f"{', '.join(holders)} will each get a share of {the_keys} for chain {chain}, with a threshold of {threshold}."
     )
     typer.echo("Run the same command on each of them to switch it over to its share.")
-    typer.echo("Every replica then restarts, which briefly pauses signing on all chains and can cost a few blocks.")
+    typer.echo("Every replica then restarts, which briefly pauses signing on all chains and can cost a block or two.")
     if plan_only:
         return
     confirm("Continue?", yes=yes)
