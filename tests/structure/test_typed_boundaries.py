@@ -49,7 +49,6 @@ FOREIGN_TEXT = {
     "cmkms/config/toml_mistakes.py",
     "cmkms/keys/stores/aws_client.py",
     "cmkms/keys/stores/infisical.py",
-    "cmkms/keys/stores/pkcs11_token.py",
     "cmkms/nodes/rpc/node_rpc.py",
     "cmkms/replica/control/compat.py",
     "cmkms/secrets/toml_tables.py",
