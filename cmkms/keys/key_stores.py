@@ -49,6 +49,7 @@ from cmkms.keys.stores.store import (
     SigningStore,
     StoreTable,
     TextStore,
+    as_store_error,
     read_cache,
     size_limit,
 )
@@ -114,8 +115,12 @@ class KeyStores:
     def probe(self, key: ConsensusKey, reference: KeyReference, owner: Owner) -> None:
         """Check that a signing store produces a valid signature with a loaded key. Raises the same errors as `load`."""
         store = self._open(reference.store, owner)
-        if isinstance(store, SigningStore):
+        if not isinstance(store, SigningStore):
+            return
+        try:
             store.probe(key, reference.name)
+        except Exception as error:  # noqa: BLE001 - a malformed response or a faulty module can raise anything
+            raise as_store_error(error) from None
 
     def load_for_service(self, reference: KeyReference, owner: Owner, *, waits: bool) -> tuple[ConsensusKey, str]:
         """Read a key for a running replica, and return it with a notice, which is empty unless the fallback was used.

@@ -430,6 +430,15 @@ def test_policy_that_denies_signing_fails_the_key_check(ready, transit):
     assert ready.at_home("key", "show").code == 0
 
 
+def test_malformed_signature_fails_the_key_check(ready):
+    versions = {"1": {"public_key": b64encode(generate_key().pub_key).decode()}}
+    data = {"type": "ed25519", "derived": False, "keys": versions, "signature": "vault:v1:x"}
+    with web(lambda *_: (200, json.dumps({"data": data}).encode())) as url:
+        ready.append(f'[vault]\naddr = "{url}"\n')
+        ready.prepend('key = "vault-transit:validator"')
+        assert "the key store failed" in ready.at_home("key", "check").failed
+
+
 def test_pinned_key_version_signs_after_transit_rotation(ready, transit):
     transit.do("POST", "transit/keys/made-there", {"type": "ed25519"})
     ready.append(vault(transit))
