@@ -40,7 +40,6 @@ from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.file import parse_key, write_key_file
 from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.keys.stores.store import (
-    PROBE,
     SILENT,
     KeyLog,
     LockoutError,
@@ -53,7 +52,7 @@ from cmkms.keys.stores.store import (
     read_cache,
     size_limit,
 )
-from cmkms.keys.types import WholeKey, signed_by
+from cmkms.keys.types import WholeKey
 
 if TYPE_CHECKING:
     from cmkms.keys.encrypted_file import OwnSealer
@@ -290,14 +289,14 @@ class KeyStores:
         except (AlreadyThereError, UnavailableError) as error:
             # Another replica may have written the same key concurrently, which can cause various errors.
             write_error = error
-        signature = self._read_back(reference, owner, write_error)
-        if not signed_by(key.pub_key, PROBE, signature):
+        stored_key = self._read_back(reference, owner, write_error)
+        if stored_key.pub_key != key.pub_key:
             raise write_error or OperatorError(
                 f"{reference.place} contains a different key than the one that was written; nothing else was changed"
             )
 
-    def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> bytes:
-        """Sign `PROBE` with the key at `reference`, allowing time for a write to reach all of the store's servers.
+    def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> ConsensusKey:
+        """Read and probe the key at `reference`, allowing time for a write to reach all of the store's servers.
 
         `write_error` is set if our own write failed, in which case the key may still have been written by another
         replica.
@@ -307,7 +306,8 @@ class KeyStores:
             deadline += _CONCURRENT_WRITE_SECONDS if write_error else _REPLICATION_SECONDS
         while True:
             try:
-                return self._read(reference, owner).sign(PROBE)
+                key = self._read(reference, owner)
+                self.probe(key, reference, owner)
             except CredentialError:
                 raise
             except (OperatorError, UnavailableError) as error:
@@ -324,6 +324,8 @@ class KeyStores:
                     # If the write failed, something unreadable may already be stored there. The write's error explains
                     # that better than the failure to read it as a key.
                     raise write_error or error from None
+            else:
+                return key
 
     def share_sealer(self, owner: Owner, sealed_by: str = "") -> OwnSealer | None:
         """Return the sealer that encrypts this home's key shares, or None if no passphrase is configured.
