@@ -20,9 +20,9 @@ HONEST = ("node-0", "node-1")
 HEALING_SECONDS = 20.0
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 8))
+@pytest.mark.parametrize("seed", [2, 3, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 8))])
 def test_simulation_with_malicious_member_has_no_violations(seed):
+    """One seed of each simulation always runs, so that the attacker keeps up with the code that it imitates."""
     live(seed)
 
 
