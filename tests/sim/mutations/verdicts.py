@@ -12,10 +12,12 @@ _BROKEN = re.compile(
 _CHECKS = (
     ("uses a nonce twice", "a nonce is used for two messages"),
     ("over what is not on its disk", "a signature share is released before the guard's sync"),
-    ("wrong signature share", "a signature share is invalid"),
+    ("invalid signature share", "a signature share is invalid"),
     ("resharing failed", "resharing fails among healthy replicas"),
     ("it has the key", "one host can reconstruct the key"),
     ("nobody can sign any more", "the honest replicas have lost the key"),
+    ("the key is lost after", "one more failed disk would lose the key"),
+    ("the recovery key gives nothing back", "the recovery key cannot restore the key"),
     ("do not sign without it", "the honest replicas cannot sign without the attacker"),
     ("where no chain comes", "a guard is blocked at an unreachable height"),
     ("two messages are signed", "a double-sign"),

@@ -1,5 +1,7 @@
 """Seeded bugs in responding to nodes: who receives which response, and what its signature covers."""
 
+from functools import partial
+
 from cmkms.core.votes.values import SignedMsgType
 from cmkms.privval.messages import SignVoteRequest
 from cmkms.signing import answers, last_signature, pending_votes, signer
@@ -49,9 +51,9 @@ def share_an_extension(product):
 def sign_what_was_asked(product):
     """The requested bytes are signed instead of the bytes that the guards granted."""
 
-    def asked(signer, wanted, granted):
+    def asked(signer, vote, granted):
         # Also bypass the second line of defense: the key's own check of the guards' replies.
-        signer._key._key._sign(wanted.asked, lambda signature: signer._issue(wanted, granted.sign_bytes, signature))
+        signer._key._key._sign(vote.requested_bytes, partial(signer._issue, vote, granted.sign_bytes))
 
     product.setattr(Signer, "_sign", asked)
 
