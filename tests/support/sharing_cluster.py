@@ -118,7 +118,7 @@ class SharingCluster:
     def heal(self):
         cut = self.cut
         self.cut = set()
-        for one, other in map(tuple, cut):
+        for one, other in sorted(map(sorted, cut)):
             self._link(one, other)
         self.start(*(name for name in self.members if name not in self.live))
 
