@@ -19,7 +19,7 @@ DEFINITION = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 VERIFIER_QUERIES = {"report"}
 """Every other method of the verifier counts as a mutation, so that a new one is covered from the start."""
 VERIFIER_UPDATES = {name for name, value in vars(GuardVerifier).items() if callable(value)} - VERIFIER_QUERIES
-GUARD_UPDATES = {"adopt_custody", "load_liveness", "mark_exported", "raise_to", "transfer_custody"}
+GUARD_UPDATES = {"adopt_custody", "load_liveness", "mark_exported", "mark_unproven", "raise_to", "transfer_custody"}
 GUARD_UPDATES_WITH_COMMON_NAMES = {"activate", "bind", "install", "resume", "tick"}
 """Other classes have these methods too, so they count only on a receiver that is named like a guard."""
 

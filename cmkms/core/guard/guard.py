@@ -176,8 +176,8 @@ class Guard:
         """Raise the watermark to a signature that was issued without this guard, and return True if it changed.
 
         The new watermark blocks `hrs` instead of storing `sign_bytes` if they belong to another HRS, if different bytes
-        may have been signed there, or if the key is not ours. Set `elsewhere` if another signer issued the signature
-        and may have issued more: if the watermark changes, the next vote then needs proof.
+        may have been signed there, or if the key is not ours. Set `elsewhere` to import another signer's state. That
+        signer may have issued more signatures, so if the watermark changes, the next vote needs proof.
 
         Raises:
             LowersWatermarkError: If `hrs` is below the watermark.
@@ -192,11 +192,23 @@ class Guard:
         raised = record.raised(hrs, signed.sign_bytes, int(self._clocks.wall()))
         if raised is record:  # The watermark already covers the signature.
             return False
+        raised = replace(raised, sequence=record.sequence + 1)
         if elsewhere:
-            raised = raised.unproven_if_ours()
-            self.verifier.apply(Interrupted())
-        self._write(replace(raised, sequence=record.sequence + 1))
+            self._write_unproven(replace(raised, is_imported=True))
+        else:
+            self._write(raised)
         return True
+
+    @updates_guard()
+    def mark_unproven(self) -> None:
+        """Record that another signer may have signed past the watermark. Raises `DiskError` on failure."""
+        record = self._usable_record()
+        self._write_unproven(replace(record, sequence=record.sequence + 1))
+
+    def _write_unproven(self, record: GuardRecord) -> None:
+        """Store a record after another signer has had the key, and discard the evidence from before."""
+        self._write(record.unproven_if_ours())
+        self.verifier.apply(Interrupted())
 
     @updates_guard()
     def load_liveness(self, open_marker: Callable[[bytes], LivenessMarker] = LivenessMarker) -> Mark | None:
@@ -248,9 +260,7 @@ class Guard:
 
     def _write_custody(self, record: GuardRecord, custody: Custody) -> None:
         """Store a new custody. Every reclaim leaves the record unproven, as a guard can miss the preceding export."""
-        transferred = replace(record, sequence=record.sequence + 1, custody=custody)
-        self._write(transferred.unproven_if_ours())
-        self.verifier.apply(Interrupted())
+        self._write_unproven(replace(record, sequence=record.sequence + 1, custody=custody))
 
     @updates_guard()
     def allow_height(self, height: int) -> int | None:
@@ -431,8 +441,8 @@ class Guard:
             accepted_at=int(self._clocks.wall()) if roster.lowered else record.accepted_at,
         )
         if watermark.hrs < record.hrs:
-            # Only a watermark reset gets here, and both fields concern the heights that it has released.
-            entered = replace(entered, is_unproven=False, allowed_height=None)
+            # Only a watermark reset gets here, and these fields concern the heights that it has released.
+            entered = replace(entered, is_unproven=False, is_imported=False, allowed_height=None)
         is_unchanged = watermark == Watermark(record.hrs, record.sign_bytes)
         stores_other_vote = watermark.sign_bytes is not None and not is_unchanged
         if stores_other_vote and watermark.hrs <= record.hrs:

@@ -53,7 +53,11 @@ class RecordTooLargeError(OperatorError):
 MAX_ALLOWED_HEIGHT: Final = (1 << 62) - 1
 """Maximum actual allowed height. Larger values mark a record that is unproven or whose key is not ours."""
 _STORED_UNPROVEN: Final = 1 << 62
-"""Any larger value except `_STORED_NOT_OURS` is equivalent, because some releases added a height to this value."""
+"""Any larger value except `_STORED_NOT_OURS` also means unproven, because some releases added a height to this value.
+
+This exact value marks an imported watermark. Earlier releases wrote it for every unproven record, so theirs count as
+imported, which is the safe reading.
+"""
 _STORED_NOT_OURS: Final = (1 << 62) + (1 << 61)
 
 # Plain integers, because `IntFlag` would add 10 us to the hot path.
@@ -74,6 +78,7 @@ class GuardRecord(Struct, frozen=True):
         sign_bytes: The vote that was accepted at `hrs`, or None if `hrs` is blocked.
         allowed_height: A height that the operator has permitted even if it is far ahead of the watermark.
         is_unproven: Whether another signer may have signed past the watermark, so that the next vote needs proof.
+        is_imported: Whether an unproven watermark came from a state file, of which the peers may know nothing.
     """
 
     chain_id: KeyId
@@ -89,6 +94,7 @@ class GuardRecord(Struct, frozen=True):
     allowed_height: int | None = None
     custody: Custody = NEVER_TRANSFERRED
     is_unproven: bool = False
+    is_imported: bool = False
 
     @property
     def is_exported(self) -> bool:
@@ -97,7 +103,8 @@ class GuardRecord(Struct, frozen=True):
 
     def unproven_if_ours(self) -> GuardRecord:
         """Return a copy that is unproven. If the key is not ours, the flag stays clear until the key is reclaimed."""
-        return replace(self, is_unproven=self.custody.is_ours, allowed_height=None)
+        is_ours = self.custody.is_ours
+        return replace(self, is_unproven=is_ours, is_imported=is_ours and self.is_imported, allowed_height=None)
 
     def advanced(self, hrs: HRS, sign_bytes: bytes | None, accepted_at: int) -> GuardRecord:
         """Return the next record, with the watermark advanced to `hrs`."""
@@ -126,7 +133,7 @@ class GuardRecord(Struct, frozen=True):
         if hrs < self.hrs:
             return self
         if hrs > self.hrs:
-            return replace(self, hrs=hrs, sign_bytes=sign_bytes, accepted_at=accepted_at)
+            return replace(self, hrs=hrs, sign_bytes=sign_bytes, accepted_at=accepted_at, is_imported=False)
         if self.sign_bytes is None or self.sign_bytes == sign_bytes:
             return self
         # The stored vote may conflict with the one that was signed, so block the HRS.
@@ -134,7 +141,7 @@ class GuardRecord(Struct, frozen=True):
 
 
 def stored_allowed_height(record: GuardRecord) -> int:
-    """Return the on-disk value of the allowed height field (see `MAX_ALLOWED_HEIGHT`)."""
+    """Return the value of the allowed height field (see `MAX_ALLOWED_HEIGHT`), apart from the mark of an import."""
     if record.custody.holder is not Holder.OURS:
         return _STORED_NOT_OURS
     if record.is_unproven:
@@ -144,7 +151,10 @@ def stored_allowed_height(record: GuardRecord) -> int:
 
 def encode_record(record: GuardRecord) -> bytes:
     """Encode a record as 512 bytes. Raises `RecordTooLargeError` if a field is too long."""
-    return _pack(record, stored_allowed_height(record))
+    raw_allowed_height = stored_allowed_height(record)
+    if record.is_unproven and not record.is_imported:
+        raw_allowed_height += 1  # See `_STORED_UNPROVEN`.
+    return _pack(record, raw_allowed_height)
 
 
 def _pack(record: GuardRecord, raw_allowed_height: int) -> bytes:
@@ -258,6 +268,7 @@ def _unpack(data: bytes) -> tuple[GuardRecord, int]:
             allowed_height=raw_allowed_height if is_actual_height else None,
             custody=Custody(custody_counter, holder),
             is_unproven=is_unproven,
+            is_imported=raw_allowed_height == _STORED_UNPROVEN,
         )
     except ValueError as error:
         raise RecordDamagedError(f"a field is out of range ({error})") from error

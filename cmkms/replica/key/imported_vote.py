@@ -27,10 +27,9 @@ class ImportedVote:
         """Whether a peer that lacks the vote would have to be told."""
         self.needs_reclaim = False
         """Whether a peer has lacked the vote. The peer may have copied the vote since, but not the doubt."""
-        if record is not None and record.is_unproven:
-            # The vote may have been imported while the replica was stopped, or just before a crash.
-            self._vote = Watermark(record.hrs, record.sign_bytes)
-            self.is_pending = True
+        if record is not None and record.is_imported:
+            # The vote was imported while the replica was stopped, or before it restarted.
+            self.note(Watermark(record.hrs, record.sign_bytes))
 
     def note(self, vote: Watermark) -> None:
         """Take note of the vote in a state file. Call this before the peers can learn its signature."""

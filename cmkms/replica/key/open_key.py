@@ -679,7 +679,8 @@ class OpenKey:
         is_split_brain = self.conflicting_cluster.recheck(peers)
         with suppress(DiskError, OperatorError):  # A failed write disables the guard, which reports the error.
             if unknown_vote is not None and self._is_guard_below(unknown_vote.hrs):
-                guard.raise_to(unknown_vote.hrs, unknown_vote.sign_bytes, elsewhere=True)
+                guard.mark_unproven()
+                guard.raise_to(unknown_vote.hrs, unknown_vote.sign_bytes)
                 self.proof_forecast.saw_unknown_vote()
             if (is_taken or is_split_brain) and self.custody.own.is_ours:
                 self.custody.transfer(Holder.TAKEN)

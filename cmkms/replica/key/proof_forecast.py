@@ -1,6 +1,6 @@
 """Predict whether the guards would hold the next vote for lack of proof, and whether only an operator can supply it.
 
-The prediction is only for display.
+The prediction is only for display, but a guard that joins the cluster goes by the reason that its peers report.
 """
 
 from __future__ import annotations
@@ -113,7 +113,9 @@ class ProofForecast:
             self.reported = None
             self._reason = ProofReason.MEMBERSHIP  # Only a membership change can make it lose votes from now on.
             return
-        if record is None or self._guards.local.phase is not GuardPhase.ARMED or not record.custody.is_ours:
+        # Keep reporting during a membership change, so that the guards that join inherit the doubt.
+        is_member = self._guards.local.phase is GuardPhase.ARMED or self._guards.is_closed
+        if record is None or not is_member or not record.custody.is_ours:
             self.reported = None  # The guard would accept no vote even with proof.
             return
         is_handed_over = trust.had_other_signer and self._reason is not ProofReason.UNKNOWN_VOTE
@@ -188,7 +190,7 @@ class ProofForecast:
         guards = {
             member: self._unverified_guard_of(member, guard.report) for member, guard in self._guards.peers.items()
         }
-        guards[self._guards.others.me] = self.reported
+        guards[self._guards.others.me] = None if self._guards.is_closed else self.reported
         return {member: guard for member, guard in guards.items() if guard is not None}
 
     def _unverified_guard_of(self, member: str, report: GuardStatus) -> UnverifiedGuard | None:

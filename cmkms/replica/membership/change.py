@@ -460,6 +460,7 @@ class RosterChange:
         self.proofs = tuple(by_number.values())
         try:
             if not (guard.refused or guard.disabled) and newest.has(self._guards.own.member):
+                self._inherit_doubt(current)
                 guard.install(current, self.proofs, self.approvals.own)
             else:
                 store_rosters(self._guards.files, self._disk, self.proofs)
@@ -479,6 +480,15 @@ class RosterChange:
         for member in self._guards.others.names:
             self._send(member, Install(proofs))
         self._send_news()
+
+    def _inherit_doubt(self, current: Roster | None) -> None:
+        """Make a joining guard unproven if a peer is, because it takes its watermark from the peers.
+
+        This precedes the installation, which the next process would complete after a crash without asking any peer.
+        """
+        is_member = current is not None and current.has(self._guards.own.member)
+        if not is_member and self._guards.has_unproven_peer:
+            self._guards.local.mark_unproven()
 
     def _log_rejection(self, proofs: tuple[MembershipProof, ...], error: RosterError) -> None:
         """Warn only about rosters that would have mattered. Peers routinely send those that we already have."""

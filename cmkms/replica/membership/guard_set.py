@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.cluster.other_replicas import OtherReplicas
-from cmkms.common.reports import UNUSED_STATE
+from cmkms.common.reports import UNUSED_STATE, ProofReason
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, short_reason
@@ -119,6 +119,13 @@ class GuardSet:
     def peers(self) -> dict[str, ObservedGuard]:
         """The guards of the connected peers."""
         return self.others.guards(self.key_id)
+
+    @property
+    def has_unproven_peer(self) -> bool:
+        """Whether a peer's guard needs proof because another signer has had the key."""
+        reports = (peer.proof_report for peer in self.others if peer.proof_report is not None)
+        reasons = {guard.reason for report in reports for guard in report.guards if guard.key_id == self.key_id}
+        return not reasons.isdisjoint({ProofReason.HANDED_OVER, ProofReason.UNKNOWN_VOTE})
 
     @property
     def all(self) -> dict[str, ObservedGuard]:

@@ -142,6 +142,74 @@ def test_restart_of_an_unproven_guard_that_the_others_have_passed_leaves_them_in
     assert [record.is_unproven for record in records(life)] == [True, False, False]
 
 
+def sign_without_node_0(life):
+    """Let the others end their doubt, and raise `node-0` to their vote. The chain then halts."""
+    life.cluster.kill("node-0")
+    do(life, "open", height=6)
+    assert life.ask(prevote(6))
+    life.cluster.start("node-0")
+
+
+def reclaim(life):
+    key = life.cluster.running[0].open_key
+    key.export_key()
+    life.cluster.run(3)
+    key.reclaim_key()
+
+
+def import_everywhere(life):
+    life.cluster.kill(*life.cluster.hosts)
+    for host in life.cluster.hosts.values():
+        write_state(host, 5)
+        with home_alone(host) as files:
+            import_state(replace(files, members=host.names), Disk(), files.state_file)
+        host.files.state_file.unlink()
+    life.cluster.start()
+
+
+@pytest.mark.parametrize("raise_doubt", [reclaim, hand_over, import_while_stopped, import_everywhere])
+def test_restart_of_the_last_unproven_guard_leaves_the_others_intact(tmp_path, raise_doubt):
+    life = idle(tmp_path)
+    raise_doubt(life)
+    assert all(record.is_unproven for record in records(life))
+    sign_without_node_0(life)
+    for _ in range(2):
+        assert [(record.hrs.height, record.is_unproven) for record in records(life)] == [
+            (6, True),
+            (6, False),
+            (6, False),
+        ]
+        life.cluster.kill("node-0")
+        life.cluster.start("node-0")
+
+
+def see_unknown_vote(life):
+    for process in life.cluster.running:
+        process.open_key.guard.mark_unproven()
+
+
+@pytest.mark.parametrize("deployment", [(3, 0), (3, 2), (5, 4)], ids=str)
+@pytest.mark.parametrize("is_unproven", [False, True])
+def test_joining_guard_is_unproven_only_if_its_peers_are(tmp_path, deployment, is_unproven):
+    """No reclaim tells the new guard, because the key has never changed hands."""
+    life = idle(tmp_path, *deployment)
+    if is_unproven:
+        see_unknown_vote(life)
+    renew_guard(life.cluster, "node-2")
+    change(life.cluster, "node-0")
+    restart(life.cluster)
+    states = {(record.roster_id.number, record.custody, record.is_unproven) for record in records(life)}
+    assert states == {(2, NEVER_TRANSFERRED, is_unproven)}
+
+
+def test_membership_change_spreads_no_doubt_to_a_guard_that_stays(tmp_path):
+    life = idle(tmp_path)
+    life.cluster.running[0].open_key.guard.mark_unproven()
+    renew_guard(life.cluster, "node-2")
+    change(life.cluster, "node-0")
+    assert [record.is_unproven for record in records(life)] == [True, False, True]
+
+
 def test_import_for_a_rotated_key_leaves_the_other_key_intact(tmp_path):
     site = RotationCluster(tmp_path)
     site.rotate("node-0")

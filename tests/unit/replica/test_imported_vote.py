@@ -15,7 +15,7 @@ IMPORTED = hrs(5, 0, 3)
 AFTER = hrs(6, 0, 3)
 OWN = Custody(2)
 PROVEN = replace(record(IMPORTED), custody=OWN, sign_bytes=None)
-UNPROVEN = PROVEN.unproven_if_ours()
+UNPROVEN = replace(PROVEN.unproven_if_ours(), is_imported=True)
 FOUR_OF_FIVE = replace(first("abcde", 4), epoch=IN_SHARES)
 
 
@@ -59,9 +59,10 @@ def test_reclaim_is_needed_for_a_peer_that_has_not_learned_of_the_import(other, 
     assert needs_reclaim(ImportedVote(UNPROVEN), other) is expected
 
 
-def test_guard_that_becomes_unproven_without_an_import_reclaims_nothing():
-    imported = ImportedVote(PROVEN)
-    assert (imported.is_pending, needs_reclaim(imported, peer())) == (False, False)
+@pytest.mark.parametrize("at_start", [PROVEN, PROVEN.unproven_if_ours()], ids=["while running", "before a restart"])
+def test_guard_that_becomes_unproven_without_an_import_reclaims_nothing(at_start):
+    imported = ImportedVote(at_start)
+    assert (imported.is_pending, needs_reclaim(imported, peer(), peer(IMPORTED))) == (False, False)
 
 
 def test_need_outlasts_the_peers_catch_up_but_not_the_doubt():

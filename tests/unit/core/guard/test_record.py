@@ -101,7 +101,8 @@ def test_version_is_raised_only_when_the_custody_field_is_used(custody, version)
 @pytest.mark.parametrize(
     ("stored", "expected"),
     [
-        (1 << 62, PLAIN.unproven_if_ours()),
+        (1 << 62, replace(PLAIN.unproven_if_ours(), is_imported=True)),
+        ((1 << 62) + 1, PLAIN.unproven_if_ours()),
         ((1 << 62) + 31, PLAIN.unproven_if_ours()),
         ((1 << 62) + (1 << 61), replace(PLAIN, custody=Custody(0, Holder.EXPORTED))),
     ],
@@ -112,3 +113,9 @@ def test_custody_is_decoded_from_the_heights_that_every_release_stores(stored, e
     record = decode_record(body + zlib.crc32(body).to_bytes(4))
     assert record == expected
     assert stored_allowed_height(record) == stored & ~31
+
+
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_unproven_record_keeps_whether_it_was_imported(is_imported):
+    record = replace(PLAIN.unproven_if_ours(), is_imported=is_imported)
+    assert decode_record(encode_record(record)) == record
