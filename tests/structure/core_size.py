@@ -8,7 +8,7 @@ import ast
 import sys
 from pathlib import Path
 
-MAX_BRANCHES = 816
+MAX_BRANCHES = 804
 """Lower this when the core shrinks. To add a branch, remove another or move code out of the core."""
 
 _CORE = Path(__file__).resolve().parents[2] / "cmkms" / "core"

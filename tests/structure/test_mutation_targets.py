@@ -112,7 +112,7 @@ def test_guard_has_the_methods_that_are_searched_for():
         ("self._verifier.check_clocks()", True),
         ("later(key.guard.verifier.check_clocks)", True),
         ("anything().raise_to(hrs, None)", True),
-        ("guards.local.tick(is_served=True)", True),
+        ("guards.local.tick()", True),
         ("return guard.verifier.report()", False),
         ("sock.bind(address)", False),
     ],

@@ -222,16 +222,13 @@ class Guard:
         self.verifier.start(record, marker, self.sequence_at_open)
         return marker.found
 
-    def tick(self, *, is_served: bool) -> None:
-        """Notice a lost node, and recover lost votes from the other guards. Called at least once a second.
-
-        `is_served` is True if a node is connected to any replica.
-        """
+    def tick(self) -> None:
+        """Recover lost votes from the other guards. Called at least once a second."""
         record = self.record
         if record is None or not record.armed:
             return
         try:
-            recovered = self.verifier.tick(record, is_served=is_served)
+            recovered = self.verifier.tick(record)
             if recovered is not None:
                 self.raise_to(recovered.hrs, recovered.sign_bytes)
         except DiskError:

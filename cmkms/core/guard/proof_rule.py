@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.observation import ByNode, ChainObservation
 from cmkms.core.guard.trust import Trust
 
 
@@ -18,18 +18,15 @@ def may_accept(trust: Trust, height: int, endpoints: Collection[str]) -> bool:
         return True
     if trust.is_confirmed(height):
         return True
-    if has_new_block(trust, height):
+    if trust.watch.covers(height):
         return True
-    # The only exception, `no-new-block`: no endpoint can show a new block until this vote is signed.
-    stalled = {name for name, node in trust.nodes if _stalls_without_vote(node, height)}
+    return expects_no_block(trust.nodes, height, endpoints)
+
+
+def expects_no_block(nodes: ByNode[ChainObservation], height: int, endpoints: Collection[str]) -> bool:
+    """Return True if no endpoint can show a new block until `height` is signed: the exception `no-new-block`."""
+    stalled = {name for name, node in nodes if _stalls_without_vote(node, height)}
     return stalled.issuperset(endpoints)  # Also true if `rpc` is empty.
-
-
-def has_new_block(trust: Trust, height: int) -> bool:
-    """Return True if a new block ends the guard's doubts at `height`."""
-    # A reconnection of the node loses no votes, but it lets another signer cast more.
-    is_covered_earlier = not trust.had_other_signer and trust.earlier_watch.covers(height)
-    return trust.watch.covers(height) or is_covered_earlier
 
 
 def _stalls_without_vote(node: ChainObservation, height: int) -> bool:

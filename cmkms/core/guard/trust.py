@@ -17,20 +17,16 @@ class Trust(Struct, frozen=True, kw_only=True):
     Attributes:
         may_have_lost_votes: The guard's file, or the starting point of its roster, may come from a restored host.
         had_other_signer: Another signer has had the key, and may have signed past every guard's watermark.
-        has_node: False while no replica is connected to a node. The interruption lasts until one is.
-        interrupted_at: The monotonic time of the latest interruption of any kind.
-        watch: The watch that began then. If another signer has had the key, it begins only with a `NodeReported`.
-        earlier_watch: A watch that began before `watch`, and that only reconnections of the node have interrupted.
+        interrupted_at: The monotonic time of the latest interruption.
+        watch: The watch for a new block that began then.
         confirmed: The height from which an operator has confirmed that nothing was signed, or None.
         nodes: Each node's latest response about this key.
     """
 
     may_have_lost_votes: bool
     had_other_signer: bool
-    has_node: bool
     interrupted_at: float
     watch: Watch
-    earlier_watch: Watch = NOT_BEGUN
     confirmed: int | None = None
     nodes: ByNode[ChainObservation] = ()
 
@@ -44,4 +40,4 @@ class Trust(Struct, frozen=True, kw_only=True):
 
 def trust_at_start(now: float) -> Trust:
     """Return the state of a guard that is opened at the monotonic time `now`. Its file may have been restored."""
-    return Trust(may_have_lost_votes=True, had_other_signer=False, has_node=False, interrupted_at=now, watch=Watch(now))
+    return Trust(may_have_lost_votes=True, had_other_signer=False, interrupted_at=now, watch=NOT_BEGUN)

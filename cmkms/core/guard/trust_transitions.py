@@ -11,7 +11,7 @@ from typing import assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.core.guard.block_watch import NOT_BEGUN, Watch
+from cmkms.core.guard.block_watch import Watch
 from cmkms.core.guard.observation import ChainObservation, Observation, with_node
 from cmkms.core.guard.trust import Trust
 
@@ -19,7 +19,7 @@ from cmkms.core.guard.trust import Trust
 
 
 class Interrupted(Struct, frozen=True):
-    """The guard became active, the key changed hands, the process was paused or the clock was stepped."""
+    """The guard was opened or became active, the key changed hands, the process was paused or the clock was stepped."""
 
 
 class Vouched(Struct, frozen=True):
@@ -45,22 +45,7 @@ class SignedElsewhere(Struct, frozen=True):
     """The guard's record says that another signer has had the key."""
 
 
-class NodeLost(Struct, frozen=True):
-    """No replica is connected to a node, which may therefore be using another signer."""
-
-
-class NodeFound(Struct, frozen=True):
-    """A replica is connected to a node, or a request suggests that one is."""
-
-
 # ------------------------------------------------------------------------------------------------------------- evidence
-
-
-class NodeReported(Struct, frozen=True):
-    """A replica reports that it is connected to a node, which therefore cannot be using another signer.
-
-    A request does not show this, because the leader goes on retrying it for seconds after the node has left.
-    """
 
 
 class CaughtUp(Struct, frozen=True):
@@ -68,10 +53,11 @@ class CaughtUp(Struct, frozen=True):
 
 
 class TipSeen(Struct, frozen=True):
-    """A node showed its tip to any of the chain's keys, at the Unix time `wall`."""
+    """A node showed its tip to any of the chain's keys, at the Unix time `wall`. See `Observed` for `queried_at`."""
 
     node: str
     observation: ChainObservation
+    queried_at: float
     wall: float
 
 
@@ -82,10 +68,11 @@ class Confirmed(Struct, frozen=True):
 
 
 class Observed(Struct, frozen=True):
-    """A node responded to a query about this key."""
+    """A node responded to a query about this key, which was sent at the monotonic time `queried_at`."""
 
     node: str
     observation: Observation
+    queried_at: float
 
 
 class VoteAllowed(Struct, frozen=True):
@@ -93,32 +80,26 @@ class VoteAllowed(Struct, frozen=True):
 
 
 Interruption = Interrupted | Vouched | StartingPointAdopted | WatermarkLowered | SignedElsewhere
-"""Every interruption other than a reconnection of the node."""
-_Evidence = NodeReported | CaughtUp | TipSeen | Confirmed | Observed | VoteAllowed
-Event = Interruption | NodeLost | NodeFound | _Evidence
+_Evidence = CaughtUp | TipSeen | Confirmed | Observed | VoteAllowed
+Event = Interruption | _Evidence
 
 
-def advance(trust: Trust, event: Event, now: float) -> Trust:
-    """Return the state that follows `event`, which happened at the monotonic time `now`."""
-    if isinstance(event, NodeLost):
-        return _after_node_lost(trust, now)
-    if isinstance(event, NodeFound):
-        return _after_node_found(trust, now)
+def advance(trust: Trust, event: Event, now: float, watermark_height: int) -> Trust:
+    """Return the state that follows `event`, given the monotonic time and the guard's watermark when it happened."""
     if isinstance(event, Interruption):
-        return _without_evidence(_with_doubts(trust, event), now)
+        return _without_evidence(_with_doubts(trust, event), now, watermark_height)
     return _with_evidence(trust, event, now)
 
 
-def _without_evidence(trust: Trust, now: float) -> Trust:
+def _without_evidence(trust: Trust, now: float, watermark_height: int) -> Trust:
     """Discard everything that a signature issued up to `now` would invalidate."""
     # The proof rule uses only `is_own` from these responses, and no signature changes that.
     own_nodes = tuple((name, node) for name, node in trust.nodes if node.is_own)
     return Trust(
         may_have_lost_votes=trust.may_have_lost_votes,
         had_other_signer=trust.had_other_signer,
-        has_node=trust.has_node,
         interrupted_at=now,
-        watch=NOT_BEGUN if trust.had_other_signer else Watch(since=now),
+        watch=Watch(now, watermark_height),
         nodes=own_nodes,
     )
 
@@ -140,27 +121,8 @@ def _with_doubts(trust: Trust, event: Interruption) -> Trust:
             assert_never(event)
 
 
-def _after_node_lost(trust: Trust, now: float) -> Trust:
-    if not trust.has_node:
-        return trust
-    # Keep the oldest watch, so that a node that reconnects between any two blocks cannot prevent all proof.
-    oldest = _older(trust.earlier_watch, trust.watch)
-    return replace(_without_evidence(trust, now), has_node=False, earlier_watch=oldest)
-
-
-def _after_node_found(trust: Trust, now: float) -> Trust:
-    if trust.has_node:
-        return trust
-    # Keep the confirmation, because an operator gives it while the node is stopped, and then starts the node.
-    return replace(
-        _without_evidence(trust, now), has_node=True, earlier_watch=trust.earlier_watch, confirmed=trust.confirmed
-    )
-
-
 def _with_evidence(trust: Trust, event: _Evidence, now: float) -> Trust:
     match event:
-        case NodeReported():
-            return replace(trust, watch=_older(trust.watch, Watch(since=now)))
         case CaughtUp():
             return replace(trust, may_have_lost_votes=False)
         case VoteAllowed():
@@ -169,15 +131,7 @@ def _with_evidence(trust: Trust, event: _Evidence, now: float) -> Trust:
             return replace(trust, confirmed=height)
         case Observed(node=name, observation=ChainObservation() as shown):
             return replace(trust, nodes=with_node(trust.nodes, name, shown))
-        case TipSeen(node=name, observation=tip, wall=wall) if trust.has_node and not tip.is_lagging:
-            watch = trust.watch.with_tip(name, tip, now=now, wall=wall)
-            earlier_watch = trust.earlier_watch.with_tip(name, tip, now=now, wall=wall)
-            return replace(trust, watch=watch, earlier_watch=earlier_watch)
+        case TipSeen(node=name, observation=tip, wall=wall) if not tip.is_lagging:
+            return replace(trust, watch=trust.watch.with_tip(name, tip, now=now, wall=wall))
         case _:
-            # None of these is proof: a sentry's votes, a lagging tip, or a tip seen while the validator's node is away.
-            return trust
-
-
-def _older(first: Watch, second: Watch) -> Watch:
-    """Return the watch that began earlier, or `first` if both began at once."""
-    return min(first, second, key=lambda watch: watch.since)
+            return trust  # Neither a sentry's votes nor a lagging tip is proof.

@@ -6,7 +6,6 @@ tell the peers and the next process whether the guard has lost votes.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import Final
 
@@ -28,9 +27,6 @@ from cmkms.core.guard.trust_transitions import (
     CaughtUp,
     Event,
     Interrupted,
-    NodeFound,
-    NodeLost,
-    NodeReported,
     Observed,
     SignedElsewhere,
     TipSeen,
@@ -45,8 +41,6 @@ PAUSE_SECONDS: Final = 2.0
 """A longer gap between two heartbeats is an interruption. Reverting a virtual machine takes longer than this."""
 STEP_SECONDS: Final = 1.0
 """A larger step of the wall clock is an interruption. A reverted virtual machine steps it by the snapshot's age."""
-_REPORT_SECONDS: Final = 3.0
-"""How long a request stands in for a peer's report that it serves a node, which arrives slightly later."""
 _RENEW_SECONDS: Final = 1.0
 """How often an idle guard renews its liveness marker."""
 _NO_PROOF: Final = Refused(RefusedBecause.NOT_READY, "waiting for proof that this key has not signed at this height")
@@ -72,14 +66,12 @@ class GuardVerifier:
         self._liveness: LivenessMarker | None = None
         self._record_sequence = 0
         """The sequence number of the durable record, for which the liveness marker vouches."""
+        self._watermark_height = 0
+        """The height of that record's watermark."""
         self._marker_renewed_at = now
         """When `_renew_marker` last ran, whether or not it wrote the marker."""
         self._heartbeat_at = now
         self._heartbeat_wall = clocks.wall()
-        self._was_served = False
-        """Whether any replica was connected to a node at the last `tick`."""
-        self._node_assumed_until = -math.inf
-        """The time until which a request counts as a sign that some replica serves a node."""
 
     @property
     def trust(self) -> Trust:
@@ -88,7 +80,7 @@ class GuardVerifier:
     def apply(self, event: Event) -> None:
         """Advance the trust, clear the liveness marker if a doubt arises, and inform the filters."""
         had_doubt = self._trust.has_doubt
-        self._trust = advance(self._trust, event, self._clocks.monotonic())
+        self._trust = advance(self._trust, event, self._clocks.monotonic(), self._watermark_height)
         is_new_doubt = self._trust.has_doubt and not had_doubt
         if is_new_doubt and self._liveness is not None:
             self._liveness.clear()  # Otherwise, a quick restart would end the doubt.
@@ -106,7 +98,9 @@ class GuardVerifier:
         """
         if refusal(record, asked) is not None:
             return None  # `decide` refuses such a request itself, and it must not affect the trust.
-        self._notice_request(record)
+        # A request can follow an interruption before any heartbeat does.
+        self.check_clocks()
+        self._notice_other_signer(record)
         self._host.filters.prepare(record, asked.hrs)
         # In every other case, `decide` accepts nothing but the vote that is already stored.
         is_new_vote = asked.hrs > record.hrs and record.custody.is_ours
@@ -128,13 +122,6 @@ class GuardVerifier:
             self.apply(VoteAllowed())
             self._host.status_changed()
         return None
-
-    def _notice_request(self, record: GuardRecord) -> None:
-        """Bring the trust up to date, because a request can follow an interruption before any heartbeat does."""
-        self.check_clocks()
-        self._notice_other_signer(record)
-        self.apply(NodeFound())
-        self._node_assumed_until = self._clocks.monotonic() + _REPORT_SECONDS
 
     def _recover_from_peers(self, record: GuardRecord, asked: AcceptRequest | None) -> Watermark | Refused | None:
         """End the doubt about lost votes if the guard has reached a majority of intact peers.
@@ -175,18 +162,11 @@ class GuardVerifier:
         if now >= self._marker_renewed_at + _RENEW_SECONDS:
             self._renew_marker(now)
 
-    def tick(self, record: GuardRecord, *, is_served: bool) -> Watermark | None:
-        """Notice a lost or found node, sync with `record`, and try to end the doubt about lost votes.
+    def tick(self, record: GuardRecord) -> Watermark | None:
+        """Sync with `record`, and try to end the doubt about lost votes.
 
         Return the watermark to which the caller must raise the guard to catch up with its intact peers, if any.
         """
-        if is_served:
-            self.apply(NodeFound())
-            self.apply(NodeReported())
-        elif self._was_served or self._clocks.monotonic() >= self._node_assumed_until:
-            # A recent request stands in for a report that has yet to arrive, but not for one that was just withdrawn.
-            self.apply(NodeLost())
-        self._was_served = is_served
         self.sync_with_record(record)
         recovered = self._recover_from_peers(record, asked=None)
         return recovered if isinstance(recovered, Watermark) else None
@@ -204,14 +184,14 @@ class GuardVerifier:
     def observe(self, node: str, observation: Observation, queried_at: float) -> None:
         """Handle a node's response to a query about this key, which was sent at the monotonic time `queried_at`."""
         if self._is_relevant(observation, queried_at):
-            self.apply(Observed(node, observation))
+            self.apply(Observed(node, observation, queried_at))
         if isinstance(observation, ChainObservation):
             self.observe_tip(node, observation, queried_at)
 
     def observe_tip(self, node: str, observation: ChainObservation, queried_at: float) -> None:
         """Look for a new block in a response, which may be for another key of the same chain."""
         if self._is_relevant(observation, queried_at):
-            self.apply(TipSeen(node, observation, self._clocks.wall()))
+            self.apply(TipSeen(node, observation, queried_at, self._clocks.wall()))
 
     def _is_relevant(self, observation: Observation, queried_at: float) -> bool:
         """Return False for a response from another chain, or one that may predate the last interruption."""
@@ -229,10 +209,13 @@ class GuardVerifier:
         return encode_verification(skipped=filters.skipped, height_to_confirm=filters.height_to_confirm)
 
     def start(self, record: GuardRecord, liveness: LivenessMarker, sequence_at_open: int) -> None:
-        """Attach the liveness marker, and end the doubt about lost votes if the marker vouches for the guard file."""
+        """Begin to watch for a new block, and end the doubt about lost votes if the marker vouches for the file."""
         self._liveness = liveness
-        if liveness.found is not None and liveness.found.vouches(sequence_at_open, self._clocks.monotonic()):
-            self.apply(Vouched())
+        self._watermark_height = record.hrs.height
+        is_vouched_for = liveness.found is not None and liveness.found.vouches(
+            sequence_at_open, self._clocks.monotonic()
+        )
+        self.apply(Vouched() if is_vouched_for else Interrupted())
         self.sync_with_record(record)
 
     def sync_with_record(self, record: GuardRecord) -> None:
@@ -240,8 +223,9 @@ class GuardVerifier:
 
         An unproven record raises the doubt about another signer. If the guard has no doubt, this writes the marker.
         """
-        self._notice_other_signer(record)
         self._record_sequence = record.sequence
+        self._watermark_height = record.hrs.height
+        self._notice_other_signer(record)
         self._renew_marker(self._clocks.monotonic())
 
     def close(self) -> None:

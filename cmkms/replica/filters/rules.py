@@ -38,7 +38,7 @@ RULES: Final = (
         "new-block",
         Action.VERIFY,
         "a new block shows that this height began after the last interruption, and no unknown vote was seen",
-        lambda case: case.trust.watch.covers(case.asked.height) and not case.has_unknown_vote,
+        lambda case: case.evidence.current.watch.covers(case.asked.height) and not case.has_unknown_vote,
     ),
     # The chain is at 1015.
     Row(
@@ -118,7 +118,7 @@ RULES: Final = (
 
 def judge(case: Case) -> Ruling:
     """Return the first rule that applies to the vote."""
-    # If the proof rule forbids the vote, skip the rules that would verify the guard, so that the ruling gives a reason
+    # If the vote lacks proof, skip the rules that would verify the guard, so that the ruling gives a reason
     # for the objection.
     rows = (row for row in RULES if case.is_allowed or row.action is not Action.VERIFY)
     return Ruling(next(row for row in rows if row.applies(case)), case.asked)

@@ -7,10 +7,11 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.core.guard.observation import ByNode, ChainObservation
-from cmkms.core.guard.proof_rule import has_new_block, may_accept
+from cmkms.core.guard.proof_rule import expects_no_block, may_accept
 from cmkms.core.guard.trust import Trust
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.replica.filters.inquiry import Inquiry
+from cmkms.replica.filters.node_evidence import NodeEvidence
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 
 
@@ -38,14 +39,16 @@ class LocalKnowledge(Struct, frozen=True):
 class Case:
     """A request for a vote at `asked`, with everything that bears on it at the monotonic time `now`."""
 
-    def __init__(self, trust: Trust, inquiry: Inquiry, local: LocalKnowledge, asked: HRS, now: float) -> None:
+    def __init__(
+        self, trust: Trust, evidence: NodeEvidence, inquiry: Inquiry, local: LocalKnowledge, asked: HRS, now: float
+    ) -> None:
         self._local = local
         self.trust: Final = trust
+        self.evidence: Final = evidence
         self.now: Final = now
         self.asked: Final = asked
         self.inquiry: Final = inquiry
         self.is_intact: Final = not trust.has_doubt
-        self.is_allowed: Final = may_accept(trust, asked.height, local.endpoints)
         self.seconds_waited: Final = now - dict(self.inquiry.first_requested_at).get(asked.height, now)
         # After a watermark reset, ignore any node that may still be following the old chain.
         self._nodes = {
@@ -69,7 +72,7 @@ class Case:
         """The sentries that do not show the votes: they have not responded, are behind or are on another chain."""
         self.have_all_responded: Final = bool(self.sentries) and not self.silent_sentries
         self.has_complete_record: Final = self.is_intact or (
-            has_new_block(trust, asked.height) and not self.has_unknown_vote
+            evidence.has_new_block(trust, asked.height) and not self.has_unknown_vote
         )
         """Whether the guard has lost no votes at this height or above."""
         self.needs_proof: Final = bool(self.sentries) and not self.has_complete_record
@@ -100,10 +103,20 @@ class Case:
     # ------------------------------------------------------------------------------------------------------------ proof
 
     @property
+    def is_allowed(self) -> bool:
+        """Whether the proof rule allows the vote, and would do so without the proof that a reconnection has voided."""
+        height = self.asked.height
+        endpoints = self._local.endpoints
+        if not may_accept(self.trust, height, endpoints):
+            return False
+        has_proof = self.evidence.is_confirmed(height) or self.evidence.has_new_block(self.trust, height)
+        return self.is_intact or has_proof or expects_no_block(self._local.nodes, height, endpoints)
+
+    @property
     def is_confirmed(self) -> bool:
         """Whether an operator has vouched for this height, directly or by resetting the watermark."""
         is_reset = self.is_intact and self._local.is_freshly_reset
-        return is_reset or self.trust.is_confirmed(self.asked.height)
+        return is_reset or self.evidence.is_confirmed(self.asked.height)
 
     # ------------------------------------------------------------------------------------------------------- the record
 

@@ -3,10 +3,13 @@
 The filters look for another signer or a lost vote where the proof rule cannot rule one out. They also choose between
 holding and refusing a vote that lacks proof, and name the reason for the status and the log. They cannot reach the
 guard: it tells them what happens, and asks them only for objections.
+
+The replica also tells them when the validator's node leaves or returns. To the filters, that is an interruption too.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -16,7 +19,6 @@ from msgspec.structs import replace
 from cmkms.core.guard.host import Objection
 from cmkms.core.guard.observation import ByNode, ChainObservation, VoteObservation, with_node
 from cmkms.core.guard.peer_recovery import intact_reports
-from cmkms.core.guard.proof_rule import has_new_block
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.status import ObservedGuard
@@ -33,6 +35,7 @@ from cmkms.core.guard.trust_transitions import (
 )
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT
 from cmkms.replica.filters.inquiry import Inquiry
+from cmkms.replica.filters.node_evidence import NodeEvidence
 from cmkms.replica.filters.rules import AWAITING_SENTRY, LAST_RESORT, PATIENCE_SECONDS, judge
 from cmkms.replica.filters.ruling import Action, Ruling, TrustState
 from cmkms.replica.filters.vote_case import Case, LocalKnowledge
@@ -40,6 +43,8 @@ from cmkms.replica.filters.watermark_reset import WatermarkReset
 
 _MAX_REQUESTED: Final = 64
 """How many heights keep their own waiting time. Each node waits at only one."""
+_REPORT_SECONDS: Final = 3.0
+"""How long a request stands in for a peer's report that it serves a node, which arrives slightly later."""
 
 
 class ReplicaView(Struct, frozen=True):
@@ -82,6 +87,11 @@ class VoteFilters:
         self._host = host
         self._trust = trust_at_start(host.clock())
         """A copy of the guard's trust, as of its last event."""
+        self._evidence = NodeEvidence(since=self._trust.interrupted_at)
+        self._was_served = False
+        """Whether any replica was connected to a node at the last `note_serving`."""
+        self._node_assumed_until = -math.inf
+        """The time until which a request counts as a sign that some replica serves a node."""
         self._nodes: ByNode[ChainObservation] = ()
         self._inquiry = Inquiry()
         self.ruling: Ruling | None = None
@@ -93,16 +103,16 @@ class VoteFilters:
 
     def follow(self, event: Event, trust: Trust, /) -> None:
         """Update the filters after one of the guard's events. `trust` is the guard's state after that event."""
-        had_node = self._trust.has_node
         self._trust = trust
+        if isinstance(event, Observed | TipSeen) and event.queried_at < self._evidence.since:
+            return  # The response may predate a reconnection.
         # Decide whether the event makes the guard unverified again, or is evidence for a guard that already is.
-        if trust.has_node != had_node:
-            self._restart(self._inquiry.reconnected(has_node=trust.has_node))
-        elif isinstance(event, Vouched | WatermarkLowered):
-            self._restart(Inquiry())  # Any vote that was shown may be from the chain before a reset.
+        if isinstance(event, Vouched | WatermarkLowered):
+            # Any vote that was shown may be from the chain before a reset.
+            self._restart(self._evidence.interrupted(trust, trust.interrupted_at), Inquiry())
             self.ruling = None
         elif isinstance(event, Interruption):
-            self._restart(self._inquiry.interrupted())
+            self._restart(self._evidence.interrupted(trust, trust.interrupted_at), self._inquiry.interrupted())
         elif not self.is_verified:
             self._note_evidence(event)
 
@@ -113,32 +123,60 @@ class VoteFilters:
             case WatermarkLowered():
                 self._nodes = ()
 
-    def _restart(self, inquiry: Inquiry) -> None:
-        """Make the guard unverified again, keeping only `inquiry` and what outlasts an interruption."""
+    def node_lost(self) -> None:
+        """Note that no replica is connected to a node, which may therefore be using another signer."""
+        if self._evidence.has_node:
+            evidence = self._evidence.node_lost(self._trust, self._host.clock())
+            self._restart(evidence, self._inquiry.reconnected(has_node=False))
+
+    def node_found(self) -> None:
+        """Note that a replica is connected to a node, or that a request suggests so."""
+        if not self._evidence.has_node:
+            evidence = self._evidence.node_found(self._trust, self._host.clock())
+            self._restart(evidence, self._inquiry.reconnected(has_node=True))
+
+    def note_serving(self, *, is_served: bool) -> None:
+        """Note whether any replica reports that it is connected to a node. Call this at least once a second."""
+        if is_served:
+            self.node_found()
+            self._evidence = self._evidence.node_reported(self._trust, self._host.clock())
+        elif self._was_served or self._host.clock() >= self._node_assumed_until:
+            # A recent request stands in for a report that has yet to arrive, but not for one that was just withdrawn.
+            self.node_lost()
+        self._was_served = is_served
+
+    def _restart(self, evidence: NodeEvidence, inquiry: Inquiry) -> None:
+        """Make the guard unverified again, keeping only the arguments and what outlasts an interruption."""
         self.is_verified = False
+        self._evidence = evidence
         self._inquiry = inquiry
         # Forget each node's blocks, but remember whether the chain needed the key. If it did, a vote is then held
         # rather than refused while the sentries are down.
         self._nodes = tuple(
-            (name, ChainObservation(node.chain_id, 0, is_own=node.is_own, needs_key=node.needs_key))
+            (
+                name,
+                ChainObservation(node.chain_id, 0, is_own=node.is_own, needs_key=node.needs_key, is_provisional=True),
+            )
             for name, node in self._nodes
         )
         if self.height_of(Action.SKIP) is None:
             self.ruling = None  # A refusal stays in the status, because the chain may be halted by it.
 
     def _note_evidence(self, event: Event) -> None:
-        """Add an event to the inquiry. One that supplies proof clears `height_to_confirm`."""
+        """Add an event to the evidence and the inquiry. One that supplies proof clears `height_to_confirm`."""
         inquiry = self._inquiry
         match event:
             case Observed(node=name, observation=VoteObservation() as shown):
                 self._inquiry = inquiry.with_votes(name, shown)
-            case TipSeen(observation=node) if self._trust.has_node and not node.is_lagging:
+            case TipSeen(observation=node) if self._evidence.has_node and not node.is_lagging:
+                self._evidence = self._evidence.with_tip(event, self._host.clock())
                 next_height = node.dated + 1
-                if has_new_block(self._trust, next_height):
+                if self._evidence.has_new_block(self._trust, next_height):
                     self._inquiry = replace(inquiry, height_to_confirm=None)
             case CaughtUp():
                 self._inquiry = replace(inquiry, height_to_confirm=None)
             case Confirmed(height=height):
+                self._evidence = replace(self._evidence, confirmed=height)
                 self._inquiry = replace(inquiry, confirmed_height=height, skipped=None, height_to_confirm=None)
                 self.ruling = None
 
@@ -151,6 +189,8 @@ class VoteFilters:
 
     def prepare(self, record: GuardRecord, asked: HRS, /) -> None:
         """Gather evidence for a requested vote before the guard decides on it."""
+        self.node_found()
+        self._node_assumed_until = self._host.clock() + _REPORT_SECONDS
         if self.is_verified:
             return
         if asked.height == record.hrs.height:  # The node is still at the height of our last vote.
@@ -181,6 +221,10 @@ class VoteFilters:
     # ---------------------------------------------------------------------------------------------------------- queries
 
     @property
+    def evidence(self) -> NodeEvidence:
+        return self._evidence
+
+    @property
     def skipped(self) -> int | None:
         return self._inquiry.skipped
 
@@ -204,7 +248,8 @@ class VoteFilters:
     @property
     def awaits_block(self) -> bool:
         """Whether the nodes should be watched for a new block, so that the proof is there before a vote needs it."""
-        return not self.is_verified and self._trust.has_node and self._trust.watch.new_block is None
+        evidence = self._evidence
+        return not self.is_verified and evidence.has_node and evidence.current.watch.new_block is None
 
     def height_of(self, action: Action) -> int | None:
         """Return the height of the last ruling, or None if it had a different action."""
@@ -224,7 +269,7 @@ class VoteFilters:
             reset=view.reset,
             is_freshly_reset=roster is not None and roster.lowered and roster.begins == Watermark(record.hrs),
         )
-        return Case(self._trust, self._inquiry, local, asked, self._host.clock())
+        return Case(self._trust, self._evidence, self._inquiry, local, asked, self._host.clock())
 
 
 def _reached_by(peers: tuple[ObservedGuard, ...], roster: Roster) -> HRS | None:
@@ -258,7 +303,7 @@ def _after_objection(case: Case, ruling: Ruling) -> Inquiry:
         # Never invite an operator to confirm a height at which the key is known to have cast a lost vote.
         first_unsigned = max(height, before.shown_vote.height + 1)
         return replace(inquiry, height_to_confirm=min(first_unsigned, MAX_HEIGHT))
-    has_any_new_block = has_new_block(case.trust, MAX_HEIGHT)
+    has_any_new_block = case.evidence.has_new_block(case.trust, MAX_HEIGHT)
     if case.is_committed and has_any_new_block:
         return inquiry  # The node is merely behind, and will reach a height for which the guard has proof.
     return replace(inquiry, height_to_confirm=height)

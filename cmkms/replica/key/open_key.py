@@ -34,7 +34,7 @@ from cmkms.core.guard.roster import IN_SHARES, Roster
 from cmkms.core.guard.roster_id import NO_ROSTER, majority
 from cmkms.core.guard.service import GuardService
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.core.guard.trust_transitions import Interrupted, NodeFound, NodeLost, Observed
+from cmkms.core.guard.trust_transitions import Interrupted, Observed
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
@@ -310,8 +310,9 @@ class OpenKey:
         self.proof_forecast.forget(name)
         # The verifier keeps each endpoint's latest observations, so overwrite them with empty ones.
         verifier = self.guard.verifier
+        now = self._context.ports.environment.clock()
         for empty_observation in (ChainObservation(self.chain_id, 0), VoteObservation()):
-            verifier.apply(Observed(name, empty_observation))
+            verifier.apply(Observed(name, empty_observation, now))
         # A verified guard depends on no evidence, and interrupting it could cost a block.
         if verifier.trust.has_doubt or not self.filters.is_verified:
             verifier.apply(Interrupted())
@@ -687,7 +688,9 @@ class OpenKey:
             self.custody.follow(roster, peers, is_served=is_served)
             if self.custody.share_import(roster):
                 self._context.announce()
-        guard.tick(is_served=is_served)
+        if guard.record is not None and guard.record.armed:
+            self.filters.note_serving(is_served=is_served)
+        guard.tick()
         if is_served and self.filters.awaits_block:
             self.rpc.watch()
 
@@ -708,7 +711,7 @@ class OpenKey:
         This cannot wait for the next step, because the node may be back by then. Nor does it consult the peers: behind
         a relay, they have lost the node too, but have yet to report it.
         """
-        self.guard.verifier.apply(NodeLost())
+        self.filters.node_lost()
         self.custody.node_disconnected()
         self._context.announce_lost_node()
 
@@ -723,9 +726,8 @@ class OpenKey:
 
     def observe_relay(self, node: str, observation: ChainObservation) -> None:
         """Handle a relay's report about its node, which it sends as soon as it has it."""
-        verifier = self.guard.verifier
-        verifier.apply(NodeFound())  # A relay talks to the replicas only while it has a node.
-        verifier.observe(node, observation, self._context.ports.environment.clock())
+        self.filters.node_found()  # A relay talks to the replicas only while it has a node.
+        self.guard.verifier.observe(node, observation, self._context.ports.environment.clock())
         self._note_tip(node, observation)
 
     def _note_tip(self, node: str, observation: ChainObservation) -> None:
@@ -882,7 +884,7 @@ class OpenKey:
         """Handle a peer that has started or stopped serving one of this chain's nodes."""
         self._is_step_due = True
         if not self.is_served and not is_serving:
-            self.guard.verifier.apply(NodeLost())
+            self.filters.node_lost()
 
     def report_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""

@@ -157,15 +157,14 @@ class ProofForecast:
             self._rpc.ask(min(last_height + 1, MAX_HEIGHT))
 
     def _is_probe_due(self, now: float) -> bool:
-        trust = self._verifier.trust
-        if not trust.has_doubt:
+        if not self._verifier.trust.has_doubt:
             return False
         if self.reported is None or not self.reported.needs_proof_at:
             return False
         if self._filters.height_of(Action.WAIT) is not None:
             return False  # A held vote makes its own queries.
         # Back off exponentially: after each probe, wait as long again as the guard had waited for proof until then.
-        waited_seconds = self._probed_at - trust.interrupted_at
+        waited_seconds = self._probed_at - self._filters.evidence.since
         interval = min(max(waited_seconds, _MIN_PROBE_SECONDS), _MAX_PROBE_SECONDS)
         return now >= self._probed_at + interval
 

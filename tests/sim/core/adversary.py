@@ -355,4 +355,4 @@ class Adversary:
         for shown in (blocks, VoteObservation((self.height, 0))):
             machine.guard.verifier.observe("node", shown, self.now)
         self.call(machine, machine.service.peek, Peek(1, 9 * self.lie(), CHAIN))
-        self.ask(machine, "tick", is_served=not self.lie())
+        self.ask(machine, "tick")

@@ -218,7 +218,7 @@ def test_restored_guard_ignores_misleading_observations(start, tmp_path, wrong):
     a.clocks = GuardClocks(wall=lambda: NOW - 60 * (wrong == "clock"), monotonic=lambda: 1000.0)
     a.start()
     a.host.node_names = ("silent",)
-    a.guard.tick(is_served=True)
+    a.guard.tick()
 
     def show(node, chain, *tips, made):
         for newest in tips:

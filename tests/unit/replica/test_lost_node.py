@@ -6,7 +6,6 @@ import pytest
 
 from cmkms.cluster.peers.messages import NodeInfo, Status
 from cmkms.common.reports import ListedNode, NodeSeen, SignEvent
-from cmkms.core.guard.trust_transitions import NodeFound
 from cmkms.daemon.chain_nodes import ChainNodes, NodeServices
 from cmkms.daemon.faults import Faults
 from cmkms.daemon.shared_links import SharedLinks
@@ -27,7 +26,7 @@ def lone(tmp_path):
     lone = activated_home(tmp_path).start()
     lone.meet("node-1")
     report(lone, "node-1", "served")
-    lone.replica.keys[CHAIN].guard.verifier.apply(NodeFound())
+    lone.replica.keys[CHAIN].filters.node_found()
     lone.sent.clear()
     return lone
 
@@ -59,7 +58,7 @@ def listed(chain_id):
 
 
 def has_node(lone):
-    return lone.replica.keys[CHAIN].guard.verifier.trust.has_node
+    return lone.replica.keys[CHAIN].filters.evidence.has_node
 
 
 @pytest.mark.parametrize(

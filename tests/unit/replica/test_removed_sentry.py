@@ -35,7 +35,7 @@ async def served(tmp_path, url):
 def require_proof(served):
     served.open_key.export_key()
     served.open_key.reclaim_key()
-    served.open_key.guard.tick(is_served=True)  # The replica's next step starts the wait for a new block.
+    served.open_key.filters.note_serving(is_served=True)  # As the replica's next step would.
 
 
 def show(served, observation):

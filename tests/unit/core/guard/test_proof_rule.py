@@ -3,10 +3,12 @@
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Accepted, Blocked, Refused
 from cmkms.core.guard.trust_transitions import Confirmed, Interrupted, WatermarkLowered
 from cmkms.replica.home.offline_host import NoFilters
+from tests.support.guard_records import hrs
 from tests.unit.core.guard.verifier_scene import (
     INTACT,
     LAST,
@@ -29,14 +31,12 @@ EVIDENCE = {
     "a sentry without the vote": (lambda scene: scene.show(sentry(9)), set()),
     "one intact peer": (lambda scene: scene.peer("b", LAST), set()),
     "a majority of intact peers": (lambda scene: scene.peer("b", LAST).peer("c", LAST), {MAYBE_RESTORED}),
-    "a block that is shown without a node": (lambda scene: scene.tick(is_served=False).block(), set()),
     "a new block": (lambda scene: scene.block().tick(), {MAYBE_RESTORED, UNPROVEN}),
     "a new block at the requested height": (lambda scene: scene.block(9), set()),
-    "a block before a reconnection": (lambda scene: scene.block().reconnect(), {MAYBE_RESTORED}),
-    "a block before another interruption": (lambda scene: scene.block().then(Interrupted()), set()),
+    "a block before an interruption": (lambda scene: scene.block().then(Interrupted()), set()),
     "a confirmation": (lambda scene: scene.then(Confirmed(9)), {MAYBE_RESTORED, UNPROVEN}),
     "a confirmation of the next height": (lambda scene: scene.then(Confirmed(10)), set()),
-    "a confirmation before a reconnection": (lambda scene: scene.then(Confirmed(9)).reconnect(), set()),
+    "a confirmation before an interruption": (lambda scene: scene.then(Confirmed(9), Interrupted()), set()),
 }
 """What happens before a request at height 9, and the doubts that this ends."""
 
@@ -45,14 +45,8 @@ def unfiltered(kind, *nodes):
     return Scene(kind, *nodes, filters=NoFilters())
 
 
-def outlived_by_a_request(scene):
-    """Lose the node, and then receive the leader's retry of its last request."""
-    scene.tick(is_served=False).check()
-    return scene
-
-
 def test_guard_without_a_doubt_needs_no_proof():
-    assert unfiltered(INTACT, SILENT).reconnect().check() is None
+    assert unfiltered(INTACT, SILENT).then(Interrupted()).check() is None
 
 
 @EITHER_DOUBT
@@ -65,26 +59,38 @@ def test_only_proof_ends_a_doubt(kind, name):
 
 
 @EITHER_DOUBT
-def test_request_does_not_show_that_the_node_has_stayed_away_from_another_signer(kind):
-    scene = outlived_by_a_request(unfiltered(kind, NO_VOTE)).show(NO_VOTE).block().tick()
-    assert (scene.check(NEXT) is None) is (kind is MAYBE_RESTORED)
+@pytest.mark.parametrize("filters", [NoFilters(), None], ids=["unfiltered", "filtered"])
+@pytest.mark.parametrize(("newest", "is_proof"), [(2, False), (LAST.height - 1, False), (LAST.height, True)])
+def test_block_below_the_watermark_is_never_new(kind, filters, newest, is_proof):
+    scene = Scene(kind, [tip(newest - 1)], filters=filters).block(newest)
+    assert (scene.check() is None) is is_proof
 
 
-def test_block_from_before_the_report_is_no_proof_even_if_a_lagging_sentry_shows_it_later():
-    scene = outlived_by_a_request(unfiltered(UNPROVEN, NO_VOTE)).wait(1)
-    committed_at = scene.time
-    scene.wait(1).tick().show(NO_VOTE).block(made=committed_at)
-    assert scene.check(NEXT) is not None
+@EITHER_DOUBT
+def test_block_from_another_network_leaves_the_guard_watching_for_a_real_one(kind):
+    scene = Scene(kind, NO_VOTE, [tip(1)]).block(2, "1").reconnect().block(3, "1").block(4, "1")
+    assert (scene.filters.awaits_block, scene.show(NO_VOTE).ask_patiently()) == (True, "awaiting-proof")
+    assert scene.block().ask(NEXT) == "new-block"
 
 
-def test_block_after_the_report_is_proof_although_a_request_came_first():
-    scene = outlived_by_a_request(unfiltered(UNPROVEN, NO_VOTE)).wait(1).tick().show(NO_VOTE).block()
-    assert scene.check(NEXT) is None
+def test_block_stays_new_although_the_guard_catches_up_with_its_peers_first():
+    scene = unfiltered(UNPROVEN, NO_VOTE)
+    scene.record = replace(scene.record, hrs=NEXT)
+    assert scene.tick().block(8).check(hrs(10, 0, 2)) is None
 
 
-def test_response_to_a_query_from_before_the_report_still_counts():
-    scene = outlived_by_a_request(unfiltered(UNPROVEN, SILENT)).wait(1).tick().show(NEEDED, age=1)
-    assert scene.check() is None
+def test_interruption_compares_blocks_with_the_watermark_of_that_time():
+    scene = unfiltered(UNPROVEN, NO_VOTE)
+    scene.record = replace(scene.record, hrs=NEXT)
+    assert scene.tick().then(Interrupted()).show(NO_VOTE).block(8).check(hrs(10, 0, 2)) is not None
+
+
+@pytest.mark.parametrize(("tips", "is_proof"), [((8,), False), ((8, 8), False), ((7, 7, 8), True), ((7, 8, 8), True)])
+def test_block_is_new_only_if_its_node_has_responded_without_it(tips, is_proof):
+    scene = unfiltered(MAYBE_RESTORED, SILENT, NO_VOTE)
+    for newest in tips[:-1]:
+        scene.show([tip(newest)])
+    assert (scene.block(tips[-1]).check(NEXT) is None) is is_proof
 
 
 @EITHER_DOUBT

@@ -17,9 +17,6 @@ from cmkms.core.guard.trust_transitions import (
     Confirmed,
     Event,
     Interrupted,
-    NodeFound,
-    NodeLost,
-    NodeReported,
     Observed,
     SignedElsewhere,
     StartingPointAdopted,
@@ -58,15 +55,12 @@ INTERRUPTED = (INTACT, *KINDS[1:])
 TRANSITIONS = {
     Vouched(): (INTACT,) * 4,
     Interrupted(): INTERRUPTED,
-    NodeLost(): INTERRUPTED,
-    NodeFound(): KINDS,
-    NodeReported(): KINDS,
     StartingPointAdopted(): (*(MAYBE_RESTORED,) * 3, UNPROVEN),
     WatermarkLowered(): (*INTERRUPTED[:-1], MAYBE_RESTORED),
     SignedElsewhere(): (UNPROVEN,) * 4,
     CaughtUp(): (VERIFIED, INTACT, INTACT, UNPROVEN),
-    Observed("0", tip()): KINDS,
-    TipSeen("0", tip(), NOW): KINDS,
+    Observed("0", tip(), 100.0): KINDS,
+    TipSeen("0", tip(), 100.0, NOW): KINDS,
     VoteAllowed(): (VERIFIED, *(INTACT,) * 3),
     Confirmed(8): KINDS,
 }
@@ -82,6 +76,13 @@ class TestTransitions:
     @pytest.mark.parametrize(("event", "expected"), TRANSITIONS.items(), ids=map(repr, TRANSITIONS))
     def test_event_from_every_state(self, event, expected):
         assert tuple(scene.then(event).kind for scene in (verified(), *map(Scene, KINDS[1:]))) == expected
+
+    @pytest.mark.parametrize(("is_served", "expected"), [(False, INTERRUPTED), (True, KINDS)])
+    def test_only_a_lost_node_interrupts_and_only_the_filters(self, is_served, expected):
+        scenes = (verified(), *map(Scene, KINDS[1:]))
+        before = [scene.verifier.trust for scene in scenes]
+        assert tuple(scene.wait(1).tick(is_served=is_served).kind for scene in scenes) == expected
+        assert [scene.verifier.trust for scene in scenes] == before
 
     def test_every_event_is_covered(self):
         assert {*get_args(Event)} == {*map(type, TRANSITIONS)}
@@ -106,7 +107,7 @@ class TestTransitions:
 
     def test_marker_vouches_only_while_the_guard_has_lost_nothing(self):
         scene = verified()
-        assert scene.then(NodeLost()).marker.sequence == scene.record.sequence
+        assert scene.then(Interrupted()).marker.sequence == scene.record.sequence
         assert scene.then(StartingPointAdopted()).tick().marker.sequence is None
         assert scene.then(CaughtUp()).tick().marker.sequence == scene.record.sequence
         scene.verifier.close()

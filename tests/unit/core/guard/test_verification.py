@@ -239,7 +239,45 @@ class TestNewBlock:
         assert (scene.check(NEXT), scene.filters.awaits_block) == (None, False)
 
 
+def outlived_by_a_request(scene):
+    """Lose the node, and then receive the leader's retry of its last request."""
+    scene.tick(is_served=False).check()
+    return scene
+
+
 class TestReconnection:
+    @MAY_HAVE_LOST_VOTES
+    def test_block_that_is_shown_without_a_node_does_not_count(self, kind):
+        scene = Scene(kind, NO_VOTE).tick(is_served=False).block()
+        assert scene.ask_patiently(NEXT) == "no-proof"
+
+    @MAY_HAVE_LOST_VOTES
+    def test_request_does_not_show_that_the_node_has_stayed_away_from_another_signer(self, kind):
+        scene = outlived_by_a_request(Scene(kind, NO_VOTE)).show(NO_VOTE).block().tick()
+        assert (scene.check(NEXT) is None) is (kind is MAYBE_RESTORED)
+
+    def test_block_from_before_the_report_does_not_count_even_if_a_lagging_sentry_shows_it_later(self):
+        scene = outlived_by_a_request(Scene(UNPROVEN, NO_VOTE)).wait(1)
+        committed_at = scene.time
+        scene.wait(1).tick().show(NO_VOTE).block(made=committed_at)
+        assert scene.ask_patiently(NEXT) == "no-proof"
+
+    def test_block_after_the_report_counts_although_a_request_came_first(self):
+        scene = outlived_by_a_request(Scene(UNPROVEN, NO_VOTE)).wait(1).tick().show(NO_VOTE).block()
+        assert scene.ask(NEXT) == "new-block"
+
+    def test_response_to_a_query_from_before_the_report_still_counts(self):
+        scene = outlived_by_a_request(Scene(UNPROVEN, SILENT)).wait(1).tick().show(NEEDED, age=1)
+        assert scene.ask() == "key-needed"
+
+    def test_response_to_a_query_from_before_it_is_ignored(self):
+        scene = Scene(UNPROVEN, SILENT).wait(1).reconnect().show(NEEDED, age=0.5)
+        assert scene.ask() == "awaiting-sentry"
+
+    def test_chain_must_show_again_that_it_needs_the_key(self):
+        scene = Scene(UNPROVEN, NEEDED).reconnect().show(NEEDED[1:])
+        assert (scene.ask(), scene.show(NEEDED).ask()) == ("awaiting-proof", "key-needed")
+
     @pytest.mark.parametrize("block", ["before", "during"])
     def test_key_from_another_signer_needs_a_block_after_it(self, block):
         scene = Scene(UNPROVEN, NO_VOTE)

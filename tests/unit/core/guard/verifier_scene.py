@@ -9,6 +9,7 @@ from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, enco
 from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import Step
 from cmkms.replica.filters.ruling import Action, TrustState
+from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.home.offline_host import OfflineHost
 from cmkms.replica.key.opening import filters_for
 from tests.support.guard_records import CHAIN, KEY_HASH, NOW, hrs, precommit, prevote, record, request
@@ -125,7 +126,9 @@ class Scene(OfflineHost):
         return self
 
     def tick(self, *, is_served=True):
-        self.raised = self.verifier.tick(self.record, is_served=is_served)
+        if isinstance(self.filters, VoteFilters):
+            self.filters.note_serving(is_served=is_served)
+        self.raised = self.verifier.tick(self.record)
         return self
 
     def reconnect(self):
