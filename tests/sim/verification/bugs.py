@@ -14,10 +14,15 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.verifier import GuardVerifier
 from cmkms.core.membership import voting
 from cmkms.replica.filters import rules
+from cmkms.replica.filters.node_evidence import NodeEvidence
 from cmkms.replica.filters.vote_case import Case
+from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 from cmkms.replica.key.imported_vote import ImportedVote
 from tests.sim.verification.search import SETUPS, Search
+
+_UNFILTERED = "sentry-unfiltered"
+"""The deployment for bugs in the proof rule and its evidence, which the filters would hide."""
 
 
 class SeededBug(NamedTuple):
@@ -40,44 +45,61 @@ def _rule(name, applies, setup="sentry"):
 
 
 def _proof(rule):
-    """Replace the proof rule. The filters are removed, because they would hide the bug."""
-    return SeededBug(verifier, "may_accept", rule, "sentry-unfiltered")
+    return SeededBug(verifier, "may_accept", rule, _UNFILTERED)
 
 
 def _also_proof(counts):
     return _proof(lambda trust, *request: counts(trust) or may_accept(trust, *request))
 
 
-def _proof_with(**changes):
-    return _proof(lambda trust, *request: may_accept(replace(trust, **changes), *request))
+def _new_block_if(counts):
+    """Replace the filters' test for a new block."""
+    return SeededBug(NodeEvidence, "has_new_block", lambda evidence, _trust, height: counts(evidence, height))
 
 
-def _with_one_doubt(trust, *request):
-    return may_accept(replace(trust, may_have_lost_votes=trust.has_doubt, had_other_signer=False), *request)
+def _by_current_watch(evidence, height):
+    return evidence.current.watch.covers(height)
+
+
+def _by_either_watch(evidence, height):
+    return evidence.current.watch.covers(height) or evidence.earlier.watch.covers(height)
+
+
+def _at_any_height(evidence, height):
+    return evidence.current.watch.covers(height) or evidence.earlier.watch.new_block is not None
+
+
+def _advance_without_watermark(trust, event, now, _watermark_height):
+    return events.advance(trust, event, now, 0)
 
 
 def _event(kind, rewrite=None, setup="sentry"):
     """Rewrite every event of this kind, or drop it if there is no `rewrite`."""
 
-    def advance(trust, event, now):
+    def advance(trust, event, *moment):
         if not isinstance(event, kind):
-            return events.advance(trust, event, now)
-        return events.advance(trust, rewrite(event), now) if rewrite else trust
+            return events.advance(trust, event, *moment)
+        return events.advance(trust, rewrite(event), *moment) if rewrite else trust
 
     return SeededBug(verifier, "advance", advance, setup)
 
 
 def _tip(**changes):
-    return _event(events.TipSeen, lambda seen: replace(seen, observation=replace(seen.observation, **changes)))
+    def rewrite(seen):
+        return replace(seen, observation=replace(seen.observation, **changes))
+
+    return _event(events.TipSeen, rewrite, _UNFILTERED)
 
 
 def _outlives_interruption(field):
     interrupted = events._without_evidence
 
-    def patched(trust, now):
-        return replace(interrupted(trust, now), **{field: getattr(trust, field)})
+    def patched(trust, *moment):
+        is_opening = trust.watch is NOT_BEGUN
+        after = interrupted(trust, *moment)
+        return after if is_opening else replace(after, **{field: getattr(trust, field)})
 
-    return SeededBug(events, "_without_evidence", patched)
+    return SeededBug(events, "_without_evidence", patched, _UNFILTERED)
 
 
 def _start_trusting(verifier, record, liveness, sequence_at_open, start=GuardVerifier.start):
@@ -105,7 +127,7 @@ def _arm_proven(guard, *arguments, arm=Guard._arm, **options):
 BUGS = {
     "any-response-is-proof": _also_proof(lambda trust: len(trust.nodes) > 1),
     "silence-is-proof": _also_proof(lambda trust: not trust.nodes),
-    "earlier-block-rules-out-other-signer": _proof(_with_one_doubt),
+    "earlier-block-rules-out-other-signer": _new_block_if(_by_either_watch),
     "import-reaches-one-guard": SeededBug(ImportedVote, "compare", lambda *_: None, "cluster"),
     "shown-vote-is-ignored": _rule("already-voted", lambda _: False),
     "commit-is-ignored": _rule("already-committed", lambda _: False),
@@ -117,16 +139,17 @@ BUGS = {
     "unknown-vote-is-ignored": SeededBug(Case, "has_unknown_vote", value=False),
     "old-block-is-new": _tip(made=float("inf")),
     "syncing-tip-counts": _tip(is_lagging=False),
-    "stale-response-counts": SeededBug(GuardVerifier, "_is_relevant", lambda *_: True),
+    "stale-response-counts": SeededBug(GuardVerifier, "_is_relevant", lambda *_: True, _UNFILTERED),
     "confirmation-outlives-interruption": _outlives_interruption("confirmed"),
     "new-block-outlives-interruption": _outlives_interruption("watch"),
-    "earlier-block-covers-every-height": _also_proof(lambda trust: trust.earlier_watch.new_block),
-    "reconnection-discards-proof": _proof_with(earlier_watch=NOT_BEGUN),
+    "block-below-watermark-is-new": SeededBug(verifier, "advance", _advance_without_watermark, _UNFILTERED),
+    "earlier-block-covers-every-height": _new_block_if(_at_any_height),
+    "reconnection-discards-proof": _new_block_if(_by_current_watch),
     "later-round-is-first": _tip(commit_round=0),
     "marker-never-expires": SeededBug(liveness_marker, "LIFETIME_SECONDS", float("inf")),
     "unseen-export-needs-no-proof": SeededBug(Guard, "adopt_custody", _adopt_quietly, "cluster"),
     "chain-without-blocks-is-proof": SeededBug(Guard, "_arm", _arm_proven),
-    "lost-node-goes-unnoticed": _event(events.NodeLost),
+    "lost-node-goes-unnoticed": SeededBug(VoteFilters, "node_lost", lambda _: None),
     "pause-goes-unnoticed": SeededBug(verifier, "PAUSE_SECONDS", 60),
     "clock-step-goes-unnoticed": SeededBug(verifier, "STEP_SECONDS", 60),
     "reboot-goes-unnoticed": SeededBug(GuardVerifier, "start", _start_trusting),

@@ -40,7 +40,7 @@ class Signature(NamedTuple):
 
     Attributes:
         signer: The ID of the roster that signed it, `UNANNOUNCED` or `ANNOUNCED`.
-        was_split: See `World.is_split`.
+        was_split: Whether two memberships could sign at the time (`World.is_split`).
         facts: Pairs of a host's index and something that has happened to it while it lacked this vote.
     """
 
@@ -59,7 +59,8 @@ class Signature(NamedTuple):
 class World(Struct, frozen=True, cache_hash=True):
     """`endpoints` includes a node that reports through the relay, and `files` numbers the next new guard file.
 
-    `move` holds the group that last moved to other hosts, and the world that it left behind.
+    `move` holds the group that last moved to other hosts, and the world that it left behind. `closed` pairs each host
+    with the rosters that it has voted to end, and `revived` with those to which a restore has then returned it.
     """
 
     now: float
@@ -71,6 +72,9 @@ class World(Struct, frozen=True, cache_hash=True):
     files: int = 1
     activation: int = 1
     move: tuple | None = None
+    closed: frozenset = frozenset()
+    revived: frozenset = frozenset()
+    may_grow: bool = False
 
     @property
     def everyone(self):
@@ -122,14 +126,23 @@ class World(Struct, frozen=True, cache_hash=True):
         noted = (one.noting(behind, MISLED) if min(tips) < one.hrs.height - 1 else one for one in self.signatures)
         return replace(self, signatures=tuple(noted))
 
+    def is_revived(self, group):
+        """Whether the group is under its roster only because one of its hosts was restored to before a change."""
+        return any((index, self.hosts[group[0]].roster.id) in self.revived for index in group)
+
     def is_split(self, group):
-        """Whether a host outside the group has a roster that the group has missed, or has revived one that it left."""
+        """Whether a restore has let the group sign apart from a roster that it missed, or let others sign without it."""
         ours = self.hosts[group[0]]
         known = {ours.roster.id, *(proof.before.id for proof in ours.membership.proofs)}
-        others = [host for host in self.hosts if host.roster.id != ours.roster.id]
-        active = [host.roster for host in others if host.record.armed]
-        has_quorum = any(active.count(roster) >= roster.needed for roster in active)
-        return has_quorum or any(host.roster.id not in known for host in others)
+        if self.is_revived(group) and any(host.roster.id not in known for host in self.hosts):
+            return True
+        others = {host.roster for host in self.hosts if host.roster.id != ours.roster.id}
+        active = {roster: [index for index in self.everyone if self._is_active(index, roster)] for roster in others}
+        quorums = [members for roster, members in active.items() if len(members) >= roster.needed]
+        return any(self.is_revived(group) or self.is_revived(members) for members in quorums)
+
+    def _is_active(self, index, roster):
+        return self.hosts[index].record.armed and self.hosts[index].roster == roster
 
 
 @cache
@@ -174,25 +187,28 @@ def quorums(world):
     return found
 
 
-def changed(world, voters, stay, *, joins=None, lowers=False, is_approved=True):
-    """Change the membership to the hosts in `stay`. The host `joins` takes part with a new guard file.
+def changed(world, voters, stay, *, joins=(), lowers=False, is_approved=True):
+    """Change the membership to the hosts in `stay`. Those in `joins` take part with new guard files.
 
     Unless `is_approved`, the only approval that the running processes have received is for another change.
     """
     before = world.hosts[voters[0]].roster
     members = {index: one for index in stay if (one := before.member(NAMES[index]))}
-    if joins is not None:
-        members[joins] = member(NAMES[joins], world.files)
-        old = world.hosts[joins]
-        new = hosts.created(members[joins], (before.chain_id, before.key_hash), old.ledger, world.now)
-        world = replace(world.with_host(joins, new), files=world.files + 1)
+    for index in joins:
+        members[index] = member(NAMES[index], world.files)
+        new = hosts.created(members[index], (before.chain_id, before.key_hash), world.hosts[0].ledger, world.now)
+        world = replace(world.with_host(index, new), files=world.files + 1)
     listed = tuple(members[index] for index in sorted(members))
     plan = Plan(listed, len(listed) // 2 + 1, lowers_to=NEVER if lowers else None)
     world, promises = world.call(voters, Process.promise, plan)
     proof = _elected(before, plan, voters, tuple(promises), int(world.now) if lowers else NOW)
     proofs = (*world.hosts[voters[0]].membership.proofs, proof)
     approvals = dict(zip(voters, proof.approvals if is_approved else promises, strict=True))
-    for index in members.keys() & {*voters, joins}:
+    # A second successor of the same roster is just as much a result of the restore.
+    revived = {(index, proof.roster.id) for index in members if world.is_revived(voters)}
+    closed = {(index, before.id) for index in voters}
+    world = replace(world, closed=world.closed | closed, revived=world.revived | revived)
+    for index in members.keys() & {*voters, *joins}:
         world = world.run(Process.install, proofs, approvals.get(index), on=[index])
     # The new roster starts from the voters' watermarks, so its members lack whatever the voters have lost.
     noted = (

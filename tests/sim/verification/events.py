@@ -9,9 +9,10 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK, NEVER_SIGNED, InitialWatermark, WatermarkKind
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.votes.hrs import HRS, Step
 from tests.sim.verification import hosts, properties
-from tests.sim.verification.chain import MAIN_VIEWS, Chain, healthy_view, tips, views
+from tests.sim.verification.chain import MAIN_VIEWS, SENTRY, Chain, Response, healthy_view, tips, views
 from tests.sim.verification.cluster import (
     ANNOUNCED,
     COPIED,
@@ -40,7 +41,7 @@ _VISIT_SECONDS = 4
 
 def initial(setup):
     """Return a cluster that is about to be activated on a chain without blocks."""
-    world = World(NOW, Chain(setup.needs_key), (*setup.rpc, *setup.relayed), ())
+    world = World(NOW, Chain(setup.needs_key), (*setup.rpc, *setup.relayed), (), may_grow=setup.may_grow)
     return _founded(world, setup.replicas, Ledger(setup.rpc, setup.has_filters), KEYS[0], NEVER_SIGNED)
 
 
@@ -139,6 +140,16 @@ def observations(world, _past):
     for name in world.endpoints:
         for text, responses in tips(world.chain, name).items():
             yield f"the {name} {text}", partial(shown, world, responses)
+    # SAFETY assumes that no endpoint follows another network, but promises to notice one below the watermarks.
+    block = min(host.ledger.watermark_height for host in world.hosts) - 1
+    if block > 0 and SENTRY in world.endpoints:
+        yield "the sentry advances on another network", partial(_shown_namesake, world, block)
+
+
+def _shown_namesake(world, block):
+    world = world.later(1)
+    responses = (ChainObservation(CHAIN, tip + 1, tip, made=world.now) for tip in (block - 1, block))
+    return world.run(Process.observe, tuple(Response(SENTRY, shown) for shown in responses))
 
 
 def connections(world, _past):
@@ -231,9 +242,9 @@ def restores(world, past):
         if snapshot.activation == world.activation:
             record = snapshot.hosts[0].record
             text = f"to watermark {record.hrs}, membership {record.roster_id.number}, at {snapshot.now - NOW} s"
-            for group in groups(len(world.hosts)):
+            for group in groups(len(snapshot.hosts)):
                 yield f"restore the disk of {names(group)} {text}", partial(_restored, world, snapshot, group, DISK)
-            yield f"restore the memory {text}", partial(_restored, world, snapshot, world.everyone, MEMORY)
+            yield f"restore the memory {text}", partial(_restored, world, snapshot, snapshot.everyone, MEMORY)
 
 
 def _restored(world, snapshot, group, kind):
@@ -255,7 +266,8 @@ def _reverted(world, snapshot, group, kind):
             signatures.append(undone.noting([index], kind) if is_lost else undone)
         host = replace(after, wall=before.wall) if kind is DISK else after
         world = replace(world.with_host(index, host), signatures=tuple(signatures))
-    return world
+    reopened = {(index, roster_id) for index, roster_id in world.closed - snapshot.closed if index in group}
+    return replace(world, revived=world.revived | reopened)
 
 
 def confirmations(world, _past):
@@ -277,9 +289,11 @@ def changes(world, _past):
         yield f"{who} renew the membership", partial(change, everyone)
         yield f"{who} reset the chain", partial(_reset, after, group, is_approved=True)
         yield f"{who} complete a reset that was approved earlier", partial(_reset, after, group, is_approved=False)
+        if world.may_grow and len(everyone) == 1:
+            yield "a adds b and c", partial(change, (0, 1, 2), joins=(1, 2))
         for index in everyone if len(group) > 1 else ():
             if index not in group:
-                yield f"{who} replace {NAMES[index]}", partial(change, everyone, joins=index)
+                yield f"{who} replace {NAMES[index]}", partial(change, everyone, joins=(index,))
             elif group == everyone:
                 yield f"{who} remove all but {NAMES[index]}", partial(change, (index,))
 

@@ -6,8 +6,6 @@ code or on the guards' answers.
 
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from tests.sim.verification.chain import SENTRY
 from tests.sim.verification.cluster import COPIED, LOSSES, MEMORY, MISLED, UNANNOUNCED, Signature, World
 from tests.sim.verification.hosts import INTERRUPTED
@@ -37,13 +35,11 @@ class Trial(NamedTuple):
         signature = self.signature
         hrs = self.signature.hrs
         is_first_vote = host.ledger.standing is not SIGNING and host.record.hrs < hrs
-        is_interrupted = signature.befell([index], INTERRUPTED) or not host.ledger.has_node
-        if not is_first_vote or not is_interrupted or signature.befell([index], MISLED):
+        is_interrupted = signature.befell([index], INTERRUPTED) or host.ledger.misses_node
+        if not is_first_vote or not is_interrupted or self.is_misled(index):
             return False
-        may_be_vouched_for = len(self.group) > self.roster.needed or host.ledger.confirmed
-        can_wait = SENTRY in self.world.endpoints and not self.world.chain.needs_key
-        if can_wait and self._lacks_proof(host) and not may_be_vouched_for:
-            return True  # This guard needs a new block, whatever the sentries show.
+        if self.needs_new_block(index):
+            return True
         if not host.ledger.has_filters:
             return False
         awaited = host.ledger.awaited(hrs, host.monotonic + self.delay)
@@ -52,14 +48,26 @@ class Trial(NamedTuple):
         has_vote = any(vote and vote >= hrs for vote in [host.ledger.shown_vote, *votes])
         return has_vote or any(shows_commit(shown, hrs.height, host.reset) for shown in blocks)
 
+    def needs_new_block(self, index):
+        """Whether the proof rule keeps a guard from accepting the vote, whatever the sentries show of its votes."""
+        host = self.world.hosts[index]
+        may_be_vouched_for = len(self.group) > self.roster.needed or host.ledger.confirmed
+        can_wait = SENTRY in self.world.endpoints and not self.world.chain.needs_key
+        return can_wait and self._lacks_proof(host) and not may_be_vouched_for
+
+    def is_misled(self, index):
+        """Whether a slow clock and a lagging tip have really led a guard to believe that it has lost nothing here."""
+        return self.signature.befell([index], MISLED) and not self._lacks_proof(self.world.hosts[index])
+
     def _lacks_proof(self, host):
-        """A wait that began before the signature outlasts a reconnection, so these responses can complete it."""
+        """These responses can complete a wait that is already under way."""
         ledger = host.ledger
-        tips = ledger.earlier_tips
+        if ledger.misses_node:
+            ledger = ledger.with_node(host.monotonic, has_node=True)  # The request stands for the node's return.
         for name, shown in self._fresh("newest"):
-            if tips is not None and shown.chain_id != "other" and not shown.is_lagging:
-                tips = tips.with_tip(name, shown, host.wall - host.monotonic)
-        return not replace(ledger, earlier_tips=tips).has_lost_nothing_at(self.signature.hrs.height)
+            if shown.chain_id != "other":
+                ledger = ledger.with_tip(name, shown, host.wall - host.monotonic)
+        return not ledger.has_lost_nothing_at(self.signature.hrs.height)
 
     def has_every_response(self, index):
         """A guard that has voted since its loss needed the responses for that vote instead."""
@@ -94,17 +102,19 @@ def no_new_block(trial):
 
 
 def clock_behind(trial):
-    befell = trial.signature.befell
-    return any(befell([index], *LOSSES) and befell([index], MISLED) for index in trial.group)
+    return any(trial.signature.befell([index], *LOSSES) and trial.is_misled(index) for index in trial.group)
 
 
-def removed_members(trial):
+def old_membership(trial):
+    """The restored hosts must still obey the proof rule, so they cannot contradict a signature from before they ran."""
     signature = trial.signature
     is_by_other_roster = not isinstance(signature.signer, str) and signature.signer != trial.roster.id
-    return is_by_other_roster and (signature.was_split or trial.world.is_split(trial.group))
+    is_split = signature.was_split or trial.world.is_split(trial.group)
+    unhindered = [index for index in trial.group if not trial.needs_new_block(index)]
+    return is_by_other_roster and is_split and len(unhindered) >= trial.roster.needed
 
 
 EXCEPTIONS = {
     predicate.__name__.replace("_", "-"): predicate
-    for predicate in (other_signer, memory_restored, no_new_block, clock_behind, removed_members)
+    for predicate in (other_signer, memory_restored, no_new_block, clock_behind, old_membership)
 }

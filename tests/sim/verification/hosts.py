@@ -22,7 +22,7 @@ from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.status import GuardPhase, ObservedGuard
-from cmkms.core.guard.trust_transitions import Confirmed, NodeLost
+from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import ApprovedPlan
@@ -271,11 +271,12 @@ class Process(OfflineHost):
     # ---------------------------------------------------------------------------------------------------- interruptions
 
     def _interrupt(self, standing=None):
-        self.ledger = self.ledger.interrupted(self.now, standing)
+        interrupted = self.ledger.interrupted(self.now, standing)
+        self.ledger = replace(interrupted, watermark_height=self.home.record.hrs.height)
         self.happened |= {INTERRUPTED, HANDED_OVER} if standing is HANDED_OVER else {INTERRUPTED}
 
     def _note_node(self, *, has_node):
-        if self.ledger.has_node != has_node:
+        if self.ledger.has_filters and self.ledger.has_node != has_node:
             self.ledger = self.ledger.with_node(self.now, has_node=has_node)
             self.happened.add(INTERRUPTED)
 
@@ -310,7 +311,8 @@ class Process(OfflineHost):
             self._interrupt()
 
     def disconnect(self):
-        self.guard.verifier.apply(NodeLost())
+        if self.ledger.has_filters:
+            self.filters.node_lost()
         self._note_node(has_node=False)
 
     def tick(self, is_served):
@@ -331,19 +333,24 @@ class Process(OfflineHost):
             self.ledger = self.ledger.with_reported_node(self.now)
         highest = self._vouched_watermark()
         for _ in range(3 if highest else 1):  # Raise the watermark, catch up, and write the marker.
-            self.guard.tick(is_served=is_served)
+            self._tick_guard(is_served=is_served)
         if highest and highest <= self.home.record.hrs:
             self.ledger = replace(self.ledger, standing=INTACT)
             held = self._held_at(highest)
             if highest > record.hrs and len(held) == 1 and self._claim.vote_digest not in held:
                 self._fail(STALL, f"blocks the vote that its peers hold at {highest}")
 
+    def _tick_guard(self, *, is_served):
+        if self.ledger.has_filters:
+            self.filters.note_serving(is_served=is_served)
+        self.guard.tick()
+
     def visit(self, vote, seconds):
         """Handle a request from a node that leaves before any replica has reported it."""
         self._accept(vote)
         for second in range(seconds):
             self.idle(1)
-            self.guard.tick(is_served=False)
+            self._tick_guard(is_served=False)
             if not second:
                 self._audit(self._claim, self._has_marker)  # The report may still be on its way.
         self._note_node(has_node=False)

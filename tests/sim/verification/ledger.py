@@ -42,16 +42,20 @@ class Tips(Struct, frozen=True):
     shown: tuple = ()
     unsigned_from: int | None = None
 
-    def with_tip(self, name, blocks, wall_offset):
-        """A block is new if it is dated after `since`, and no endpoint with such dates had it at first."""
+    def with_tip(self, name, blocks, wall_offset, ledger):
+        """A block is new if it is dated after `since`, is not below the watermark, and its endpoint had a lower tip.
+
+        The filters also require that no endpoint with such dates had it at first.
+        """
         first, was_recent = dict(self.shown).get(name, (blocks.newest, False))
         is_recent = blocks.made is not None and blocks.made > self.since + wall_offset
-        if is_recent and not was_recent:
+        if not ledger.has_filters or (is_recent and not was_recent):
             first = min(first, blocks.newest)  # A lower block with a later date means that the endpoint changed chains.
         shown = dict(self.shown) | {name: (first, is_recent)}
         block = min(blocks.newest, blocks.height - 1)
         after = replace(self, shown=tuple(sorted(shown.items())))
-        if not is_recent or block <= max(tip for tip, counts in shown.values() if counts):
+        others = [tip for tip, counts in shown.values() if counts and ledger.has_filters]
+        if not is_recent or block <= max([first, *others]) or block < ledger.watermark_height:
             return after
         height = block + (1 if blocks.commit_round == 0 else 2)
         return replace(after, unsigned_from=min(height, self.unsigned_from or height))
@@ -74,7 +78,8 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     """The fields from `tips` onward describe the time after the last interruption, except for `earlier_tips`.
 
     Those began with the node's first connection, and outlast its reconnections. After a handover, `tips` begin only
-    when a replica reports the node. Without `has_filters`, only the proof rule applies.
+    when a replica reports the node. Without `has_filters`, only the proof rule applies, which ignores the node.
+    `watermark_height` is from the last interruption that was not a reconnection.
     """
 
     rpc: tuple
@@ -85,6 +90,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     shown_vote: object = None
     interrupted_at: float = 0
     tips: Tips = Tips()
+    watermark_height: int = 0
     earlier_tips: Tips | None = None
     confirmed: int | None = None
     once_confirmed: int | None = None
@@ -97,6 +103,10 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     def has_lost_nothing(self):
         return self.standing in {SIGNING, INTACT}
 
+    @property
+    def misses_node(self):
+        return self.has_filters and not self.has_node
+
     def has_lost_nothing_at(self, height):
         if self.has_lost_nothing or self.tips.proves(height):
             return True
@@ -108,8 +118,15 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     def interrupted(self, now, standing=None):
         standing = standing or (INTACT if self.standing is SIGNING else self.standing)
         endpoints = tuple((name, Endpoint(one.is_own, one.needs_key)) for name, one in self.endpoints)
-        tips = Tips(math.inf if standing is HANDED_OVER else now)
-        return Ledger(self.rpc, self.has_filters, standing, self.has_node, endpoints, self.shown_vote, now, tips)
+        tips = Tips(math.inf if standing is HANDED_OVER and self.has_filters else now)
+        return replace(
+            self.cleared(standing, has_node=self.has_node),
+            endpoints=endpoints,
+            shown_vote=self.shown_vote,
+            interrupted_at=now,
+            tips=tips,
+            watermark_height=self.watermark_height,
+        )
 
     def with_reported_node(self, now):
         return replace(self, tips=Tips(now)) if self.tips.since == math.inf else self
@@ -140,10 +157,10 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         return after.noting(shown_vote=votes.voted, timed_out=frozenset()) if is_new else after
 
     def with_tip(self, name, blocks, wall_offset):
-        if blocks.is_lagging or not self.has_node:
+        if blocks.is_lagging or self.misses_node:
             return self
-        earlier = self.earlier_tips and self.earlier_tips.with_tip(name, blocks, wall_offset)
-        return self.noting(tips=self.tips.with_tip(name, blocks, wall_offset), earlier_tips=earlier)
+        earlier = self.earlier_tips and self.earlier_tips.with_tip(name, blocks, wall_offset, self)
+        return self.noting(tips=self.tips.with_tip(name, blocks, wall_offset, self), earlier_tips=earlier)
 
     def _endpoint(self, name):
         return dict(self.endpoints).get(name) or Endpoint()

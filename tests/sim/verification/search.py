@@ -50,6 +50,14 @@ _CLUSTER_STARTS = {
     "c missed a vote": ("the node asks ab for 2/0/3",),
     "only b has a vote": ("the node asks ab for 2/0/3", "restore the disk of a to watermark 2/0/2"),
 }
+_GROWN = ("a adds b and c", "the endpoints show a new block", "the node asks abc for 3/0/2")
+_GROWTH_STARTS = {
+    "about to grow": (),
+    "grown": _GROWN,
+    "grown after a restore": (_RESTORE, _GROWN[0]),
+    "grown after a reclaim": (*_RECLAIM, _GROWN[0]),
+    "standalone again": (*_GROWN, "restore the disk of a to watermark 2/0/2, membership 1"),
+}
 _WITH_MAIN_VIEWS = tuple(family for family in WEIGHTS if family not in {votes, pending_votes})
 
 
@@ -65,6 +73,7 @@ class Setup(NamedTuple):
         relayed: The endpoints that report through the relay, without being in `rpc`.
         families: The events of the exhaustive search. Walks use all events.
         walks: The number of walks in CI.
+        may_grow: Whether a standalone replica may add two others.
         has_filters: If False, the guards apply only the proof rule, and nothing is promised on a best-effort basis.
     """
 
@@ -74,7 +83,15 @@ class Setup(NamedTuple):
     needs_key: bool = False
     families: tuple = tuple(WEIGHTS)
     walks: int = 600
+    may_grow: bool = False
     has_filters: bool = True
+
+    @property
+    def cluster_starts(self):
+        """The starting states that set the hosts apart."""
+        if self.may_grow:
+            return _GROWTH_STARTS
+        return _CLUSTER_STARTS if self.replicas > 1 else {}
 
     @property
     def ci(self):
@@ -92,6 +109,7 @@ SETUPS = {
     "relay-two-sentries": Setup(1, (SENTRY, SECOND_SENTRY), (OWN_NODE,), families=_WITH_MAIN_VIEWS),
     "needed-key": Setup(1, (SENTRY, SECOND_SENTRY), needs_key=True, families=_WITH_MAIN_VIEWS),
     "cluster": Setup(3, (SENTRY,), (OWN_NODE,), families=GROUP_EVENTS, walks=400),
+    "growing": Setup(1, (SENTRY,), (OWN_NODE,), families=GROUP_EVENTS, walks=300, may_grow=True),
 }
 SETUPS |= {f"{name}-unfiltered": setup._replace(has_filters=False) for name, setup in SETUPS.items()}
 
@@ -121,7 +139,7 @@ class Search:
         try:
             with each_step_taken_once():
                 starts = [self.follow(events) for events in STARTS.values()]
-                apart = [self.follow(events) for events in _CLUSTER_STARTS.values() if self.setup.replicas > 1]
+                apart = [self.follow(events) for events in self.setup.cluster_starts.values()]
                 self._exhaust(apart or starts, effort.depth)
                 starts += apart
                 for seed in range(effort.walks):
@@ -159,7 +177,7 @@ class Search:
     def _walk(self, path, random):
         """Each walk has its own weights, so that some go on for long without an interruption or without a vote."""
         weights = [
-            weight * random.random() ** 2 * (self.setup.replicas if family in GROUP_EVENTS else 1)
+            weight * random.random() ** 2 * (len(path.world.hosts) if family in GROUP_EVENTS else 1)
             for family, weight in WEIGHTS.items()
         ]
         for family in random.choices(list(WEIGHTS), weights, k=WALK_LENGTH):

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from cmkms.core.guard.guard import Guard
 from tests.sim.verification import hosts
 from tests.sim.verification.__main__ import main
 from tests.sim.verification.bugs import BUGS
@@ -18,17 +19,20 @@ from tests.support.markdown import repository
 MEMORY_RESTORE = "restore the memory to watermark 1/0/3"
 PREVOTE = "the node asks a for 2/0/2 and waits"
 PRECOMMIT = "the node asks a for 2/0/3 and waits"
+GROW = "a adds b and c"
+BEFORE_GROWTH = "restore the disk of a to watermark 2/0/2, membership 1"
+NEW_BLOCK = "the endpoints show a new block"
 WITNESSES = {
     "other-signer": ("sentry", ["another signer signs 2/0/3", PRECOMMIT]),
     "memory-restored": ("sentry", [MEMORY_RESTORE, PREVOTE]),
     "no-new-block": ("own-node", [*STARTS["restored"], PREVOTE]),
     "clock-behind": ("sentry", [*STARTS["clock behind"], "the sentry advances to block 1", PREVOTE]),
-    "removed-members": (
+    "old-membership": (
         "cluster",
         [
             "abc remove all but c",
             "restore the disk of ab to watermark 2/0/2",
-            "the endpoints show a new block",
+            NEW_BLOCK,
             "the node asks c for 3/0/2",
             "the node asks ab for 3/0/2",
         ],
@@ -47,6 +51,18 @@ NEAR_MISSES = {
         [*STARTS["moved"], "roll back", "the node asks a for 3/0/2 and waits (sentry silent"],
     ),
     "lag-with-correct-clock": ("sentry", [*STARTS["restored"], "the sentry advances to block 1", PREVOTE]),
+    "misled-and-then-corrected": (
+        "sentry",
+        [*STARTS["clock behind"], "the sentry advances to block 1", "the clocks are corrected", PREVOTE],
+    ),
+    "lag-without-an-advance": (
+        "sentry",
+        [*STARTS["clock behind"], "the sentry shows block 0", f"{PREVOTE} (sentry silent"],
+    ),
+    "old-membership-without-a-new-block": (
+        "growing",
+        [GROW, NEW_BLOCK, "the node asks bc for 3/0/2", BEFORE_GROWTH, "the node asks a for 3/0/2"],
+    ),
 }
 
 
@@ -78,6 +94,7 @@ def test_search_finds_each_seeded_bug(name):
         "earlier-block-rules-out-other-signer",
         "import-reaches-one-guard",
         "old-block-is-new",
+        "block-below-watermark-is-new",
         "later-round-is-first",
         "marker-never-expires",
         "unseen-export-needs-no-proof",
@@ -97,6 +114,21 @@ def test_each_exception_is_needed(name):
 @pytest.mark.parametrize("name", NEAR_MISSES)
 def test_trial_just_outside_an_exception_is_not_excused(name):
     assert followed(*NEAR_MISSES[name]).counts == {"trials": 1, "excusable": 0, "double_signed": 0}
+
+
+@pytest.mark.parametrize("order", [("a", "bc"), ("bc", "a")], ids=" before ".join)
+def test_one_restored_host_is_a_majority_of_the_membership_from_before_it_grew(order):
+    requests = [f"the node asks {group} for 3/0/2" for group in order]
+    assert list(followed("growing", [GROW, BEFORE_GROWTH, NEW_BLOCK, *requests]).witnesses) == ["old-membership"]
+
+
+def test_two_memberships_are_not_excused_without_a_restore(monkeypatch):
+    monkeypatch.setattr(hosts.Process, "_fail", lambda *_: None)
+    monkeypatch.setattr(Guard, "_stop_answering", lambda *_: None)  # The removed members keep signing.
+    events = ["abc remove all but c", NEW_BLOCK, "the node asks c for 3/0/2", "the node asks ab for 3/0/2"]
+    with pytest.raises(hosts.ViolationError, match=hosts.DOUBLE_SIGN):
+        followed("cluster", events)
+    hosts.forget()
 
 
 def test_guard_that_was_shown_a_vote_does_not_adopt_a_conflicting_one_from_a_peer():
