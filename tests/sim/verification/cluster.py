@@ -131,7 +131,7 @@ class World(Struct, frozen=True, cache_hash=True):
         return any((index, self.hosts[group[0]].roster.id) in self.revived for index in group)
 
     def is_split(self, group):
-        """Whether a restore has let the group sign apart from a roster that it missed, or let others sign without it."""
+        """Whether a restore lets the group sign apart from a roster that it missed, or lets others sign without it."""
         ours = self.hosts[group[0]]
         known = {ours.roster.id, *(proof.before.id for proof in ours.membership.proofs)}
         if self.is_revived(group) and any(host.roster.id not in known for host in self.hosts):

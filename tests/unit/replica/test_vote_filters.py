@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.trust_transitions import WatermarkLowered
 from cmkms.core.votes.hrs import NEVER
+from cmkms.replica.key.opening import filters_for
 from tests.support.guard_records import hrs
 from tests.unit.core.guard.verifier_scene import (
     ASKED,
@@ -34,7 +35,9 @@ def test_nodes_are_queried_only_about_a_new_vote(holder, asked, queries):
 
 
 def test_guard_starts_unverified():
-    assert not Scene(MAYBE_RESTORED, has_node=False).filters.is_verified
+    scene = Scene(MAYBE_RESTORED, has_node=False)
+    assert not scene.filters.is_verified
+    assert not filters_for(scene, lambda: scene.now).is_verified
 
 
 def test_verified_guard_neither_waits_for_blocks_nor_collects_votes():

@@ -274,6 +274,11 @@ class TestReconnection:
         scene = Scene(UNPROVEN, SILENT).wait(1).reconnect().show(NEEDED, age=0.5)
         assert scene.ask() == "awaiting-sentry"
 
+    def test_filters_verify_no_guard_that_the_proof_rule_holds(self):
+        overtaken = [tip(6, needs_key=True)]  # Only the filters discard this response.
+        scene = Scene(UNPROVEN, SILENT).wait(1).reconnect().show(NEEDED).show(overtaken, age=0.5)
+        assert (scene.ask(), scene.filters.is_verified) == ("awaiting-proof", False)
+
     def test_chain_must_show_again_that_it_needs_the_key(self):
         scene = Scene(UNPROVEN, NEEDED).reconnect().show(NEEDED[1:])
         assert (scene.ask(), scene.show(NEEDED).ask()) == ("awaiting-proof", "key-needed")
@@ -325,6 +330,9 @@ class TestConfirmation:
     @pytest.mark.parametrize("interrupt", [Scene.reconnect, lambda scene: scene.then(Interrupted())])
     def test_next_interruption_voids_it(self, interrupt):
         assert interrupt(Scene(MAYBE_RESTORED, SILENT).then(Confirmed(8))).ask_patiently() == "no-proof"
+
+    def test_it_does_not_excuse_a_silent_sentry_at_an_earlier_height(self):
+        assert Scene(INTACT, SILENT, mark=GAP).then(Confirmed(9)).ask_patiently() == "skip-one-height"
 
     def test_it_can_be_given_while_the_node_is_stopped(self):
         scene = Scene(MAYBE_RESTORED, SILENT).tick(is_served=False).then(Confirmed(8))
