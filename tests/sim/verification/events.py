@@ -148,8 +148,8 @@ def observations(world, _past):
 
 def _shown_namesake(world, block):
     world = world.later(1)
-    responses = (ChainObservation(CHAIN, tip + 1, tip, made=world.now) for tip in (block - 1, block))
-    return world.run(Process.observe, tuple(Response(SENTRY, shown) for shown in responses))
+    blocks = (ChainObservation(CHAIN, tip + 1, tip, made=world.now) for tip in (block - 1, block))
+    return shown(world, tuple(Response(SENTRY, one) for one in blocks))
 
 
 def connections(world, _past):
