@@ -233,7 +233,10 @@ class WritesSlow(Problem, frozen=True):
 
 class ClockUnsynchronized(Problem, frozen=True):
     code = "clock"
-    message = "not synchronized. Signing does not depend on the clock, but approvals expire by it. Install chrony"
+    message = (
+        "not synchronized. After a restore or a migration, a clock that is behind can cause a double-sign "
+        "(`clock-behind` in docs/SAFETY.md). Install chrony"
+    )
 
 
 class PythonUnoptimized(Problem, frozen=True):
