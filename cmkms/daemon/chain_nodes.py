@@ -135,7 +135,13 @@ class ChainNodes:
     def _signing_context(self, key: OpenKey) -> SigningContext:
         standing = partial(self._rotation.retirement.standing, key)
         return SigningContext(
-            self._recorders[key], key.consensus_key, key.signer, key.transport.raw_bytes, key.observe_relay, standing
+            self._recorders[key],
+            key.consensus_key,
+            key.signer,
+            key.transport.raw_bytes,
+            key.observe_relay,
+            standing,
+            lambda: key.roster,
         )
 
     def refusals(self, key: OpenKey) -> dict[str, int]:
@@ -248,6 +254,13 @@ class ChainNodes:
             for status in statuses
             if status.state in {"dialling", "refused"} and status.detail
         ]
+
+    @property
+    def old_membership(self) -> Problem | None:
+        """The problem, if any, that a relay is turning this replica away because it has missed a membership change."""
+        connections = (link.connection for link in self.links if isinstance(link.connection, SignerEndpoint))
+        problems = (self._keys.outdated_by(connection.newer_memberships) for connection in connections)
+        return next(filter(None, problems), None)
 
     @property
     def rpc_problems(self) -> list[Problem]:

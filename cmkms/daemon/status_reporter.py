@@ -19,7 +19,7 @@ from cmkms.daemon.node_connections import NodeConnections
 from cmkms.daemon.served_chains import ServedChains
 from cmkms.diagnosis.chain_watch import validator_report
 from cmkms.diagnosis.status.chain import ChainStatuses, rpc_statuses
-from cmkms.diagnosis.status.nodes import with_relay_rejections
+from cmkms.diagnosis.status.nodes import with_old_membership, with_relay_rejections
 from cmkms.diagnosis.status.peers import own_stall, peer_statuses
 from cmkms.diagnosis.status.rotation import key_statuses, missing_key, rotation_note
 from cmkms.diagnosis.status.standby import on_standby, running_instead, siblings_of
@@ -212,6 +212,7 @@ class StatusReporter:
             keys=key_statuses(keys),
         )
         status = with_relay_rejections(status, nodes.links)
+        status = with_old_membership(status, nodes.old_membership)
         return status if running_sibling is None else on_standby(status, key, running_sibling)
 
     def _why_unloaded(self, in_use: OpenKey, keys: ValidatorKeys) -> Problem | None:

@@ -19,7 +19,7 @@ from cmkms.problems.guards import KeyTaken
 from cmkms.problems.host import DiskSlow, ReplicaPaused
 from cmkms.problems.inclusion import ChainUnseen
 from cmkms.problems.manual import remedy_for
-from cmkms.problems.network import RelayRejects, ReplicasTooFar
+from cmkms.problems.network import OldMembership, RelayRejects, ReplicasTooFar
 from cmkms.problems.signing import NodeQuiet
 
 STALLS: Final = frozenset({DiskSlow.code, ReplicaPaused.code})
@@ -126,6 +126,11 @@ class Facts:
         if self.chain.can_sign or not self.status.peers:
             return False
         return all(peer.rejects_us for peer in self.status.peers)
+
+    @property
+    def has_old_membership(self) -> bool:
+        """Whether a relay turns this replica away because it has missed a membership change."""
+        return OldMembership.code in self.chain.warnings
 
     @property
     def is_dispensable(self) -> bool:

@@ -34,12 +34,19 @@ from cmkms.problems.inclusion import (
     ProposalsLost,
     VotesSlow,
 )
-from cmkms.problems.network import RelayRejects, ReplicasTooFar
+from cmkms.problems.network import OldMembership, RelayRejects, ReplicasTooFar
 from cmkms.problems.signing import NodeQuiet, NotListed, QuorumAwaitsBlock, Removed, TurnedAway
 
 _AWAITS_SENTRY: Final = frozenset({SentriesSilent.code, code_of(MissCause.VERIFICATION)})
 _RANKED_WARNINGS: Final = frozenset(
-    {Code.CONFIRMATION_NEEDED, Code.NODE_GAVE_UP, VotesSlow.code, ProposalsLost.code, MissesShared.code}
+    {
+        Code.CONFIRMATION_NEEDED,
+        Code.NODE_GAVE_UP,
+        VotesSlow.code,
+        ProposalsLost.code,
+        MissesShared.code,
+        OldMembership.code,
+    }
 )
 _RANKED_HOST_PROBLEMS: Final = frozenset({RestartNeeded.code, ReplicasTooFar.code})
 """The warnings and host problems that have rows of their own, which the rows for all the others must skip."""
@@ -57,6 +64,17 @@ RULES: Final[tuple[Headline | Cause | Reported, ...]] = (
         reasons=lambda facts: [facts.chain.notice, *(wording.diagnosis(facts) if facts.chain.is_danger else [])],
     ),
     Headline(Outcome.DANGER, when=lambda facts: facts.chain.is_danger, extent="this validator may double-sign"),
+    # To a replica that has missed a change, the current members look like another signer, but they must not be stopped.
+    Cause(
+        topic=Topic.OUTAGE,
+        when=lambda facts: facts.has_old_membership and not facts.is_removed and not facts.is_rejected_by_peers,
+        code=OldMembership.code,
+        reasons=lambda facts: [
+            facts.chain.warnings[OldMembership.code],
+            *(wording.diagnosis(facts) if facts.chain.is_danger else []),
+        ],
+        remedy=OldMembership.advice,
+    ),
     Cause(
         topic=Topic.OUTAGE,
         when=lambda facts: facts.chain.is_danger and facts.has_yielded_key,
@@ -80,6 +98,11 @@ RULES: Final[tuple[Headline | Cause | Reported, ...]] = (
         since=lambda facts: facts.chain.missing.since if facts.chain.missing else "",
     ),
     # -------------------------------------------------------------------------- this replica is at fault, not its peers
+    Headline(
+        Outcome.CUT_OFF,
+        main_codes={OldMembership.code},
+        extent=lambda facts: f"so {facts.status.id} is not signing",
+    ),
     Reported(
         topic=Topic.OUTAGE,
         when=lambda facts: facts.is_removed,
@@ -444,7 +467,10 @@ RULES: Final[tuple[Headline | Cause | Reported, ...]] = (
         code=Code.OTHER_CHAIN,
         reasons=lambda facts: facts.chain.foreign_nodes,
     ),
-    Reported(problems=lambda facts: [Concern.of(facts.chain.relay_notice)] if facts.chain.relay_notice else []),
+    Reported(
+        when=lambda facts: not facts.has_old_membership,  # The replicas that it does not know may be current members.
+        problems=lambda facts: [Concern.of(facts.chain.relay_notice)] if facts.chain.relay_notice else [],
+    ),
     Reported(
         problems=lambda facts: [problem for problem in facts.host_problems if problem.code not in _RANKED_HOST_PROBLEMS]
     ),

@@ -134,7 +134,7 @@ def _passes_check(facts: Facts) -> bool:
     chain = facts.chain
     if not chain.is_ready or facts.status.has_lost_node(chain):
         return False
-    if chain.missing or chain.jail:
+    if chain.missing or chain.jail or facts.has_old_membership:
         return False
     return not chain.is_unconfirmed or facts.is_voting_unseen
 

@@ -257,6 +257,9 @@ class NodeConnection(asyncio.Protocol):
     def _handle_chain_state(self, packed: bytes) -> None:
         """Handle the chain state that a relay sends."""
 
+    def _answer_ping(self, ping: PingRequest) -> bytes:  # noqa: ARG002 - a replica has more to tell a relay
+        return encode_ping_response()
+
     def _drop_pending(self) -> None:
         """Discard `_pending` because the node has disconnected."""
         raise NotImplementedError
@@ -316,7 +319,7 @@ class NodeConnection(asyncio.Protocol):
                 is_relay_greeting = bool(relay) and self.requests == 1
                 if is_relay_greeting:
                     self._timing.greeted(time.monotonic())
-                self._write(self._session.reply(encode_ping_response()))
+                self._write(self._session.reply(self._answer_ping(request)))
             case RequestUndecodable(kind=kind, reason=reason):
                 self._send_message(encode_error_response(kind, ERROR_CODE, reason))
                 is_supported = isinstance(kind, RequestKind)

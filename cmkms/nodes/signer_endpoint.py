@@ -13,6 +13,7 @@ from cmkms.common.reports import SignEvent
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.observation import ChainObservation
+from cmkms.core.guard.roster import Roster
 from cmkms.core.key import Unsignable
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.consensus import ConsensusKey
@@ -27,6 +28,7 @@ from cmkms.nodes.reply import ERROR_CODE, describe_wrong_chain, encode_answer, s
 from cmkms.nodes.rpc_observer import unpack
 from cmkms.nodes.validator_sets import KeyQuery, ValidatorSets
 from cmkms.privval.errors import RequestKind
+from cmkms.privval.memberships import KeyMembership
 from cmkms.privval.messages import (
     PingRequest,
     PubKeyRequest,
@@ -35,9 +37,11 @@ from cmkms.privval.messages import (
     SignRawBytesRequest,
     SignVoteRequest,
     encode_error_response,
+    encode_ping_response,
     encode_pub_key_response,
     encode_signed_raw_bytes_response,
 )
+from cmkms.problems.network import OldMembership
 from cmkms.signing.answers import UNSIGNABLE, Answer, RejectedBecause
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.raw_bytes import RawBytes, RawBytesRefusedError
@@ -64,6 +68,7 @@ class SigningContext(Struct, frozen=True):
     on_chain_state: Callable[[str, ChainObservation], None]
     """Receives the chain state from the node behind a relay."""
     standing: Callable[[], KeyStanding]
+    roster: Callable[[], Roster | None]
 
 
 class ChainKeys:
@@ -84,6 +89,29 @@ class ChainKeys:
             self.validators.close()
             self._rpcs = rpcs
             self.validators = ValidatorSets(rpcs)
+
+    @property
+    def memberships(self) -> list[KeyMembership]:
+        """The membership of each active key, newest key first, under each chain ID that a request may specify."""
+        return [
+            KeyMembership(chain_id, bytes.fromhex(signing.key.address), roster.number, roster.needed)
+            for signing in reversed(self.all)
+            if (roster := signing.roster()) is not None
+            for chain_id in sorted(signing.signer.chain_ids)
+        ]
+
+    def outdated_by(self, newer: Sequence[KeyMembership]) -> OldMembership | None:
+        """Return the problem if one of these keys has yet to reach a membership that a relay requires."""
+        required = {(entry.chain_id, entry.address): entry.number for entry in newer}
+        for own in self.memberships:
+            number = required.get((own.chain_id, own.address), 0)
+            if own.number < number:
+                return OldMembership(own.number, number)
+        return None
+
+    def log_if_outdated(self, chain_id: ChainId, relay: str, newer: Sequence[KeyMembership]) -> None:
+        if problem := self.outdated_by(newer):
+            self._log.error(str(problem), chain=chain_id, relay=relay)
 
     def log_if_changed(self, chain_id: ChainId, node: str, address: str) -> None:
         """Log the key that a node is given, unless it is unchanged or the only one."""
@@ -130,6 +158,8 @@ class SignerEndpoint(NodeConnection):
         self._current_key = self._keys.all[0]
         """The key that signs the pending request."""
         self._progress = NodeProgress()
+        self.newer_memberships: tuple[KeyMembership, ...] = ()
+        """The memberships that this replica must reach to be used, according to the relay's latest ping."""
 
     def is_waiting_for(self, signer: Signer) -> bool:
         return isinstance(self._pending, PendingRequest) and self._current_key.signer is signer
@@ -237,6 +267,17 @@ class SignerEndpoint(NodeConnection):
             for signing in keys.all:
                 if reported.chain_id in signing.signer.chain_ids:
                     signing.on_chain_state(self._name, reported)
+
+    def _answer_ping(self, ping: PingRequest) -> bytes:
+        """Report our memberships to a relay, and note whether it is turning us away. A node gets an empty response."""
+        if not ping.relay:
+            return encode_ping_response()
+        served = self._context.served
+        if ping.newer != self.newer_memberships:
+            self.newer_memberships = ping.newer
+            for chain_id, keys in served.items():
+                keys.log_if_outdated(chain_id, self._name, ping.newer)
+        return encode_ping_response([membership for keys in served.values() for membership in keys.memberships])
 
     def _drop_pending(self) -> None:
         pending = self._pending

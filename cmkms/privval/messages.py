@@ -11,6 +11,7 @@ The protocol is defined in CometBFT's `proto/tendermint/privval/types.proto`, `p
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 from google.protobuf.message import DecodeError
 from msgspec import Struct
@@ -41,6 +42,7 @@ from cmkms.core.votes.wire import (
     varint_field,
 )
 from cmkms.privval.errors import RequestKind, UndecodableRequestError
+from cmkms.privval.memberships import KeyMembership, decode_memberships, encode_memberships
 from cmkms.privval.message_reader import delimit, read_fields
 from cmkms.privval.pb import privval_pb2, types_pb2
 
@@ -74,6 +76,8 @@ _FROM_RELAY = 1003
 """The public key request field that carries `height`, `unvoted` and `validator`."""
 _RELAY_QUORUM = 1004
 """The ping field that carries `PingRequest.quorum` as two big-endian bytes."""
+_MEMBERSHIPS = 1005
+"""The field that carries `PingRequest.newer` in a ping, and `Response.memberships` in its response."""
 NOT_LISTED_MESSAGE = chunk_field(1006, b"not listed")
 """The only message that a relay sends to a replica that it does not list.
 
@@ -161,6 +165,8 @@ class PingRequest(Struct, frozen=True):
     """The chain state from the relay's node, as encoded by `nodes/rpc_observer.py`."""
     quorum: int = 0
     """How many replicas must report a new key before the relay gives it to the node."""
+    newer: tuple[KeyMembership, ...] = ()
+    """The memberships that this replica must reach before the relay asks it to sign with their keys."""
 
 
 Request = PubKeyRequest | SignVoteRequest | SignProposalRequest | SignRawBytesRequest | PingRequest
@@ -169,7 +175,8 @@ Request = PubKeyRequest | SignVoteRequest | SignProposalRequest | SignRawBytesRe
 class Response(Struct, frozen=True):
     """The parts of a signer's response that a node reads. With an `error`, only `error_code` is set as well.
 
-    `timestamp` is the signed vote's timestamp, which may be earlier than the requested one.
+    `timestamp` is the signed vote's timestamp, which may be earlier than the requested one. `memberships` is for a
+    relay, and comes only in response to its ping.
     """
 
     error: str | None = None
@@ -178,6 +185,7 @@ class Response(Struct, frozen=True):
     extension_signature: bytes = b""
     timestamp: Timestamp = GO_ZERO_TIME
     error_code: int = 0
+    memberships: tuple[KeyMembership, ...] = ()
 
 
 # ------------------------------------------------------------------------------------------------------------- requests
@@ -230,7 +238,8 @@ def _ping_request(ping: bytes) -> PingRequest:
     chain_state = fields.get(_CHAIN_STATE, b"")
     relay = replica_id.decode() if _REPLICA_ID.fullmatch(replica_id) else ""
     quorum = int.from_bytes(fields.get(_RELAY_QUORUM, b"")[:2])
-    return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], quorum)
+    newer = decode_memberships(fields.get(_MEMBERSHIPS, b""))
+    return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], quorum, newer)
 
 
 def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
@@ -387,9 +396,10 @@ def encode_request(request: Request) -> bytes:
             return message_field(RequestKind.PUB_KEY, fields)
         case SignRawBytesRequest():
             return message_field(RequestKind.SIGN_RAW_BYTES, _wire_raw_bytes(request).SerializeToString())
-        case PingRequest(relay=relay, chain_state=chain_state, quorum=quorum):
+        case PingRequest(relay=relay, chain_state=chain_state, quorum=quorum, newer=newer):
             relay_fields = chunk_field(_RELAY, relay.encode()) + chunk_field(_CHAIN_STATE, chain_state)
             relay_fields += chunk_field(_RELAY_QUORUM, quorum.to_bytes(2) if quorum else b"")
+            relay_fields += chunk_field(_MEMBERSHIPS, encode_memberships(newer))
             return message_field(RequestKind.PING, relay_fields)
 
 
@@ -483,7 +493,7 @@ def decode_response(kind: RequestKind, message: bytes) -> Response:
             case RequestKind.SIGN_RAW_BYTES:
                 return Response(signature=payload)
             case RequestKind.PING:
-                return Response()
+                return Response(memberships=decode_memberships(body.get(_MEMBERSHIPS, b"")))
     except DecodeError as error:
         raise WireFormatError(f"the response to a {_describe(kind)} is not valid protobuf") from error
 
@@ -493,8 +503,9 @@ def _bytes_fields(message: bytes) -> dict[int, bytes]:
     return {number: value for number, value in read_fields(message).items() if isinstance(value, bytes)}
 
 
-def encode_ping_response() -> bytes:
-    return privval_pb2.Message(ping_response=privval_pb2.PingResponse()).SerializeToString()
+def encode_ping_response(memberships: Sequence[KeyMembership] = ()) -> bytes:
+    """Encode the response to a ping. It is empty unless it reports a replica's `memberships` to a relay."""
+    return message_field(RequestKind.PING + 1, chunk_field(_MEMBERSHIPS, encode_memberships(memberships)))
 
 
 def encode_error_response(kind: int, code: int, description: str) -> bytes:

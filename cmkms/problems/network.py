@@ -137,3 +137,15 @@ class RelayRejects(Problem, frozen=True):
     advice = "Add that entry to the relay's config.toml, in place of any other with the same ID"
 
     entry: str
+
+
+class OldMembership(Problem, frozen=True):
+    code = "relay-old-membership"
+    message = (
+        "the relay does not let this replica sign, because its membership is out of date: it has version {number}, but "
+        "most of the relay's replicas have version {newer}"
+    )
+    advice = "If it does not catch up by itself, follow docs/INCIDENTS.md#old-membership"
+
+    number: int
+    newer: int

@@ -85,13 +85,16 @@ from cmkms.monitoring.status import status_json
 from cmkms.nodes.relay.answers import KINDS, ReplicaRefusal, ValidatorKey, encode_refusal, read_answer
 from cmkms.nodes.rpc_observer import pack
 from cmkms.nodes.rpc_observer import unpack as unpack_observation
+from cmkms.privval.memberships import MAX_MEMBERSHIPS, KeyMembership
 from cmkms.privval.message_reader import delimit
 from cmkms.privval.messages import (
+    PingRequest,
     PubKeyRequest,
     SignProposalRequest,
     SignVoteRequest,
     decode_request,
     decode_response,
+    encode_ping_response,
     encode_request,
 )
 from cmkms.privval.secret_connection import SecretConnection
@@ -220,6 +223,17 @@ def relay_answer(data):
             message = encode_refusal(asked, answer) if isinstance(answer, ReplicaRefusal) else answer
             assert len(message) <= len(data) + MAX_ANSWER_BYTES
             decode_response(KINDS[type(asked)], message)
+
+
+MEMBERSHIPS = (KeyMembership(CHAIN, bytes(20), 2, 2), KeyMembership("fork-1", bytes(20), 300))
+
+
+def relay_ping_answer(data):
+    """Check that whatever a replica reports about its memberships is bounded, and can be sent back to it."""
+    with suppress(PeerError):
+        reported = decode_response(KINDS[PingRequest], data).memberships
+        assert len(reported) <= MAX_MEMBERSHIPS
+        encode_request(PingRequest("kms-0", newer=reported))
 
 
 def sign_bytes(data):
@@ -602,6 +616,7 @@ DECODERS = (
     of_file("rosters-file", lambda at: at.rosters_file, rosters_file, [ROSTERS], (OperatorError,)),
     Decoder("election", election, [msgpack.encode(rosters()[2])], (ValueError,), [NESTED]),
     Decoder("member-statement", statement, [rosters()[0].votes[0].body], (), [NESTED]),
+    Decoder("relay-ping-answer", relay_ping_answer, [encode_ping_response(MEMBERSHIPS)]),
     Decoder("relay-observation", observation, [pack(ChainObservation(CHAIN, 9, 8))], (), [NESTED]),
     of_file(
         "term-file", lambda at: at.home.data_dir / "@term", term_file, [terms._encode(terms.TermVote(7, "node-1"))]

@@ -319,6 +319,11 @@ def _rejected_by_relay(cluster):
     )
 
 
+def _old_membership(cluster):
+    problem = network.OldMembership(1, 2)
+    return cluster.chain(warnings={problem.code: problem.diagnosis})
+
+
 def _state_unknown(cluster):
     return cluster.own_guard(reason=str(guards.StateUnknownToMost()))
 
@@ -388,6 +393,7 @@ STATES = {
         "A replica that the relay does not list": lambda c: _rejected_by_relay(c).part(
             "kms-0", node=signing.ReachesNoNode("kms-0")
         ),
+        "A replica that was restored to before a membership change": lambda _: _old_membership(Cluster(1)),
         "A broken link between two replicas": lambda c: c.peer(
             "kms-2", connected=False, reported_by="kms-1", detail="no response", round_trip_seconds=None
         ),

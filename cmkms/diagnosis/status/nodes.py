@@ -105,6 +105,13 @@ def with_relay_rejections(status: ChainStatus, links: Iterable[NodeLink]) -> Cha
     return replace(status, warnings={RelayRejects.code: "; ".join(rejections), **status.warnings})
 
 
+def with_old_membership(status: ChainStatus, problem: Problem | None) -> ChainStatus:
+    """Add a warning if a relay turns this replica away because it has missed a membership change."""
+    if problem is None:
+        return status
+    return replace(status, warnings={problem.code: problem.diagnosis, **status.warnings})
+
+
 def without_lost_races(requests: Sequence[CompletedRequest], seen: _Seen) -> Sequence[CompletedRequest]:
     """Drop the refusals of votes that another of the validator's nodes got first.
 

@@ -87,15 +87,12 @@ def read_pub_key(message: bytes) -> ValidatorKey | None:
 def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | ReplicaRefusal:
     """Verify a replica's response, and return its refusal or the message for the node.
 
-    The message is empty for a ping, which the relay itself sent. Raises `FalseAnswerError` if the response is
-    incorrect, or `WireFormatError` if it is malformed.
+    Raises `FalseAnswerError` if the response is incorrect, or `WireFormatError` if it is malformed.
     """
     response = decode_response(KINDS[type(request)], message)
     if response.error is not None:
         return ReplicaRefusal(response.error, is_routine=response.error_code == OTHER_NODE_CODE)
     match request:
-        case PingRequest():
-            return b""
         case PubKeyRequest():
             if response.pub_key == key.pub_key:
                 return key.message

@@ -11,6 +11,10 @@ The validator's key may be rotated (`cmkms key rotate`), so the configured key i
 establishes the node's key before it forwards a request (`node_key.py`), and verifies the signature against it. It adds
 the key's address to every proposal, because not every replica was asked for the key.
 
+A replica that signs under an old membership is not asked to sign, and its signatures and refusals are discarded
+(`membership_rule.py`). It stays connected, so that its guards are not interrupted, and is used again once it has caught
+up. It reports its membership in response to every ping, and a ping precedes the first request on a connection.
+
 A replica responds in order, so a hung request also delays the next one. The relay therefore disconnects a replica that
 is still holding a request long after the node got a response, and the replica reconnects. That interrupts its guards,
 so the limit grows with the measured delays, up to `MAX_RESPONSE_SECONDS`. A ping, or a response that is still needed,
@@ -20,7 +24,7 @@ always gets that long.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
@@ -34,8 +38,10 @@ from cmkms.core.guard.roster_id import majority
 from cmkms.nodes.key_choice import named_key
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.relay.answers import ReplicaRefusal, ValidatorKey, encode_refusal, read_answer, read_pub_key
+from cmkms.nodes.relay.membership_reports import GATHER_SECONDS, MembershipReports, SavedReports
 from cmkms.nodes.relay.node_key import KeyReports, NodeKey
 from cmkms.privval.errors import RequestKind
+from cmkms.privval.memberships import KeyMembership
 from cmkms.privval.messages import (
     PingRequest,
     PubKeyRequest,
@@ -83,6 +89,10 @@ class ReplicaConnection(Protocol):
     def name(self) -> str:
         """The replica's unique name."""
 
+    @property
+    def identity(self) -> bytes:
+        """The replica's public identity key."""
+
     def send(self, message: bytes, /) -> None:
         """Send a request. The response is delivered later to `Dispatcher.handle_answer`."""
 
@@ -102,13 +112,17 @@ class DispatchObserver(Protocol):
     def refusal_sent(self, refusal: ReplicaRefusal) -> None:
         """Record that a refusal was sent to the node."""
 
+    def turned_away(self, replica: bytes, own: KeyMembership, newer: int) -> None:
+        """Record that the replica with this identity is not used, because a majority has reached membership `newer`."""
+
 
 class NodeState(Struct, frozen=True):
-    """What the relay has learned from the node's requests: its `NodeProgress`, and its public key if that is known."""
+    """What the relay has learned in serving the node: its `NodeProgress`, its key if known, and the memberships."""
 
     height: int = 0
     unvoted: int = 0
     pub_key: bytes | None = None
+    memberships: SavedReports = SavedReports()
 
 
 @dataclass(eq=False, slots=True)
@@ -124,7 +138,8 @@ class _Call:
     wait_seconds: float = 0.0
     """How long the node waited for the response."""
     sent_to: set[ReplicaConnection] = field(default_factory=set)
-    refusals: dict[str, ReplicaRefusal] = field(default_factory=dict)
+    refusals: dict[bytes, ReplicaRefusal] = field(default_factory=dict)
+    """The refusals so far, by the replica's identity."""
     reports: KeyReports = field(default_factory=dict)
     timers: list[Handle] = field(default_factory=list)
 
@@ -147,14 +162,17 @@ class Dispatcher:
     def __init__(
         self,
         key: ValidatorKey,
-        replicas: int,
+        replicas: Collection[bytes],
         clock: Callable[[], float],
         timer: Timer,
         observer: DispatchObserver,
         refresh_chain_state: Callable[[], None],
     ) -> None:
-        """Create a dispatcher. `replicas` is the number of configured replicas, whether or not they are connected."""
-        self._node_key = NodeKey(key, majority(replicas))
+        """Create a dispatcher. `replicas` has the identities of the listed replicas, connected or not."""
+        self._node_key = NodeKey(key, majority(len(replicas)))
+        self._memberships = MembershipReports(replicas)
+        self._gather_timer: Handle | None = None
+        """Ends the wait for the replicas' reports. It is None until a replica has followed the node in connecting."""
         self._progress = NodeProgress()
         self._clock = clock
         self._timer = timer
@@ -256,12 +274,14 @@ class Dispatcher:
 
     def export(self) -> NodeState:
         key = self._node_key.current
-        return NodeState(self._progress.height, self._progress.unvoted, None if key is None else key.pub_key)
+        pub_key = None if key is None else key.pub_key
+        return NodeState(self._progress.height, self._progress.unvoted, pub_key, self._memberships.export())
 
     def resume(self, node: NodeState) -> None:
         """Continue where the previous relay stopped, which matters if the key is about to be rotated."""
         self._progress.height = node.height
         self._progress.unvoted = node.unvoted
+        self._memberships.resume(node.memberships)
         if node.pub_key is not None:
             self._node_key.use(ValidatorKey.of(node.pub_key))
 
@@ -274,9 +294,11 @@ class Dispatcher:
 
     # ----------------------------------------------------------------------------------------------------- the replicas
 
-    def resize(self, replicas: int) -> None:
-        """Change the number of configured replicas."""
-        self._node_key.majority = majority(replicas)
+    def use_replicas(self, replicas: Collection[bytes]) -> None:
+        """Switch to the list of replicas with these identities. The others must have been disconnected."""
+        self._node_key.majority = majority(len(replicas))
+        self._memberships.use_replicas(replicas)
+        self._review_current_call()
 
     def connected(self, connection: ReplicaConnection, inherited_pending: int = 0) -> None:
         """Register a replica's new connection, closing any earlier one.
@@ -292,6 +314,8 @@ class Dispatcher:
         self._connections[connection] = deque(
             _PendingAnswer(placeholder, self._clock()) for _ in range(inherited_pending)
         )
+        if self._gather_timer is None:
+            self._gather_timer = self._timer(GATHER_SECONDS, self._stop_gathering)
         # The ping tells the replica that it is talking to a relay, which may send a request that another replica has
         # already answered.
         self._ping(connection)
@@ -322,12 +346,21 @@ class Dispatcher:
     def _handle_ping_answer(self, connection: ReplicaConnection, message: bytes, sent_at: float) -> None:
         self._round_trips[connection.name] = self._clock() - sent_at
         try:
-            read_answer(_PING, message, self.key)
+            response = decode_response(RequestKind.PING, message)
         except PeerError as error:
             self._hang_up(connection, str(error))
+            return
+        previously_barred = self._memberships.barred
+        self._memberships.record(connection.identity, response.memberships)
+        if self._memberships.barred != previously_barred:
+            self._review_current_call()
 
     def _handle_call_answer(self, call: _Call, connection: ReplicaConnection, message: bytes) -> None:
         """Verify a replica's response to the open call and act on it. A false response disconnects the replica."""
+        if self._memberships.barred and self._is_barred(call, connection.identity):
+            call.sent_to.discard(connection)  # It is asked again if it catches up in time.
+            self._send_to_all(call)
+            return
         try:
             needs_more_reports = self._count_key_report(call, connection, message)
             if needs_more_reports:
@@ -366,6 +399,8 @@ class Dispatcher:
 
     def ping(self) -> None:
         """Ping idle replicas and disconnect stuck ones. Call this every second."""
+        for outdated in self._memberships.confirm():
+            self._observer.turned_away(*outdated)
         for connection, pending in tuple(self._connections.items()):
             if self._is_stuck(connection):
                 self._hang_up(connection, _TIMEOUT_REASON)
@@ -379,8 +414,13 @@ class Dispatcher:
             self._ping(connection)
 
     def hang_up(self, reason: str) -> None:
+        """Disconnect all replicas, and expect a new report from each when they return."""
         for connection in tuple(self._connections):
             self._hang_up(connection, reason)
+        self._memberships.await_all()
+        if self._gather_timer is not None:
+            self._gather_timer.cancel()
+            self._gather_timer = None
 
     # --------------------------------------------------------------------------------------------------------- one call
 
@@ -396,12 +436,16 @@ class Dispatcher:
             self._refresh_chain_state()
 
     def _send_to(self, call: _Call, connection: ReplicaConnection) -> bool:
-        """Send a call to a replica unless already sent. Return False if the replica is stuck or disconnected."""
+        """Send a call to a replica unless already sent. Return False if it is stuck, disconnected or barred."""
         if connection in call.sent_to:
             return True
         if self._is_stuck(connection):
             self._hang_up(connection, _TIMEOUT_REASON)
         if connection not in self._connections:
+            return False
+        if self._memberships.barred and self._is_barred(call, connection.identity):
+            if not self._connections[connection]:
+                self._ping(connection)  # It may have caught up since its last report.
             return False
         call.sent_to.add(connection)
         self._connections[connection].append(_PendingAnswer(call, self._clock()))
@@ -419,14 +463,18 @@ class Dispatcher:
 
     def _count_refusal(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
         """Refuse the node's request once a majority has. Until then, give the other replicas some time to sign it."""
-        call.refusals[connection.name] = refusal
+        call.refusals[connection.identity] = refusal
         self._observer.refused(connection.name, refusal)
         if len(call.refusals) >= self._node_key.majority:
             self._refuse_to_node(call)
             return
-        if len(call.refusals) == 1:
-            call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse_to_node(call)))
+        call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse_if_standing(call, connection)))
         self._send_to_all(call)
+
+    def _refuse_if_standing(self, call: _Call, connection: ReplicaConnection) -> None:
+        """Send the node a minority's refusal, unless its replica has been barred in the meantime."""
+        if connection.identity in call.refusals:
+            self._refuse_to_node(call)
 
     def _refuse_to_node(self, call: _Call) -> None:
         """End an open call by sending the node the first refusal."""
@@ -467,13 +515,35 @@ class Dispatcher:
                 for pending in queue:
                     pending.since = self._clock()
 
+    # ------------------------------------------------------------------------------------------------------ memberships
+
+    def _is_barred(self, call: _Call, replica: bytes) -> bool:
+        """Return True if a replica's membership rules it out for this call. Any replica may supply a public key."""
+        if isinstance(call.request, PubKeyRequest | PingRequest):
+            return False
+        return (replica, call.request.chain_id, self._node_key.address) in self._memberships.barred
+
+    def _stop_gathering(self) -> None:
+        previously_barred = self._memberships.barred
+        self._memberships.stop_waiting()
+        if self._memberships.barred != previously_barred:
+            self._review_current_call()
+
+    def _review_current_call(self) -> None:
+        """Discard the refusals of the replicas that are now barred, and ask those that no longer are."""
+        call = self._current_call
+        if call is not None:
+            call.refusals = {who: why for who, why in call.refusals.items() if not self._is_barred(call, who)}
+            self._send_to_all(call)
+
     # ------------------------------------------------------------------------------------------------------ connections
 
     def _ping(self, connection: ReplicaConnection) -> None:
         if connection in self._connections:
             self._connections[connection].append(_PendingAnswer(call=None, since=self._clock()))
             preferred_replica = self.order[0]
-            ping = PingRequest(preferred_replica, self._chain_state, self._node_key.majority)
+            newer = self._memberships.notice_for(connection.identity)
+            ping = PingRequest(preferred_replica, self._chain_state, self._node_key.majority, newer)
             connection.send(encode_request(ping))
 
     def _is_stuck(self, connection: ReplicaConnection) -> bool:

@@ -133,6 +133,7 @@ class ListenerConnection(asyncio.Protocol):
     def __init__(self, listener: ReplicaListener, inherited: ConnectionState | None = None) -> None:
         self.name = ""
         """The replica's name, or empty until it has authenticated."""
+        self.identity = b""
         self._inherited = inherited
         self._listener = listener
         self._secret_connection = SecretConnection(listener.identity_seed)
@@ -236,6 +237,7 @@ class ListenerConnection(asyncio.Protocol):
         self._cancel_handshake_timer()
         self.name = self._listener.replicas.get(public_key, "")
         if self.name:
+            self.identity = public_key
             self._listener.authenticated(self, inherited_pending)
         else:
             self._reject(public_key)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from prometheus_client import Counter, Gauge, Histogram, generate_latest
@@ -17,6 +17,7 @@ from cmkms.monitoring.metrics import new_registry
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.timeline import LATE_SECONDS
 from cmkms.nodes.relay.answers import ReplicaRefusal
+from cmkms.privval.memberships import KeyMembership
 from cmkms.problems import Problem
 
 _BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
@@ -32,7 +33,7 @@ class RelayMonitor:
         self,
         log: Log,
         node: str,
-        replicas: Iterable[str],
+        replicas: Mapping[bytes, str],
         order: Callable[[], list[str]],
         name_problems: Callable[[], list[Problem]],
     ) -> None:
@@ -74,8 +75,9 @@ class RelayMonitor:
             self._requests.labels(result)
         self.use_replicas(replicas)
 
-    def use_replicas(self, replicas: Iterable[str]) -> None:
-        self._replicas = sorted(replicas)
+    def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
+        self._names = replicas
+        self._replicas = sorted(replicas.values())
         self._replica_connected.clear()  # A removed replica must not be reported as disconnected.
         for replica in self._replicas:
             self._repeats.setdefault(replica, RepeatFilter())
@@ -109,6 +111,18 @@ class RelayMonitor:
         self._requests.labels("refused").inc()
         write = self._log.info if refusal.is_routine else self._log.warning
         write("no replica signed the node's request", reason=inert(refusal.description[:_MAX_SHOWN]))
+
+    def turned_away(self, replica: bytes, own: KeyMembership, newer: int) -> None:
+        name = self._names[replica]
+        if times := self._repeats[name].should_log("turned away", time.monotonic()):
+            self._log.warning(
+                "not using a replica that has an old membership; run `cmkms status` on it",
+                replica=name,
+                chain=inert(own.chain_id),
+                membership=own.number,
+                current=newer,
+                times=times,
+            )
 
     def connection(self, event: ConnectionEvent) -> None:
         """Record the state of the node connection, and log a failure or a new connection."""

@@ -70,11 +70,11 @@ class Relay:
         """Set whenever the node connection changes state."""
         self._chain_state_wanted = asyncio.Event()
         self.monitor: Final = RelayMonitor(
-            log, str(config.node), config.replicas.values(), lambda: self._dispatcher.order, self._dns_problems
+            log, str(config.node), config.replicas, lambda: self._dispatcher.order, self._dns_problems
         )
         self._dispatcher = Dispatcher(
             ValidatorKey.of(config.pub_key),
-            len(config.replicas),
+            config.replicas,
             time.monotonic,
             loop.call_later,
             self.monitor,
@@ -102,9 +102,9 @@ class Relay:
 
     def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
         """Accept exactly these replicas from now on. `replicas` maps each public identity key to a name."""
-        self.monitor.use_replicas(replicas.values())
-        self._dispatcher.resize(len(replicas))
+        self.monitor.use_replicas(replicas)
         self._listener.use_replicas(replicas)
+        self._dispatcher.use_replicas(replicas)
 
     async def _take_over(self) -> None:
         """Wait for any running relay to stop, and resume the connections that it hands over."""

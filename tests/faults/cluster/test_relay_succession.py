@@ -9,6 +9,7 @@ import pytest
 
 from judge.node import SimulatedNode, witnesses
 from tests.support.relay_process import accepted_by, behind_relay
+from tests.support.releases import NOW, command_of
 from tests.support.replica_processes import CHAIN, READY, events, eventually, signed, vote
 
 
@@ -110,3 +111,24 @@ async def test_successor_that_has_exited_is_passed_over_and_a_crash_is_survived(
     relay.process.kill_9()
     await signed(node, vote(3))
     assert node.endpoint.accepted == 2
+
+
+@pytest.mark.slow
+async def test_releases_with_and_without_membership_reports_work_together(unborn, node):
+    earlier = command_of("deacd5e5", unborn.directory)
+    unborn.replica("node-2").program = earlier
+    heights = count(1)
+    with behind_relay(unborn, node, unborn.members, earlier) as relay:
+        await asyncio.to_thread(unborn.wait_ready, READY)
+        await accepted_by(node, relay)
+        await signed(node, vote(next(heights)))
+        await eventually(lambda: len(relay.connected()) == 3, relay.logs, READY)
+        before = connections(unborn)
+        for relay.program in (NOW, earlier, NOW):
+            await asyncio.to_thread(relay.hand_over, READY)
+            await signed(node, vote(next(heights)))
+        assert (node.endpoint.accepted, connections(unborn)) == (1, before)
+
+        await asyncio.to_thread(relay.admit, {"node-2": unborn.homes["node-2"]})
+        await eventually(lambda: relay.ready() and relay.connected() == ["node-2"], relay.logs, READY)
+        await signed(node, vote(next(heights)))

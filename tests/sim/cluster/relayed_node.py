@@ -26,6 +26,7 @@ class _Connection:
 
     def __init__(self, node, process):
         self.name = process.host.name
+        self.identity = self.name.encode()
         self._node = node
         self._process = process
         links = node.cluster.links
@@ -96,7 +97,8 @@ class RelayedNode:
         self._included = set()
         observer = SimpleNamespace(answered=_ignore, refused=_ignore, refusal_sent=_ignore)
         key = ValidatorKey.of(KEY.pub_key)
-        self.dispatcher = Dispatcher(key, len(cluster.hosts), lambda: events.now, events.later, observer, _ignore)
+        listed = [name.encode() for name in cluster.hosts]
+        self.dispatcher = Dispatcher(key, listed, lambda: events.now, events.later, observer, _ignore)
         for process in sorted(cluster.running, key=lambda process: not process.holds):
             self.connect(process)
         self._keep_pinging()

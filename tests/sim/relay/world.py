@@ -34,6 +34,7 @@ from cmkms.nodes.reply import encode_answer
 from cmkms.privval.messages import (
     PubKeyRequest,
     SignRawBytesRequest,
+    encode_ping_response,
     encode_pub_key_response,
     encode_signed_raw_bytes_response,
     raw_sign_bytes,
@@ -137,6 +138,10 @@ class _Connection(NodeConnection):
         if (message := self._caller.replica.answer(request)) is not None:
             self._loop.call_later(self._caller.replica.seconds, self._send, request, message)
 
+    def _answer_ping(self, ping):
+        self._caller.replica.newer = ping.newer
+        return encode_ping_response(self._caller.replica.memberships)
+
     def _send(self, request, message):
         if self._pending is request:
             self._answer_pending(message)
@@ -155,6 +160,9 @@ class Replica:
         self.identity = Identity.from_seed(bytes([seed]) * 32)
         self.answer = sign
         self.seconds = 0.001
+        self.memberships = ()
+        self.newer = ()
+        """The memberships that the relay's latest ping required of this replica."""
         self.state = "dialling"
         self._task = None
 
@@ -349,6 +357,7 @@ class World:
 
     def start_relay(self):
         relay = Relay(self._config, Identity.from_seed(b"r" * 32), _NoPredecessor(), self.log, self.bugs.append)
+        self.relay = relay
         self.monitor = relay.monitor
         self.chain_state_wanted = relay._chain_state_wanted
         self._task = on("relay", relay.run())

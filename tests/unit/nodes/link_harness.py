@@ -35,6 +35,7 @@ class LinkHarness(SignerHarness):
         self.bugs = []
         self.chain_states = []
         self.keys = None
+        self.roster = None
         self.listed = [CHAIN]
         self.log = Log()
 
@@ -46,7 +47,13 @@ class LinkHarness(SignerHarness):
     def context(self):
         raw_bytes = RawBytes(CHAIN, self.raw_bytes_ids, UnsharedKey(self.raw_bytes_key))
         signing = SigningContext(
-            self, KEY, self.signer, raw_bytes, self.on_chain_state, lambda: KeyStanding(KEY.address)
+            self,
+            KEY,
+            self.signer,
+            raw_bytes,
+            self.on_chain_state,
+            lambda: KeyStanding(KEY.address),
+            lambda: self.roster,
         )
         keys = self.keys or ChainKeys(self.log, signing)
         return ConnectionContext(
