@@ -10,6 +10,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from cmkms.config.key_reference import KeyReference
 from cmkms.core.guard.decide import Accepted, AcceptRequest
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.liveness_marker import LivenessMarker
@@ -22,6 +23,7 @@ from cmkms.daemon.load_errors import LoadErrors
 from cmkms.daemon.reload_plan import plan_reload
 from cmkms.daemon.served_chains import ServedChains
 from cmkms.daemon.shared_links import SharedLinks
+from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.request_log import RequestLog
@@ -35,14 +37,20 @@ from tests.unit.replica.isolated_replica import IsolatedReplica
 
 
 class ServedReplica(IsolatedReplica):
-    """A replica whose guard has accepted a vote at height 1, and which serves `node`."""
+    """A replica whose guard has accepted a vote at height 1, and which serves `node`.
 
-    def __init__(self, folder):
+    Each of `later_keys` becomes another key of the same chain. `open_keys` has all of them, oldest first.
+    """
+
+    def __init__(self, folder, later_keys=()):
         config = activated_home(folder).config
         config.home.activation_marker(CHAIN).unlink()
-        config = dataclasses.replace(config, peers=config.peers[:1])
+        later = (_later_key(config, number, key) for number, key in enumerate(later_keys, start=2))
+        config = dataclasses.replace(config, peers=config.peers[:1], chains=(*config.chains, *later))
         super().__init__(config, partial(LivenessMarker, folder=folder))
-        self.replica.begin_activation(CHAIN, NEVER_SIGNED, (config.id,))
+        self.open_keys = self.replica.keys_of(CHAIN)
+        for key in self.open_keys:
+            self.replica.begin_activation(key.key_id, NEVER_SIGNED, (config.id,))
         self.open_key = self.replica.keys[CHAIN]
         self._stack = ExitStack()
         self._bugs = []
@@ -65,18 +73,19 @@ class ServedReplica(IsolatedReplica):
 
     async def __aexit__(self, *_):
         await self._served.disconnect()
-        self.open_key.close()
+        for key in self.open_keys:
+            key.close()
         self._stack.close()
         await asyncio.sleep(0)
         assert not self._bugs
         assert not self._faults.problems
 
     async def reload(self, **settings):
-        wanted = replace(self.open_key.config, **settings)
-        plan = plan_reload(self._served.running((), ()), dataclasses.replace(self._live.current, chains=(wanted,)))
-        loaded = replace(self.open_key.loaded, config=wanted)
-        load = Load(loaded, None, share_store_failed=False, began_at_startup=False, never_signed=False)
-        await self._served.apply(plan, {CHAIN: load})
+        loaded = [replace(key.loaded, config=replace(key.config, **settings)) for key in self.open_keys]
+        wanted = tuple(key.config for key in loaded)
+        plan = plan_reload(self._served.running((), ()), dataclasses.replace(self._live.current, chains=wanted))
+        load = partial(Load, shares=None, share_store_failed=False, began_at_startup=False, never_signed=False)
+        await self._served.apply(plan, {key.config.id: load(key) for key in loaded})
         await asyncio.sleep(0)  # Another task updates the links.
 
     async def list_node(self):
@@ -89,11 +98,12 @@ class ServedReplica(IsolatedReplica):
         listener = await self.list_node()
         return listener, await use_signer(listener)
 
-    def accepts(self, height):
-        """Ask the guard for a prevote, and return True if it accepts at once."""
-        record = self.open_key.guard.record
+    def accepts(self, height, key=None):
+        """Ask the guard of `key`, or else of the first key, for a prevote. Return True if it accepts at once."""
+        guard = (key or self.open_key).guard
+        record = guard.record
         request = AcceptRequest(record.key_hash, record.roster_id, vote_sign_bytes(CHAIN, prevote(height).vote))
-        return isinstance(self.open_key.guard.accept(request), Accepted)
+        return isinstance(guard.accept(request), Accepted)
 
     @property
     def verification(self):
@@ -102,6 +112,13 @@ class ServedReplica(IsolatedReplica):
     @property
     def is_verified(self):
         return self.verification.trust == "verified"
+
+
+def _later_key(config, number, key):
+    file = config.home.priv_dir / f"key-{number}.json"
+    write_key_file(file, key)
+    state_file = config.home.priv_dir / f"state-{number}.json"
+    return replace(config.chains[0], id=f"{CHAIN}#{number}", key=KeyReference("file", str(file)), state_file=state_file)
 
 
 async def use_signer(listener):
