@@ -100,7 +100,7 @@ RULES: Final[tuple[Headline | Cause | Reported, ...]] = (
     # -------------------------------------------------------------------------- this replica is at fault, not its peers
     Headline(
         Outcome.CUT_OFF,
-        main_codes={OldMembership.code},
+        when=lambda facts: facts.has_old_membership,
         extent=lambda facts: f"so {facts.status.id} is not signing",
     ),
     Reported(

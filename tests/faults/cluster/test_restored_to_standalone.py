@@ -5,11 +5,10 @@ import json
 import re
 import shutil
 import subprocess
-from contextlib import suppress
 
 import pytest
 
-from judge.errors import RemoteSignerError
+from cmkms.nodes.relay.dispatcher import LONE_REFUSAL_SECONDS
 from judge.signer_process import CMKMS, environment
 from tests.faults.cluster.machines import Machines
 from tests.faults.cluster.operator import Operator
@@ -70,14 +69,7 @@ async def run(machine, *words):
     return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, env=environment())
 
 
-async def request_conflicting_votes(node, last_height):
-    """Ask again at the last few heights, because a guard may refuse the first one after a restore."""
-    for height in range(last_height - 5, last_height + 1):
-        with suppress(RemoteSignerError):
-            await node.sign_vote(vote(height, block=1))
-
-
-async def test_restored_replica_signs_nothing_for_the_node_even_after_a_handover(operator, relay, node):
+async def test_node_gets_no_response_from_the_restored_replica_even_after_a_handover(operator, relay, node):
     await operator.the_chain_goes_on()
     await operator.stop()
     await signed(node, vote(operator.height + 1))  # Let any request that was cut short finish.
@@ -86,7 +78,7 @@ async def test_restored_replica_signs_nothing_for_the_node_even_after_a_handover
     await eventually(lambda: "has an old membership" in relay.logs(), relay.logs, READY)
     assert relay.connected() == ["node-0"]
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(request_conflicting_votes(node, operator.height), 3)
+        await asyncio.wait_for(node.sign_vote(vote(operator.height, block=1)), LONE_REFUSAL_SECONDS + 1)
 
 
 async def test_restored_replica_says_why_it_is_turned_away_and_the_remedy_works(operator, relay):
