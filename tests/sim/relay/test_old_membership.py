@@ -118,6 +118,18 @@ async def test_standalone_replica_that_connects_first_waits_for_the_reports_of_t
 
 
 @simulated
+async def test_wait_for_the_reports_starts_over_if_the_node_restarts_during_it(world):
+    report(world, STANDALONE, None, None)
+    await start(world, world.replicas[0])
+    assert not await is_signed(world, 1, seconds=GATHER_SECONDS)
+    world.vote.cancel()
+    world.node.stop()
+    await asyncio.sleep(5)
+    world.node.start()
+    assert not await is_signed(world, 2, seconds=GATHER_SECONDS)
+
+
+@simulated
 async def test_standalone_replica_signs_after_a_short_wait_if_the_other_listed_replicas_are_absent(world):
     report(world, STANDALONE, None, None)
     await start(world, world.replicas[0])
