@@ -1,8 +1,8 @@
 """`cmkms cluster activate`: start signing above the last height that the key has signed (the cutover).
 
 Activation requires an operator, unless the cluster has just generated the key. State files and nodes can only raise the
-height at which signing starts. On a chain that is already active, the command can reclaim an exported key, raise the
-guards or unblock a skipped height.
+height at which signing starts. On a chain that is already active, the command can reclaim an exported key or raise the
+guards. Scripts repeat it after a timeout, so on such a chain it confirms a height only if `--chain-waits` asks for that.
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import (
     Activate,
+    GetKeyHistory,
     ReclaimKey,
 )
 
@@ -137,7 +138,8 @@ def activate(
 
     On an active cluster, this command resumes signing after an export or after another signer was detected, and says
     which hold it is about to lift. If --from contains a later signature from another signer, the cluster continues
-    above it. It also offers to sign a skipped height, but prefer `cmkms chain allow-height`, which lifts nothing else.
+    above it. Only with --chain-waits does it also confirm that the height at which the node is waiting is unsigned.
+    Prefer `cmkms chain allow-height` for that, because it names the height and lifts nothing else.
 
     Several chains can be activated together with one confirmation. To activate a chain despite a warning, name it
     explicitly.
@@ -591,7 +593,7 @@ def _confirm_requested_height(history: KeyHistory, point: StartingPoint, confirm
 
 
 def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _Options, deadline: Deadline) -> None:
-    """Reclaim an exported key, raise the guards if another signer has used the key, or unblock a skipped height."""
+    """Reclaim an exported key, raise the guards if another signer has used the key, and apply `--chain-waits`."""
     is_reclaim = history.is_exported
     if is_reclaim:
         history = _reclaim_key(replica, history, deadline, options.confirm)
@@ -608,24 +610,49 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _
             "another signer has used the key since, pass its state with --from"
         )
 
-    if state is not None and state.hrs > last:
+    is_import = state is not None and state.hrs > last
+    if state is not None and is_import:
         _raise_guards(replica, history, state, options.source[0], deadline)
     elif is_reclaim:
-        # Confirming a reclaim says nothing about what the other signer signed, so it must not also allow a height.
         typer.echo(f"done: reclaimed the key for {chain}")
-    elif history.skipped_height and above is None:
-        _offer_skipped_height(history, options)
-    else:
+
+    # A repeated command has nothing left to reclaim or import, so neither may decide whether a height is confirmed.
+    has_changed = is_reclaim or is_import
+    asks_to_confirm = options.chain_waits and above is None
+    if asks_to_confirm and has_changed:
+        history = _wait_for_held_vote(replica, deadline)
+    if asks_to_confirm and history.skipped_height:
+        _warn_about_rpc([history])
+        confirm_height(options.home, history.key_id, history.skipped_height, options.confirm)
+    elif not has_changed:
         typer.echo(f"chain {chain} is already active, at {last.words}; nothing was changed")
+        _point_to_confirmation(history)
+    elif asks_to_confirm:
+        typer.echo("--chain-waits: no vote is being held, so no height was confirmed", err=True)
 
 
-def _offer_skipped_height(history: KeyHistory, options: _Options) -> None:
-    _warn_about_rpc([history])
-    chain = history.chain_id
-    narrower = f"`cmkms chain allow-height {quote(chain)} {history.skipped_height}`"
-    notice = f"chain {chain} is already active, so this does the same as {narrower}"
-    typer.echo(printable(f"{notice}. Continue only if the chain is waiting for this validator"), err=True)
-    confirm_height(options.home, history.key_id, history.skipped_height, options.confirm)
+def _wait_for_held_vote(replica: ReplicaClient, deadline: Deadline) -> KeyHistory:
+    """Return the key's history once a connected node has had the time to request a vote that the guards hold."""
+    asked_by = time.monotonic() + min(ASKING_SECONDS, deadline.remaining / 2)
+
+    def require_held_vote() -> KeyHistory:
+        history = replica.call(GetKeyHistory())
+        if history.chain_node_count and not history.skipped_height and time.monotonic() < asked_by:
+            raise NotYetError("waiting for the node to request a vote")
+        return history
+
+    return deadline.wait_for(require_held_vote)
+
+
+def _point_to_confirmation(history: KeyHistory) -> None:
+    if not (height := history.skipped_height):
+        return
+    advice = (
+        f"The guards are not signing height {height}, because the key may already have signed it. Only if the chain is "
+        f"waiting for this validator and {UNSIGNED.format(height=height)}, run `cmkms chain allow-height "
+        f"{quote(history.chain_id)} {height}`"
+    )
+    typer.echo(printable(advice), err=True)
 
 
 def _raise_guards(
