@@ -19,6 +19,7 @@ import typer
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.height_confirmation import confirm_height
+from cmkms.cli.height_limit import raise_limit
 from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for
 from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import (
@@ -41,7 +42,6 @@ from cmkms.config.value_sources import Flags
 from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError, UnavailableError
 from cmkms.core.files import create_durably, remove_durably
 from cmkms.core.guard.custody import Holder
-from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord, stored_allowed_height
 from cmkms.core.membership.signed_statements import signs
@@ -434,7 +434,8 @@ def allow_height(
     on record. The confirmation is void once the node disconnects or the replicas restart.
 
     cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them.
-    Only if the chain really is at that height, stop each replica in turn and run this on its host.
+    Only if the chain really is at that height, stop each replica in turn and run this on its host. On a stopped
+    replica, this command only raises that limit, and confirms nothing.
     """
     replica = ReplicaClient(home, chain)
     try:
@@ -450,16 +451,9 @@ def allow_height(
             )
         confirm_height(home, history.key_id, height, confirm, yes=yes)
         return
-    files, *others = (key.files for key in load_keys(home, chain))
-    with_headroom = height + MAX_HEIGHT_JUMP  # The chain advances while the operator restarts the replicas.
-    ceiling = guard_recovery.allow_height(files, Disk(), with_headroom)
-    for other in others:
-        if not inspect_guard(other).problems:
-            guard_recovery.allow_height(other, Disk(), with_headroom)
-    typer.echo(
-        f"{chain}: heights up to {ceiling} are now allowed" if ceiling else f"{chain}: any initial height is allowed"
-    )
-    _warn_of_limits(files)
+    guards = [key.files for key in load_keys(home, chain)]
+    raise_limit(guards, height, confirm, yes=yes)
+    _warn_of_limits(guards[0])
 
 
 def _may_have_lost_votes(home: str | None, ids: set[str]) -> bool:

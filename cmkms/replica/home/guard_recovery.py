@@ -24,6 +24,7 @@ from cmkms.core.guard.activation_marker import (
     readable_expected_guard,
     write_expected_guard,
 )
+from cmkms.core.guard.decide import highest_allowed
 from cmkms.core.guard.disk_operations import AlreadyLockedError, Disk
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.liveness_marker import LivenessMarker
@@ -99,6 +100,24 @@ def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
     _check_height(height)
     with _opened(files, disk, "cmkms chain allow-height") as guard:
         return guard.allow_height(height)
+
+
+def block_heights(files: GuardFiles, disk: Disk, height: int) -> int | None:
+    """Raise the watermark to the end of `height`, and return the height ceiling. Any doubt remains."""
+    _check_height(height)
+    with _opened(files, disk, "cmkms chain allow-height") as guard:
+        guard.raise_to(end_of(height), None)
+        return highest_allowed(_record_of(guard))
+
+
+def stopped_record(files: GuardFiles, command: str) -> GuardRecord | None:
+    """Return the record of a usable guard, or None. Raises `HomeLockedError` if the replica is running.
+
+    Unlike opening the guard, this leaves its liveness marker valid.
+    """
+    with HomeLock(files.home, command):
+        report = inspect_guard(files)
+    return None if report.problems else report.record
 
 
 def explain_limits(files: GuardFiles) -> Problem | None:
