@@ -24,7 +24,7 @@ from cmkms.replica.home.guard_opening import inspect_guard
 _MARGIN: Final = MAX_HEIGHT_JUMP // 2
 """How far below the given height a raised watermark stays. This leaves equal room for a mistake and for new blocks."""
 _NOT_CONFIRMED: Final = (
-    "No height was confirmed as unsigned. If the status asks for that, repeat this command while the replica is running."
+    "No height was confirmed as unsigned. If the status asks for that, run this again while the replica is running."
 )
 
 

@@ -20,6 +20,8 @@ from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.height_confirmation import confirm_height
 from cmkms.cli.height_limit import raise_limit
+from cmkms.cli.migration.covering_state import CoveringState, FinalState, covering_state
+from cmkms.cli.migration.earlier_release import doubt_in_status
 from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for
 from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import (
@@ -46,6 +48,7 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord, stored_allowed_height
 from cmkms.core.membership.signed_statements import signs
 from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.keys.export_rule import merged
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import SignState
@@ -505,6 +508,9 @@ def export(
     If the replicas are running, the exported state reflects a majority of the guards, so one file covers the whole
     cluster. After an export, the replicas sign nothing for this chain, but keep signing for any others. Only if the
     other signer is permanently stopped or was never started, run `cmkms cluster activate` to reclaim the key.
+
+    If the guards are waiting for proof, as after a reboot, the key may have signed more than they have recorded. The
+    exported state then also blocks the heights in question, and this command says what to wait for.
     """
     signer = ExportFormat.COMETBFT
     if to in tuple(ExportFormat):
@@ -522,16 +528,17 @@ def export(
 
     running = False
     try:
-        last = _stop_signing_here(keys)
+        stopped = _stop_signing_here(keys)
     except HomeLockedError:
-        last = _stop_signing_everywhere(home, chain_id)
+        stopped = _stop_signing_everywhere(home, chain_id)
         running = True
-    content = render_for(signer, last)
+    exported = covering_state(keys, stopped)
+    content = render_for(signer, exported.state)
     if out is None:
         typer.echo(content.decode(), nl=False)
     else:
         _write_exported(out, content, chain_id)
-    _print_export_advice(keys, last, signer, running=running)
+    _print_export_advice(keys, exported, signer, running=running)
 
 
 def _reject_misspelled_signer(to: str) -> None:
@@ -542,8 +549,10 @@ def _reject_misspelled_signer(to: str) -> None:
         )
 
 
-def _print_export_advice(keys: Sequence[LoadedKey], last: SignState, signer: ExportFormat, *, running: bool) -> None:
-    """Print any caveats about the exported state `last`, and the next step. The key in use comes first in `keys`."""
+def _print_export_advice(
+    keys: Sequence[LoadedKey], exported: CoveringState, signer: ExportFormat, *, running: bool
+) -> None:
+    """Print any caveats about the exported state, and the next step. The key in use comes first in `keys`."""
     in_use = keys[0]
     chain_id = in_use.config.chain_id
     if not running and not in_use.files.is_standalone:
@@ -553,7 +562,10 @@ def _print_export_advice(keys: Sequence[LoadedKey], last: SignState, signer: Exp
             "command again.",
             err=True,
         )
-    if last.sign_bytes is None and last.hrs != NEVER:
+    for warning in exported.warnings:
+        typer.echo(printable(warning), err=True)
+    last = exported.state
+    if last.sign_bytes is None and last.hrs != NEVER and not exported.is_raised:
         typer.echo(
             f"The file contains no signature for the {last.hrs.words}, so a chain on which this is the only "
             "validator may halt there. Let the node sign another block, stop it, and export again.",
@@ -600,24 +612,25 @@ def _write_exported(out: Path, content: bytes, chain_id: str) -> None:
     typer.echo(f"Wrote {out}", err=True)
 
 
-def _stop_signing_here(keys: Sequence[LoadedKey]) -> SignState:
+def _stop_signing_here(keys: Sequence[LoadedKey]) -> FinalState:
     """Mark a stopped replica's guards as exported, and return the highest of their states.
 
     Raises HomeLockedError if the replica is running.
     """
     states = [guard_recovery.export_state(loaded.files, loaded.key) for loaded in keys]
-    for key in keys:
-        guard_recovery.mark_exported(key.files, Disk())
-    return max(states, key=lambda state: state.hrs)
+    doubts = [guard_recovery.mark_exported(key.files, Disk()) for key in keys]
+    return FinalState(max(states, key=lambda state: state.hrs), merged(doubts))
 
 
-def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
+def _stop_signing_everywhere(home: str | None, chain_id: str) -> FinalState:
     """Stop all replicas from signing with any of the chain's keys, and return their guards' highest state.
 
     Raises UnavailableError if a node is still connected or if no majority responds.
     """
     replica = client_for_open_chain(home, chain_id)
     request = ExportKey()
+    status_before = ask_status(home)
+    had_stopped = any(key.is_exported for key in replica.served_keys())
 
     def export() -> ExportReply:
         """Request the export, succeeding once no node is connected and too few guards remain to form a quorum."""
@@ -639,7 +652,9 @@ def _stop_signing_everywhere(home: str | None, chain_id: str) -> SignState:
         return reply
 
     exported = Deadline(_EXPORT_SECONDS).wait_for(export)
-    return _state_of_majority(ask_status(home), chain_id, exported)
+    last = _state_of_majority(ask_status(home), chain_id, exported)
+    doubt = exported.doubt or doubt_in_status(status_before, chain_id, has_stopped=had_stopped)
+    return FinalState(last, doubt, exported.sentries, exported.latest_block)
 
 
 def _state_of_majority(status: NodeStatus, chain_id: str, exported: ExportReply) -> SignState:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import asdict
 
 from cmkms.core.errors import OperatorError
+from cmkms.keys.export_rule import merged
 from cmkms.replica.commands.context import Context
 from cmkms.replica.commands.served_keys import current_keys
 from cmkms.replica.control.replies import (
@@ -34,7 +35,13 @@ def export_key(context: Context, request: ExportKey) -> ExportReply:
         raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
     # A retry only waits for the peers, and must not record a second export of the same key.
     keys.apply([key for key in keys.usable if key.custody.own.is_ours or not request.is_retry], OpenKey.export_key)
-    return ExportReply(**asdict(keys.state()))
+    on_chain = keys.in_use.on_chain.newest_report
+    return ExportReply(
+        **asdict(keys.state()),
+        doubt=merged([key.doubts.of_cluster for key in keys.current]),
+        sentries=tuple(sorted(keys.in_use.doubts.sentries)),
+        latest_block=0 if on_chain is None else on_chain.height,
+    )
 
 
 def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:

@@ -12,6 +12,7 @@ from cmkms.common.reports import UNUSED_STATE, KeyState
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.keys.export_rule import Doubt
 from cmkms.signing.shares.status import SharesStatus
 
 
@@ -203,6 +204,9 @@ class ExportReply(Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         serving: The replicas that are still connected to a node, for display.
         is_returning: Whether a member with an earlier release still announces a reclaim, which would undo the export.
+        doubt: The guards' doubt about all current keys. Earlier releases report neither this nor the following fields.
+        sentries: The endpoints in `rpc` that are not known to be the validator's own node.
+        latest_block: The latest block that an endpoint has shown to the replica, or 0.
     """
 
     stopped: int = field(name="left")
@@ -211,6 +215,9 @@ class ExportReply(Struct, frozen=True, kw_only=True, omit_defaults=True):
     highest_vote: HRS | None = field(name="stands", default=None)
     serving: str | None = field(name="served", default=None)
     is_returning: bool = False
+    doubt: Doubt | None = None
+    sentries: tuple[str, ...] | None = None
+    latest_block: int = 0
 
 
 # ----------------------------------------------------------------------------------------------------------- membership

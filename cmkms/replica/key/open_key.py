@@ -55,6 +55,7 @@ from cmkms.replica.key.availability import Availability
 from cmkms.replica.key.catch_up import CatchUp
 from cmkms.replica.key.conflicting_cluster import ConflictingCluster
 from cmkms.replica.key.custody import KeyCustody
+from cmkms.replica.key.doubts import KeyDoubts
 from cmkms.replica.key.guard_transport import GuardTransport
 from cmkms.replica.key.on_chain_signatures import OnChainSignatures
 from cmkms.replica.key.opening import OpenedGuard, ReplicaHost, open_for_replica
@@ -184,10 +185,9 @@ class OpenKey:
         others = context.others
         environment = ports.environment
         log = ports.environment.log
-        config = loaded.config
         self._context = context
         self.loaded = loaded
-        self.config = config
+        self.config = config = loaded.config
         self.key_id: Final = config.id
         self.chain_id: Final = config.chain_id
         self.consensus_key = loaded.key
@@ -212,6 +212,7 @@ class OpenKey:
         in_shares = sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
         self.custody: Final = KeyCustody(guards, log)
+        self.doubts: Final = KeyDoubts(guards, self.filters, self.custody, ports.disk)
         self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
         self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
         self.proof_forecast: Final = ProofForecast(
@@ -653,6 +654,7 @@ class OpenKey:
             self.highest_request.note(self.requested_hrs.height)
         peers = self.guards.peers
         self._advance_guard(peers)
+        self.doubts.step()
         self.roster_change.step()
         self.update_report()
         self.skipped_heights.recheck(self.reported_status, peers)
@@ -685,6 +687,8 @@ class OpenKey:
                 self.proof_forecast.saw_unknown_vote()
             if (is_taken or is_split_brain) and self.custody.own.is_ours:
                 self.custody.transfer(Holder.TAKEN)
+            if self.custody.stopped_count:
+                self.doubts.note_before_stop()
             self.custody.follow(roster, peers, is_served=is_served)
             if self.custody.share_import(roster):
                 self._context.announce()
@@ -765,7 +769,9 @@ class OpenKey:
         Raises:
             OperatorError: If this replica has no guard or the write fails.
         """
+        self.doubts.note_before_stop()
         self.custody.transfer(Holder.EXPORTED)
+        self.doubts.step()
 
     def reclaim_key(self) -> None:
         """Resume signing, even if so far only other members have stopped. Does nothing if none has.

@@ -17,6 +17,8 @@ from cmkms.cluster.peers.messages import (
     ProofReport,
     StartingGuards,
     Status,
+    StoppedGuard,
+    StoppedGuards,
     WatermarkUpdate,
 )
 from cmkms.core.votes.names import KeyId
@@ -62,6 +64,7 @@ class StatusBroadcast:
         self._last_broadcast: Status | None = None
         self.proof_report = ProofReport(ports.environment.booted_at, ())
         self.starting_guards = StartingGuards()
+        self.stopped_guards = StoppedGuards()
         self.node_list = NodeList()
         """The report and the lists that the connected peers have received."""
         self.node_count = 0
@@ -99,8 +102,9 @@ class StatusBroadcast:
             self.recount_nodes()
             self.send_node_info()
         self._is_announcement_due = False
-        # Send this before the status, which by itself would make a reopened guard look ready.
+        # Send these before the status, which by itself would make a reopened guard look ready, and an export complete.
         self._send_starting_guards()
+        self._send_stopped_guards()
         self._broadcast(self._refreshed_status(), update=None)
         self._send_proof_report()
 
@@ -129,6 +133,14 @@ class StatusBroadcast:
             self.starting_guards = StartingGuards(key_ids)
             for member in self._others.names:
                 self._send(member, self.starting_guards)
+
+    def _send_stopped_guards(self) -> None:
+        doubts = ((key_id, key.doubts.reported) for key_id, key in self._keys.items())
+        guards = tuple(StoppedGuard(key_id, doubt) for key_id, doubt in doubts if doubt is not None)
+        if guards != self.stopped_guards.guards:
+            self.stopped_guards = StoppedGuards(guards)
+            for member in self._others.names:
+                self._send(member, self.stopped_guards)
 
     def repeat_activations(self) -> None:
         """Include the progress of every activation in the next broadcast, even if it has not changed."""
@@ -162,6 +174,7 @@ class StatusBroadcast:
         if self._is_announcement_due:
             return
         self._send_starting_guards()
+        self._send_stopped_guards()
         self._send_proof_report()
         last_status = self._last_broadcast
         status = self._current_status()

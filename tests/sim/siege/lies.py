@@ -19,6 +19,8 @@ from cmkms.cluster.peers.messages import (
     RelayedStatus,
     Report,
     StartingGuards,
+    StoppedGuard,
+    StoppedGuards,
     TimingReport,
     UnsignedHeight,
     VitalsReport,
@@ -39,6 +41,7 @@ from cmkms.common.reports import (
     UnverifiedGuard,
 )
 from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.keys.export_rule import Doubt, DoubtKind
 from cmkms.signing.messages import ForwardFromNode
 from tests.support.votes import CHAIN
 
@@ -111,6 +114,7 @@ def samples(liar, others):
         IncludedPrecommit(CHAIN, height, b"vote"),
         PeerList((HelloMember("node-9", "ab" * 32),)),
         StartingGuards((CHAIN,)),
+        StoppedGuards((StoppedGuard(CHAIN, Doubt(DoubtKind.UNSHARED, withheld=height + 1)),)),
         ProofReport(1, (UnverifiedGuard(CHAIN, ProofReason.NO_MARKER, 1, height + 1, is_confirmed=False),)),
         LatencyWarning(0.24),
         NodeInfo(nodes=(seen,), page="n:80"),

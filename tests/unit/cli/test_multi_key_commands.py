@@ -93,7 +93,8 @@ def test_import_raises_only_the_key_that_signed_the_file(home):
 @pytest.mark.parametrize("name", [(), (CHAIN,), (NEXT,)])
 def test_export_writes_the_highest_state_and_stops_every_key(home, name):
     home.import_vote(NEXT, 43)
-    assert json.loads(home.operator.at_home("state", "export", *name).out)["height"] == "43"
+    # The import leaves the height after that vote in question.
+    assert json.loads(home.operator.at_home("state", "export", *name).out)["height"] == "44"
     assert [record.is_exported for record in home.records] == [True, True]
 
 

@@ -2,7 +2,7 @@
 
 Activation requires an operator, unless the cluster has just generated the key. State files and nodes can only raise the
 height at which signing starts. On a chain that is already active, the command can reclaim an exported key or raise the
-guards. Scripts repeat it after a timeout, so on such a chain it confirms a height only if `--chain-waits` asks for that.
+guards. Scripts repeat it after a timeout, so on such a chain it confirms a height only with `--chain-waits`.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ from pathlib import Path
 from cmkms.common.reports import KeyState
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.keys.export_rule import Doubt, DoubtKind
 from cmkms.replica.control.codec import encode_line
 from cmkms.replica.control.replies import (
     AbortRotationReply,
@@ -123,6 +124,7 @@ _SHARES = {
     "holders": {"a": "set 5", "b": "set 5", "c": "away"},
 }
 _SIGNING = {"stopped": 2, "needs_second_replica": True, "can_sign": False, "highest_vote": _VOTE}
+_DOUBT = Doubt(DoubtKind.LOST_VOTES, proven_from=33, withheld=32, shown_vote=_VOTE)
 _CHANGE = {"members": ["+d", "!c"], "identities": {"d": "0d"}, "threshold": 3, "lower_to": 0}
 
 EXCHANGES = (
@@ -137,7 +139,10 @@ EXCHANGES = (
     (GetKeyHistory(chain="net#2", is_exact=True), _HISTORY),
     (Activate(chain="net", initial=_WATERMARK, members=["a", "b"]), _HISTORY),
     (OpenHeight(height=29), SigningState(**_SIGNING)),
-    (ExportKey(is_retry=True), ExportReply(**_SIGNING, serving="a, b", is_returning=True)),
+    (
+        ExportKey(is_retry=True),
+        ExportReply(**_SIGNING, serving="a, b", is_returning=True, doubt=_DOUBT, sentries=("s:1",), latest_block=30),
+    ),
     (ReclaimKey(), SigningState(**_SIGNING)),
     (
         GetMachines(),
