@@ -74,7 +74,8 @@ class _Worker:
         self._node.endpoint.disconnect()
 
 
-def _by_name(urls: Sequence[str]) -> dict[str, str]:
+def endpoints_by_name(urls: Sequence[str]) -> dict[str, str]:
+    """Return each URL under the name by which the guards and the status know it."""
     # The number distinguishes two endpoints on the same host, since the URL path is never shown.
     return {f"rpc {number} ({NodeRpc(url).name})": url for number, url in enumerate(urls, 1)}
 
@@ -87,7 +88,7 @@ class PolledNodes:
         self._key_id = loaded.config.id
         self._address = loaded.key.address
         self._addresses = addresses
-        self._urls = _by_name(loaded.config.rpc)
+        self._urls = endpoints_by_name(loaded.config.rpc)
         self._polled: list[_PolledNode] = []
 
     @property
@@ -99,7 +100,7 @@ class PolledNodes:
         self.use(tuple(self._urls.values()))
 
     def use(self, urls: Sequence[str], /) -> Sequence[str]:
-        new_urls = _by_name(urls)
+        new_urls = endpoints_by_name(urls)
         # An endpoint keeps running only if both its name and its URL are unchanged. The name omits the URL's path.
         unchanged = {node.name: node for node in self._polled if new_urls.get(node.name) == self._urls[node.name]}
         removed = [node for node in self._polled if node.name not in unchanged]

@@ -6,7 +6,6 @@ The command asks them itself, because the replica may be stopped, and a guard th
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from concurrent.futures import wait
 from functools import partial
 from typing import NamedTuple
 
@@ -14,6 +13,7 @@ from cmkms.common.background import in_background
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER
 from cmkms.core.votes.names import signs_for
+from cmkms.daemon.rpc_polling import endpoints_by_name
 from cmkms.keys.export_rule import ChainView
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
@@ -38,13 +38,14 @@ def view_chain(keys: Sequence[LoadedKey], sentries: Collection[str] | None, heig
         sentries: The endpoints that a running replica takes for sentries, or None to go by the configuration alone.
         height: The height in progress as far as that replica knows, or 0.
     """
-    urls = keys[0].config.rpc
+    urls = endpoints_by_name(keys[0].config.rpc)
     addresses = {key.key.address for key in keys}
-    queries = [in_background("rpc", partial(_ask, url, key, addresses)) for url in urls for key in keys]
-    wait(queries)
+    queries = [
+        in_background("rpc", partial(_ask, *endpoint, key, addresses)) for endpoint in urls.items() for key in keys
+    ]
     responses = [response for query in queries if (response := query.result()) is not None]
 
-    endpoints = {NodeRpc(url).name for url in urls} if sentries is None else set(sentries)
+    endpoints = set(urls if sentries is None else sentries)
     endpoints -= {response.endpoint for response in responses if response.is_own}
     height = max([height, *(response.height for response in responses)])
     waiting = {response.endpoint for response in responses if response.needs_key and response.height == height}
@@ -56,10 +57,9 @@ def view_chain(keys: Sequence[LoadedKey], sentries: Collection[str] | None, heig
     )
 
 
-def _ask(url: str, key: LoadedKey, addresses: Collection[str]) -> _Response | None:
+def _ask(name: str, url: str, key: LoadedKey, addresses: Collection[str]) -> _Response | None:
     """Return an endpoint's response, or None if it is down or follows another chain."""
-    node = NodeRpc(url)
-    observer = RpcObserver(node, key.config.id, key.key.address, addresses)
+    observer = RpcObserver(NodeRpc(url), key.config.id, key.key.address, addresses)
     # An endpoint shows only the votes at its own height, so ask about a height that it cannot have passed.
     observations = list(observer.show(MAX_HEIGHT))
     tips = [shown for shown in observations if isinstance(shown, ChainObservation)]
@@ -70,7 +70,7 @@ def _ask(url: str, key: LoadedKey, addresses: Collection[str]) -> _Response | No
     # Until its first block, a chain reports a tip of 0, and only the position shows its initial height.
     positions = [shown.position[0] for shown in votes if shown.position is not None]
     return _Response(
-        endpoint=node.name,
+        endpoint=name,
         height=min(max([tip.newest + 1, *positions]), MAX_HEIGHT),
         shown_vote=max((shown.voted or NEVER for shown in votes), default=NEVER),
         is_own=tip.is_own,

@@ -210,9 +210,9 @@ def _doubt_of(files: GuardFiles, guard: Guard) -> Doubt:
     # A state file in the home has not been applied yet, and would make the guard unproven.
     pending_state = read_home_state(files)
     has_pending_import = pending_state is not None and pending_state.hrs > record.hrs
-    if record.is_unproven or has_pending_import:
-        kind = DoubtKind.UNSHARED  # The vote may have been imported while the replica was stopped.
-    elif record.custody.holder is Holder.TAKEN:
+    if record.is_imported or has_pending_import:
+        kind = DoubtKind.UNSHARED
+    elif record.is_unproven or record.custody.holder is Holder.TAKEN:
         kind = DoubtKind.OTHER_SIGNER
     else:
         kind = DoubtKind.LOST_VOTES if guard.verifier.trust.has_doubt else DoubtKind.NONE

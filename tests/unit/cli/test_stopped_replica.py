@@ -9,8 +9,10 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness_marker import FOLDER, LivenessMarker
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.hrs import end_of
+from cmkms.keys.state_file import render_state
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
 from cmkms.replica.home.guard_recovery import block_heights
+from tests.support.guard_records import precommit, signed
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
 from tests.support.sentry_rpc import HEIGHT, sentry
@@ -95,7 +97,8 @@ class TestExport:
         assert export(intact)[0] == 6
 
     def test_state_file_that_has_yet_to_be_applied_is_a_doubt(self, intact):
-        intact.loaded().files.state_file.write_text('{"height": "7", "round": 0, "step": 3}')
+        loaded = intact.loaded()
+        loaded.files.state_file.write_bytes(render_state(signed(precommit(7, chain=CHAIN), loaded.key)))
         assert export(intact)[0] == 8
 
 
