@@ -1,6 +1,7 @@
 """The export rule: which heights an exported state blocks, given the guards' doubts and what the endpoints show."""
 
 import pytest
+from msgspec.structs import replace
 
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.keys.export_rule import ChainView, Doubt, DoubtKind, cover, merged, of_cluster
@@ -33,7 +34,7 @@ CASES = {
     "proof that another guard lacks": (proven_from(6, withheld=7), HALTED, end_of(7)),
     "proof despite a shown vote": (proven_from(6, shown_vote=PREVOTE), HALTED, PREVOTE),
     "a chain that needs the key": (Doubt(DoubtKind.OTHER_SIGNER, withheld=6), NEEDS_KEY, LAST),
-    "such a chain with a lost vote": (LOST, ChainView(True, 6, PREVOTE, needs_key=True), PREVOTE),
+    "such a chain with a lost vote": (LOST, replace(NEEDS_KEY, shown_vote=PREVOTE), PREVOTE),
     "such a chain further on": (LOST, ChainView(has_sentry=True, height=9, needs_key=True), end_of(8)),
     "such a chain behind the guards": (LOST, ChainView(has_sentry=True, height=3, needs_key=True), end_of(6)),
     "no sentry": (LOST, NO_SENTRY, LAST),
