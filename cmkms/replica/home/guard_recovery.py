@@ -109,7 +109,8 @@ def block_heights(files: GuardFiles, disk: Disk, height: int) -> int | None:
     """Raise the watermark to the end of `height`, and return the height ceiling. Any doubt remains."""
     _check_height(height)
     with _opened(files, disk, "cmkms chain allow-height") as guard:
-        guard.raise_to(end_of(height), None)
+        # An import must still reach the peers, which it would not once an ordinary raise had replaced it.
+        guard.raise_to(end_of(height), None, elsewhere=_record_of(guard).is_imported)
         return highest_allowed(_record_of(guard))
 
 

@@ -121,7 +121,7 @@ class TestAllowHeight:
     def test_large_jump_raises_the_watermark_of_an_unproven_guard_and_keeps_its_doubt(self, unproven):
         assert unproven.at_home("chain", "allow-height", CHAIN, str(FAR), "--confirm", CHAIN).code == 0
         record = record_of(unproven)
-        assert (record.hrs, record.is_unproven) == (end_of(FAR - 5_000_000), True)
+        assert (record.hrs, record.is_unproven, record.is_imported) == (end_of(FAR - 5_000_000), True, True)
 
     def test_watermark_is_raised_only_after_a_confirmation(self, unproven):
         assert "--confirm" in unproven.at_home("chain", "allow-height", CHAIN, str(FAR)).failed
