@@ -39,7 +39,8 @@ async def check_use(directory, start, use):
 
 
 async def _check_doubt_stands(site, start, use):
-    first, second = site.members[0], site.members[:2][-1]
+    first = site.members[0]
+    second = site.members[1] if len(site.members) > 1 else first
     for run, replica in enumerate((first, first, second)):
         await use.perform(site, replica, run)
         await site.connected()
