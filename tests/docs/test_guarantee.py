@@ -13,7 +13,7 @@ EXCEPTIONS = (
     ("restored", "memory"),
     ("restore", "`rpc` lists no sentry", "a third of the voting power"),
     ("restore", "clock", "endpoint", "lags"),
-    ("restored", "majority", "cut off"),
+    ("restored", "membership change", "majority", "cut off"),
 )
 """The terms that identify each exception, in the order in which both pages list them."""
 
@@ -36,7 +36,8 @@ def listed_items(page, heading):
     ("page", "heading"), [("docs/SAFETY.md", "For operators"), ("README.md", "Limits of the guarantee")]
 )
 def test_readme_and_safety_state_the_same_assumptions(page, heading):
-    assert all(words in section(page, heading) for words in ("disks honor `fdatasync`", "nobody steals the key"))
+    assumptions = ("disks honor `fdatasync`", "nobody steals the key", "every endpoint in `rpc` is honest")
+    assert all(words in section(page, heading) for words in assumptions)
 
 
 @pytest.mark.parametrize(

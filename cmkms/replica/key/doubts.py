@@ -24,15 +24,17 @@ from cmkms.replica.filters.vote_filters import VoteFilters
 from cmkms.replica.home.stored_doubt import read_doubt, store_doubt
 from cmkms.replica.key.custody import KeyCustody
 from cmkms.replica.membership.guard_set import GuardSet
+from cmkms.replica.ports import RpcNodes
 
 
 class KeyDoubts:
     """One replica's view of the doubts about a key."""
 
-    def __init__(self, guards: GuardSet, filters: VoteFilters, custody: KeyCustody, disk: Disk) -> None:
+    def __init__(self, guards: GuardSet, filters: VoteFilters, custody: KeyCustody, rpc: RpcNodes, disk: Disk) -> None:
         self._guards = guards
         self._filters = filters
         self._custody = custody
+        self._rpc = rpc
         self._disk = disk
         self._stored = read_doubt(guards.files)
         self._before_stop = Doubt()
@@ -87,8 +89,8 @@ class KeyDoubts:
     @property
     def sentries(self) -> frozenset[str]:
         """The endpoints in `rpc` that are not known to be the validator's own node."""
-        record = self._guards.local.record
-        return frozenset() if record is None else self._filters.case(record, record.hrs).sentries
+        own_nodes = {name for name, node in self._guards.local.verifier.trust.nodes if node.is_own}
+        return frozenset(self._rpc.names) - own_nodes
 
     def _doubt_of(self, member: str, report: GuardStatus) -> Doubt | None:
         """Return the doubt of a member's guard, or None if it is unknown."""
@@ -119,10 +121,14 @@ class KeyDoubts:
 
     def _first_proven_height(self, record: GuardRecord) -> int:
         """Return the lowest height that a confirmation or a new block has shown to be unsigned, or 0."""
+        trust = self._guards.local.verifier.trust
 
         def is_proven(height: int) -> bool:
+            if not trust.is_confirmed(height) and not trust.watch.covers(height):
+                return False
+            # As with a vote, the filters can only take proof away.
             case = self._filters.case(record, HRS(height, 0, Step.PREVOTE))
-            return case.is_allowed and (case.is_confirmed or case.has_complete_record)
+            return case.is_confirmed or case.has_complete_record
 
         if not is_proven(MAX_HEIGHT):
             return 0

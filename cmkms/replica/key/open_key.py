@@ -187,9 +187,9 @@ class OpenKey:
         log = ports.environment.log
         self._context = context
         self.loaded = loaded
-        self.config = config = loaded.config
-        self.key_id: Final = config.id
-        self.chain_id: Final = config.chain_id
+        self.config = loaded.config
+        self.key_id: Final = loaded.config.id
+        self.chain_id: Final = loaded.config.chain_id
         self.consensus_key = loaded.key
         self.sharing: Final = sharing
         self.rpc: Final = rpc
@@ -212,7 +212,7 @@ class OpenKey:
         in_shares = sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
         self.custody: Final = KeyCustody(guards, log)
-        self.doubts: Final = KeyDoubts(guards, self.filters, self.custody, ports.disk)
+        self.doubts: Final = KeyDoubts(guards, self.filters, self.custody, rpc, ports.disk)
         self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
         self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
         self.proof_forecast: Final = ProofForecast(
@@ -253,9 +253,9 @@ class OpenKey:
             on_repeat=self.skipped_heights.note_repeated_request,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
             custody_problem=lambda: self.custody.cluster_problem,
-            refuse_after=_REFUSE_AFTER[config.on_outage],
+            refuse_after=_REFUSE_AFTER[loaded.config.on_outage],
             first_rpc=context.first_rpc,
-            is_rotated=config.is_rotated,
+            is_rotated=loaded.config.is_rotated,
         )
         self._pause(guards.refusal or Inactive())
         self.activation: Final = Activation(
@@ -264,7 +264,7 @@ class OpenKey:
             self._pause,
             self._on_activated,
             never_signed=never_signed,
-            is_rotated=config.is_rotated,
+            is_rotated=loaded.config.is_rotated,
             in_shares=in_shares,
         )
         self._restore_roster(opened.marker)
