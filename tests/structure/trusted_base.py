@@ -1,6 +1,6 @@
 """Find the code outside the core that the guarantee depends on, starting from the tables in ARCHITECTURE.
 
-`python -m tests.structure.trusted_base` lists that code with its size. It follows every function, constant and method
+Running this module lists that code with its size. It follows every function, constant and method
 of `self` that a trusted function uses. It cannot follow a call to another object, so such a method has to be listed.
 """
 

@@ -212,9 +212,8 @@ class GuardVerifier:
         """Begin to watch for a new block, and end the doubt about lost votes if the marker vouches for the file."""
         self._liveness = liveness
         self._watermark_height = record.hrs.height
-        is_vouched_for = liveness.found is not None and liveness.found.vouches(
-            sequence_at_open, self._clocks.monotonic()
-        )
+        mark = liveness.found
+        is_vouched_for = mark is not None and mark.vouches(sequence_at_open, self._clocks.monotonic())
         self.apply(Vouched() if is_vouched_for else Interrupted())
         self.sync_with_record(record)
 
