@@ -1,7 +1,7 @@
 """Find the code outside the core that the guarantee depends on, starting from the tables in ARCHITECTURE.
 
-Running this module lists that code with its size. It follows every function, constant and method
-of `self` that a trusted function uses. It cannot follow a call to another object, so such a method has to be listed.
+Running this module lists that code with its size. It follows every function, constant and method of `self` that a
+trusted function uses. It cannot follow a call to another object, so such a method has to be listed.
 """
 
 import ast

@@ -583,7 +583,7 @@ def _print_export_advice(
         retire = f"run `{remove}` on every replica, and leave them running for the other chains"
     else:
         retire = "stop every replica and delete its key"
-    typer.echo(printable(f"Copy it {where}. Before you start that signer, {retire}."), err=True)
+    typer.echo(printable(f"Copy the file {where}. Before you start that signer, {retire}."), err=True)
 
 
 def _require_creatable(out: Path) -> None:

@@ -7,6 +7,7 @@ the proof, and start it afresh whenever the node leaves or returns. Whatever thi
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from msgspec import Struct
@@ -54,7 +55,7 @@ class NodeEvidence(Struct, frozen=True, kw_only=True):
 
     def node_lost(self, trust: Trust, now: float) -> NodeEvidence:
         # Keep the oldest watch, so that a node that reconnects between any two blocks cannot prevent all proof.
-        oldest = _older(self.earlier, self.current)
+        oldest = min(self.earlier, self.current, key=lambda checked: checked.watch.since)
         return replace(self.interrupted(trust, now), has_node=False, earlier=oldest)
 
     def node_found(self, trust: Trust, now: float) -> NodeEvidence:
@@ -66,7 +67,8 @@ class NodeEvidence(Struct, frozen=True, kw_only=True):
 
         A request does not show this, because the leader goes on retrying it for seconds after the node has left.
         """
-        return replace(self, current=_older(self.current, _watch_from(now, trust)))
+        has_begun = math.isfinite(self.current.watch.since)
+        return self if has_begun else replace(self, current=_watch_from(now, trust))
 
     def with_tip(self, seen: TipSeen, now: float) -> NodeEvidence:
         current = self.current.with_tip(seen.node, seen.observation, now=now, wall=seen.wall)
@@ -76,8 +78,3 @@ class NodeEvidence(Struct, frozen=True, kw_only=True):
 
 def _watch_from(now: float, trust: Trust) -> CrossCheckedWatch:
     return CrossCheckedWatch(Watch(now, trust.watch.watermark_height))
-
-
-def _older(first: CrossCheckedWatch, second: CrossCheckedWatch) -> CrossCheckedWatch:
-    """Return the watch that began earlier, or `first` if both began at once."""
-    return min(first, second, key=lambda checked: checked.watch.since)

@@ -1,7 +1,15 @@
-"""The checks live in helper modules, whose failed assertions would otherwise show no values."""
-
 import pytest
 
+from tests.faults.doubts.halted_chain import halted_site
+
+# The checks live in helper modules, whose failed assertions would otherwise show no values.
 pytest.register_assert_rewrite(
     "tests.faults.doubts.procedure", "tests.faults.doubts.starts", "tests.faults.doubts.uses"
 )
+
+
+@pytest.fixture
+async def site(tmp_path):
+    async with halted_site(tmp_path) as site:
+        await site.create()
+        yield site

@@ -11,13 +11,6 @@ from tests.support.sentry_rpc import HEIGHT
 from tests.support.standalone_replica import CHAIN, signs, vote
 
 
-@pytest.fixture
-async def site(tmp_path):
-    async with halted_site(tmp_path) as site:
-        await site.create()
-        yield site
-
-
 async def export(replica):
     """Return the exported state, and whether the command warned about a doubt."""
     result = await replica.run("state", "export")

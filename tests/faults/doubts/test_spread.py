@@ -2,19 +2,9 @@
 
 import shutil
 
-import pytest
-
-from tests.faults.doubts.halted_chain import halted_site
 from tests.faults.doubts.starts import CONFIRM, imported, intact, reclaimed
 from tests.support.sentry_rpc import HEIGHT
 from tests.support.standalone_replica import CHAIN
-
-
-@pytest.fixture
-async def site(tmp_path):
-    async with halted_site(tmp_path) as site:
-        await site.create()
-        yield site
 
 
 async def test_import_on_one_stopped_replica_makes_every_guard_unproven(site):
