@@ -60,7 +60,7 @@ def close_guard(home):
     files = load_key(config, config.chains[0]).files
     with closing(open_offline(files, Disk())) as guard:
         roster = roster_of(files, read_expected_guard(files.marker_file), ())
-        guard._keep(PromiseRecord(roster))
+        guard._store_promise(PromiseRecord(roster))
 
 
 async def test_bare_majority_signs_again_after_restart_during_membership_change(operator):
