@@ -19,10 +19,12 @@ async def test_guards_without_a_doubt_sign_the_vote_that_the_other_tests_request
 
 async def test_restart_of_an_unproven_replica_leaves_the_verified_guards_alone(site):
     await reclaimed(site)
-    *verified, renewed = site.members
     while not await site.signs_doubtful_vote():
-        await verified[0].run("chain", "allow-height", CHAIN, HEIGHT, *CONFIRM)
+        await site.members[0].run("chain", "allow-height", CHAIN, HEIGHT, *CONFIRM)
     await site.until(lambda: all(member.guard["height"] == HEIGHT for member in site.members), "all have the vote")
+    # Only a majority is sure to have accepted the vote. The third guard may have copied it, and still be unproven.
+    *verified, renewed = sorted(site.members, key=lambda member: member.trust == "unproven")
+    assert "unproven" not in [member.trust for member in verified]
 
     # A new guard adopts the cluster's reclaim, and stays unproven until its first vote.
     async with renewed.stopped():
