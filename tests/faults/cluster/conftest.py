@@ -8,6 +8,7 @@ from judge.node import SimulatedNode, witnesses
 from judge.oracle import Oracle
 from tests.faults.cluster.machines import Machines
 from tests.faults.cluster.operator import Operator
+from tests.support.relay_process import Relay
 from tests.support.replica_processes import CHAIN, READY, make_cluster
 
 
@@ -27,6 +28,14 @@ def seen():
 async def node(oracle, seen):
     async with SimulatedNode("tcp://127.0.0.1:0", CHAIN, witness=witnesses(oracle, seen.append)) as node:
         yield node
+
+
+@pytest.fixture
+def relay(tmp_path, node):
+    """A relay for the node, which the test initializes and starts."""
+    relay = Relay(tmp_path / "relay", node.address)
+    yield relay
+    relay.kill_9()
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import pytest
 from judge.signer_process import CMKMS, environment
 from tests.faults.cluster.machines import Machines
 from tests.faults.cluster.operator import Operator
-from tests.support.relay_process import Relay, accepted_by
+from tests.support.relay_process import accepted_by
 from tests.support.replica_processes import CHAIN, READY, eventually
 from tests.support.screens import unwrapped
 
@@ -21,13 +21,6 @@ FOUNDERS = ("node-0", "node-1", "node-2")
 WARNING = f'cmkms_warning{{chain_id="{CHAIN}",code="relay-unknown-replica"}} 1'
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-@pytest.fixture
-def relay(tmp_path, node):
-    relay = Relay(tmp_path / "relay", node.address)
-    yield relay
-    relay.kill_9()
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from cmkms.nodes.relay.dispatcher import LONE_REFUSAL_SECONDS
 from judge.signer_process import CMKMS, environment
 from tests.faults.cluster.machines import Machines
 from tests.faults.cluster.operator import Operator
-from tests.support.relay_process import Relay, accepted_by
+from tests.support.relay_process import accepted_by
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote
 from tests.support.screens import unwrapped
 
@@ -21,13 +21,6 @@ CURRENT = MEMBERS[1:]
 REASON = "its membership is out of date: it has version 1, but most of the relay's replicas have version 2"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-@pytest.fixture
-def relay(tmp_path, node):
-    relay = Relay(tmp_path / "relay", node.address)
-    yield relay
-    relay.kill_9()
 
 
 @pytest.fixture
