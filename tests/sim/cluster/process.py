@@ -328,6 +328,10 @@ class Process:
         with _running(self.loop):
             return Session(self.network, far, dialed=dialed)
 
+    def peer_links(self):
+        with _running(self.loop):
+            return self.network.statuses()
+
     # -------------------------------------------------------------------------------------------------------- internals
 
     def _build(self):
@@ -337,6 +341,7 @@ class Process:
             key = _StoredKey(self, key)
         key_file = KeyReference(FILE, "/simulated/priv_validator_key.json")
         chain = ChainConfig(CHAIN, (), key_file, host.files.state_file, OnOutage.HOLD, frozenset({"compactBlock"}))
+        chain = msgspec.structs.replace(chain, **host.settings)
         if host.keyring.ledger is not None:
             chain = msgspec.structs.replace(chain, rpc=("the ledger",))
             key = LedgerKey(KEY.expose_secret()[:32], host.keyring.ledger)  # only a whole key can rotate to a whole key
@@ -358,7 +363,7 @@ class Process:
             keys=SimulatedKeyHome(self),
             network=partial(PeerLinks, self, self._links),
             rpc=partial(host.rpc, self),
-            nodes=_Nodes(self),
+            nodes=(host.nodes or _Nodes)(self),
             supervisor=self.supervisor,
             metrics=self.measured,
             recent=recent,
