@@ -1,0 +1,1 @@
+"""Simulations of a validator with two nodes, one of which is faulty."""
