@@ -1,15 +1,16 @@
 """Arbitrate between the nodes of a validator that runs several, none of which knows what the others have voted for.
 
-The first request for a vote normally wins. The leader makes two exceptions, which only delay or refuse a request:
+The first request for a vote normally wins. The leader makes three exceptions, which only delay or refuse a request:
 
+- **A weaker request**, such as a nil vote, waits briefly for the other nodes (`voting_nodes.py`).
 - **The lock.** Once a block is precommitted, only a node that obtained that precommit may prevote for another block at
   that height. That node locked before it asked, so it changes its vote only if Tendermint's rules allow it. Any other
   node's prevote is refused, unless the chain may be unable to advance without the key.
-- **Early nil votes.** A node whose nil vote has displaced another node's vote for a block must wait before its next
-  one. A node with too short a timeout would otherwise win every time.
+- **A height that the chain has not reached.** A node that has kept the data of an earlier testnet would raise the
+  watermark out of the other nodes' reach. Its request is refused if both they and the sentries are far below it.
 
 The arbiter acts only on nodes with different IDs (`monitoring/node_directory.py`), so it never affects a single node.
-It keeps nothing on disk. A new leader knows of no lock, and signs.
+It keeps nothing on disk. A new leader knows nothing about the nodes, and signs.
 """
 
 from __future__ import annotations
@@ -26,9 +27,10 @@ from cmkms.core.votes.values import BlockID
 from cmkms.signing.answers import Rejected, RejectedBecause
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.pending_votes import PendingRequest, PendingVote
+from cmkms.signing.voting_nodes import WAIT_SECONDS, VotingNodes
 
-WAIT_SECONDS: Final = 0.8
-"""The longest wait for another node's vote, or for the voting power. A signature counts as late after a second."""
+FAR_HEIGHTS: Final = 10
+"""How far a node may be ahead of the others, and of the chain as the sentries show it."""
 
 _LOST_RACE: Final = frozenset({RejectedBecause.CONFLICT, RejectedBecause.REGRESSION, RejectedBecause.TIMESTAMP_DIFFERS})
 _NodeId = str | None
@@ -37,14 +39,17 @@ _NodeId = str | None
 BREAKS_LOCK: Final = Rejected(
     RejectedBecause.OTHER_NODE, "another of the validator's nodes has precommitted a different block at this height"
 )
+FAR_AHEAD: Final = Rejected(
+    RejectedBecause.OTHER_NODE,
+    "this height is far above the validator's other node and the sentries, so this node may be on an earlier chain",
+)
 
 
 class Ruling(Enum):
-    """What becomes of a request before any guard sees it."""
+    """What becomes of a request that the arbiter does not refuse."""
 
     PROCEED = auto()
     WAIT = auto()
-    REFUSE = auto()
 
 
 class Need(Enum):
@@ -56,15 +61,21 @@ class Need(Enum):
     RULED_OUT = auto()
 
 
-class VotingPower(Protocol):
-    """Tells whether the key has a third of the voting power or more, so that refusing a vote would halt the chain."""
+class ChainOutlook(Protocol):
+    """What the endpoints in `rpc` show about the chain."""
 
     @property
     def chain_needs_key(self) -> bool | None:
-        """The latest result, or None if the power is unknown."""
+        """Whether the key has a third of the voting power or more, or None if the power is unknown."""
 
     def check_key_needed(self, height: int) -> Need:
         """Return what is known about this very height, and query the endpoints if that is `PENDING`."""
+
+    def highest_plausible_height(self) -> float:
+        """Return the highest height that the chain can have reached, or infinity if no endpoint has a recent block."""
+
+    def block_seconds(self) -> float:
+        """Return the usual block time."""
 
 
 class _Issued(Struct, frozen=True):
@@ -78,18 +89,21 @@ class _Issued(Struct, frozen=True):
     def is_lock(self) -> bool:
         return self.hrs.step is Step.PRECOMMIT and not self.block_id.is_nil
 
-    def is_nil_instead_of(self, pending: PendingRequest) -> bool:
-        """Return True if this is a nil vote, whereas the request is for a block at the same height."""
-        return self.block_id.is_nil and not pending.block_id.is_nil and self.hrs.height == pending.hrs.height
-
 
 class NodeArbiter:
     """Tracks which node has obtained which of one key's signatures. `node_ids` returns the nodes' current IDs."""
 
-    def __init__(self, node_ids: Callable[[], Collection[str]], power: VotingPower, signatures: Signatures) -> None:
+    def __init__(
+        self,
+        node_ids: Callable[[], Collection[str]],
+        chain: ChainOutlook,
+        signatures: Signatures,
+        clock: Callable[[], float],
+    ) -> None:
         self._signatures = signatures
         self._node_ids = node_ids
-        self._power = power
+        self._chain = chain
+        self._clock = clock
         self._start_term(None)
 
     def lead(self, term: int) -> None:
@@ -102,8 +116,7 @@ class NodeArbiter:
         self._last_issued: _Issued | None = None
         self._lock: _Issued | None = None
         """The latest precommit for a block."""
-        self._early_nil_voters: frozenset[_NodeId] = frozenset()
-        """The nodes whose next nil vote must wait."""
+        self._voting_nodes = VotingNodes(self._clock, self._chain.block_seconds)
         self._last_hrs_by_node: dict[_NodeId, HRS] = {}
         """The HRS of each node's latest signature."""
 
@@ -114,36 +127,51 @@ class NodeArbiter:
 
     # --------------------------------------------------------------------------------------------------------- requests
 
-    def rule(self, pending: PendingRequest, waited: float, undecided: Iterable[PendingVote]) -> Ruling:
-        """Decide whether a request for a new signature may go to the guards.
+    def rule(self, pending: PendingRequest, waited: float, undecided: Iterable[PendingVote]) -> Ruling | Rejected:
+        """Decide whether a request may be served now, or return its refusal.
 
         The request has `waited` this many seconds so far. `undecided` holds the votes that are already with the guards.
         """
+        # This comes first, because a node may ask before the replicas have listed its ID.
+        last = self._last_issued
+        if last and pending.hrs.height > last.hrs.height + FAR_HEIGHTS and self._is_on_other_chain(pending, last):
+            return FAR_AHEAD
         if not self.is_one_of_several(pending.node_id):
             return Ruling.PROCEED
+        self._voting_nodes.note_request(pending, self._node_ids())
         if self._signatures.has_signed_above(pending.hrs):
             return Ruling.PROCEED  # The guards will refuse it.
-        may_wait = waited < WAIT_SECONDS
 
-        # A nil vote breaks no lock. If this node has voted nil too early before, let another node go first.
-        if pending.block_id.is_nil:
-            has_voted_early = pending.node_id in self._early_nil_voters
-            return Ruling.WAIT if may_wait and has_voted_early else Ruling.PROCEED
+        # Once a vote is signed, a request can only repeat it or conflict with it. Its extension may still have to wait.
+        is_signed = self._signatures.last is not None and self._signatures.last.hrs == pending.hrs
+        if is_signed and pending.block_id.is_nil:
+            return Ruling.PROCEED
+        if self._voting_nodes.hold_back(pending, waited):
+            return Ruling.WAIT
+        if is_signed or not any(self._breaks_lock(lock, pending) for lock in self._locks(undecided)):
+            return Ruling.PROCEED
 
         # A vote that breaks another node's lock is refused, but only once we know that the chain can do without it.
-        if not any(self._breaks_lock(lock, pending) for lock in self._locks(undecided)):
-            return Ruling.PROCEED
-        need = self._power.check_key_needed(pending.hrs.height)
+        need = self._chain.check_key_needed(pending.hrs.height)
         if need is Need.RULED_OUT:
-            return Ruling.REFUSE
-        return Ruling.WAIT if may_wait and need is Need.PENDING else Ruling.PROCEED
+            return BREAKS_LOCK
+        return Ruling.WAIT if waited < WAIT_SECONDS and need is Need.PENDING else Ruling.PROCEED
 
     def could_refuse(self, pending: PendingRequest) -> bool:
-        """Return True if the leader could have refused this request for breaking a lock. Only it knows of the locks."""
-        is_later_prevote = pending.hrs.step is Step.PREVOTE and pending.hrs.round > 0
-        if not is_later_prevote or pending.block_id.is_nil:
+        """Return True if the leader's arbiter could have refused this request. Only it knows what each node holds."""
+        if not self.is_one_of_several(pending.node_id):
             return False
-        return self.is_one_of_several(pending.node_id) and self._power.chain_needs_key is False
+        return self._is_beyond_chain(pending) or (_may_break_lock(pending) and self._chain.chain_needs_key is False)
+
+    def _is_on_other_chain(self, pending: PendingRequest, last: _Issued) -> bool:
+        """Return True if a request far above the `last` signature is contradicted by another node and the sentries.
+
+        Both are required, because either may lag.
+        """
+        return pending.node_id is not None and self._is_held_by_others(last, pending) and self._is_beyond_chain(pending)
+
+    def _is_beyond_chain(self, pending: PendingRequest) -> bool:
+        return pending.hrs.height > self._chain.highest_plausible_height() + FAR_HEIGHTS
 
     def _locks(self, undecided: Iterable[PendingVote]) -> Iterator[_Issued]:
         """Yield the current lock, and each precommit for a block that is still being signed and will become one."""
@@ -156,14 +184,16 @@ class NodeArbiter:
 
     def _breaks_lock(self, lock: _Issued, pending: PendingRequest) -> bool:
         """Return True if this is a later prevote for another block, from a node that is known not to hold `lock`."""
-        hrs = pending.hrs
-        is_later_prevote = hrs.step is Step.PREVOTE and hrs.height == lock.hrs.height and hrs.round > lock.hrs.round
-        if not is_later_prevote or pending.block_id == lock.block_id:
+        is_later_round = pending.hrs.height == lock.hrs.height and pending.hrs.round > lock.hrs.round
+        if not is_later_round or not _may_break_lock(pending) or pending.block_id == lock.block_id:
             return False
-        # Every holder of the lock must be a known node other than this one. A holder without a current ID may be this
-        # very node, behind a relay that has been reinstalled since.
+        return self._is_held_by_others(lock, pending)
+
+    def _is_held_by_others(self, issued: _Issued, pending: PendingRequest) -> bool:
+        """Return True if every node that obtained a signature is known to differ from the one that is asking now."""
+        # A node without a current ID may be this very node, behind a relay that has been reinstalled since.
         other_nodes = set(self._node_ids()) - {pending.node_id}
-        return lock.nodes <= other_nodes
+        return issued.nodes <= other_nodes
 
     # ---------------------------------------------------------------------------------------------------------- answers
 
@@ -180,9 +210,6 @@ class NodeArbiter:
         # Update each node's progress. Drop the nodes that are no longer listed, since a peer can keep listing new ones.
         self._last_hrs_by_node = {node: hrs for node, hrs in self._last_hrs_by_node.items() if node in node_ids}
         self._last_hrs_by_node |= dict.fromkeys(issued.nodes, issued.hrs)
-        if issued.block_id.is_nil:
-            # These nodes' nil votes need not wait anymore, unless this one turns out to displace a vote for a block.
-            self._early_nil_voters -= issued.nodes
 
         # Remember all the nodes that have the latest signature, since those hold the lock if it is one.
         if self._last_issued is not None and self._last_issued.hrs == issued.hrs:
@@ -192,16 +219,13 @@ class NodeArbiter:
         self._last_issued = issued
         if issued.is_lock:
             self._lock = issued
+            if is_new:
+                self._voting_nodes.note_precommit(issued.hrs)
 
-    def note_refusal(self, pending: PendingRequest, rejected: Rejected) -> Rejected:
-        """Return the refusal to send to a node, relabeled if it has merely lost a race with another node.
-
-        If the winner was a nil vote and the loser a vote for a block, the winning nodes' next nil vote must wait.
-        """
+    def explain_refusal(self, pending: PendingRequest, rejected: Rejected) -> Rejected:
+        """Return the refusal to send to a node, relabeled if it has merely lost a race with another node."""
         if rejected.because not in _LOST_RACE or not self._has_lost_race(pending):
             return rejected
-        if self._last_issued is not None and self._last_issued.is_nil_instead_of(pending):
-            self._early_nil_voters = self._last_issued.nodes
         reason = f"another of the validator's nodes came first ({rejected.description})"
         return Rejected(RejectedBecause.OTHER_NODE, reason)
 
@@ -224,3 +248,8 @@ class NodeArbiter:
         ids = self._node_ids()
         nodes = frozenset(pending.node_id if pending.node_id in ids else None for pending in requests)
         return _Issued(requests[0].hrs, requests[0].block_id, nodes)
+
+
+def _may_break_lock(pending: PendingRequest) -> bool:
+    """Return True if this is a prevote for a block, in a round that follows another."""
+    return pending.hrs.step is Step.PREVOTE and pending.hrs.round > 0 and not pending.block_id.is_nil

@@ -13,3 +13,8 @@ def wants_extension(request: SignRequest) -> bool:
         return False
     vote = request.vote
     return vote.type is SignedMsgType.PRECOMMIT and not vote.block_id.is_nil and not request.skip_extension_signing
+
+
+def extension_of(request: SignRequest) -> bytes | None:
+    """Return the extension that a request needs signed, which may be empty, or None if it needs no such signature."""
+    return request.vote.extension if isinstance(request, SignVoteRequest) and wants_extension(request) else None

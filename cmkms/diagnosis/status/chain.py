@@ -104,7 +104,7 @@ class ChainStatuses:
 
         signed = recent.requests.last_signed(key.chain_id)
         missed, counted = blocks.tally(on_chain)
-        lock_notice = lock_problem(nodes, is_key_needed=key.power.chain_needs_key) if key.has_several_nodes else None
+        lock_notice = lock_problem(nodes, is_key_needed=key.outlook.chain_needs_key) if key.has_several_nodes else None
         rpc_problems = key.rpc_problems
         return ChainStatus(
             chain_id=key.chain_id,

@@ -4,8 +4,8 @@ A request goes first to the replica that responded last, and `HEDGE_SECONDS` lat
 delay caused by a host losing power. The node receives the first valid response.
 
 A node never retries a refused request. The relay therefore holds a single refusal for `LONE_REFUSAL_SECONDS` in case
-another replica signs, but forwards a refusal immediately if a majority agrees. A request with no response stays open
-until the node retries it.
+another replica signs, but forwards a refusal immediately if a majority agrees or there is no other replica to ask. A
+request with no response stays open until the node retries it.
 
 The validator's key may be rotated (`cmkms key rotate`), so the configured key is not necessarily the node's. The relay
 establishes the node's key before it forwards a request (`node_key.py`), and verifies the signature against it. It adds
@@ -327,7 +327,7 @@ class Dispatcher:
         """Forget a replica's connection, and send any open call to the remaining replicas at once."""
         was_connected = self._connections.pop(connection, None) is not None
         if was_connected and self._current_call is not None:
-            self._send_to_all(self._current_call)
+            self._ask_remaining(self._current_call)
 
     def handle_answer(self, connection: ReplicaConnection, message: bytes) -> None:
         """Match a replica's response to its oldest pending request, and disconnect the replica if it is invalid."""
@@ -469,7 +469,16 @@ class Dispatcher:
             self._refuse_to_node(call)
             return
         call.timers.append(self._timer(LONE_REFUSAL_SECONDS, lambda: self._refuse_if_standing(call, connection)))
+        self._ask_remaining(call)
+
+    def _ask_remaining(self, call: _Call) -> None:
+        """Send a call to the replicas that have not refused it, or refuse it if there are none to wait for."""
         self._send_to_all(call)
+        if not call.refusals or self._memberships.is_waiting:
+            return
+        replicas = (connection.identity for connection in self._connections)
+        if all(replica in call.refusals or self._is_barred(call, replica) for replica in replicas):
+            self._refuse_to_node(call)
 
     def _refuse_if_standing(self, call: _Call, connection: ReplicaConnection) -> None:
         """Send the node a minority's refusal, unless its replica has been barred in the meantime."""

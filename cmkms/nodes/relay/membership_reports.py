@@ -46,6 +46,11 @@ class MembershipReports:
         self.barred: set[tuple[bytes, str, bytes]] = set()
         self.confirmed: set[Outdated] = set()
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a replica may still be about to follow the node in connecting."""
+        return bool(self._awaited)
+
     def record(self, replica: bytes, report: tuple[KeyMembership, ...]) -> None:
         is_unchanged = replica not in self._awaited and self._reports.get(replica) == report
         if replica in self._listed and not is_unchanged:

@@ -53,6 +53,7 @@ from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.key.availability import Availability
 from cmkms.replica.key.catch_up import CatchUp
+from cmkms.replica.key.chain_outlook import RpcChainOutlook
 from cmkms.replica.key.conflicting_cluster import ConflictingCluster
 from cmkms.replica.key.custody import KeyCustody
 from cmkms.replica.key.doubts import KeyDoubts
@@ -62,7 +63,6 @@ from cmkms.replica.key.opening import OpenedGuard, ReplicaHost, open_for_replica
 from cmkms.replica.key.proof_forecast import ProofForecast
 from cmkms.replica.key.saved_signature import SavedSignature
 from cmkms.replica.key.skipped_heights import SkippedHeights
-from cmkms.replica.key.voting_power import RpcVotingPower
 from cmkms.replica.membership.activation import Activation, HighestRequest
 from cmkms.replica.membership.ballot_limit import BallotLimit
 from cmkms.replica.membership.change import RosterChange
@@ -215,9 +215,8 @@ class OpenKey:
         self.doubts: Final = KeyDoubts(guards, self.filters, self.custody, rpc, ports.disk)
         self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
         self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
-        self.proof_forecast: Final = ProofForecast(
-            guards, self.filters, rpc, environment, partial(ports.recent.block_seconds, self.chain_id), opened.reason
-        )
+        block_seconds = partial(ports.recent.block_seconds, self.chain_id)
+        self.proof_forecast: Final = ProofForecast(guards, self.filters, rpc, environment, block_seconds, opened.reason)
         self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof_forecast, send)
         self.highest_request: Final = HighestRequest(environment.clock)
         self.roster_change: Final = RosterChange(
@@ -240,8 +239,10 @@ class OpenKey:
             guards, self.consensus_key, sharing, self.transport.unresponsive_guards, log
         )
         self._directory = directory = ports.recent.directory
-        self.power: Final = RpcVotingPower(rpc, environment.clock)
-        self._arbiter = NodeArbiter(lambda: directory.ids(self.chain_id).values(), self.power, signatures)
+        self.outlook: Final = RpcChainOutlook(rpc, environment, block_seconds)
+        self._arbiter = NodeArbiter(
+            lambda: directory.ids(self.chain_id).values(), self.outlook, signatures, environment.clock
+        )
         self.signer: Final[Signer] = Signer(
             self.key_id,
             self.transport.key,
@@ -660,7 +661,7 @@ class OpenKey:
         self.skipped_heights.recheck(self.reported_status, peers)
         self.proof_forecast.step()
         if self.has_several_nodes:
-            self.power.refresh()
+            self.outlook.refresh()
         self._state_at_last_step = self.guard.record, self.signatures.last
 
     def update_report(self) -> None:

@@ -159,6 +159,8 @@ async def test_refusal_of_an_outdated_replica_never_reaches_the_node(world):
     world.replicas[0].answer = refuse
     for replica in world.replicas[1:]:
         replica.kill()
+    world.hand_over()  # A relay that has just started expects the other replicas to follow.
+    await asyncio.sleep(0.6)
     assert not await is_signed(world, 2, seconds=0.1)  # The refusal arrives before the newer reports.
     report(world, of_three(1), of_three(2), of_three(2))
     for replica in world.replicas[1:]:

@@ -147,6 +147,42 @@ async def test_single_refusal_is_forwarded_after_timeout(world):
 
 
 @simulated
+async def test_single_refusal_is_forwarded_immediately_if_no_other_replica_is_connected(world):
+    await up(world)
+    world.let_all_answer(refuse)
+    for replica in world.replicas[1:]:
+        replica.kill()
+    answer, seconds = await world.node.ask_vote(2)
+    assert isinstance(decode_reply(answer), ErrorReply)
+    assert seconds < SIGNED
+
+
+@simulated
+async def test_single_refusal_is_forwarded_once_the_other_replicas_have_disconnected(world):
+    await up(world)
+    world.let_all_answer(hold)
+    world.replicas[0].answer = refuse
+    for seconds, replica in zip((0.5, 1.0), world.replicas[1:], strict=True):
+        world.loop.call_later(seconds, replica.kill)
+    answer, seconds = await world.node.ask_vote(2)
+    assert isinstance(decode_reply(answer), ErrorReply)
+    assert seconds == pytest.approx(1.0, abs=SIGNED)
+
+
+@simulated
+async def test_first_replica_to_connect_cannot_refuse_for_those_that_follow(world):
+    first, *others = world.replicas
+    first.answer = refuse
+    world.node.start()
+    world.start_relay()
+    first.start()
+    for replica in others:
+        world.loop.call_later(1.0, replica.start)
+    answer, _ = await world.node.ask_vote(2)
+    assert not isinstance(decode_reply(answer), ErrorReply)
+
+
+@simulated
 async def test_majority_refusal_is_forwarded_immediately(world):
     await up(world)
     for replica in world.replicas[:2]:

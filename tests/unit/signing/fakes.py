@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -179,10 +180,18 @@ class LocalRoutes:
 ALONE = Routing(LocalRoutes(), lambda *_: False, lambda *_: False, lambda *_: False, lambda _: False)
 
 
-class FixedPower:
-    """A `VotingPower` whose result the test sets."""
+class FixedOutlook:
+    """A `ChainOutlook` whose results the test sets."""
 
     chain_needs_key = False
+    height = math.inf
+    pace = 6.0
+
+    def highest_plausible_height(self):
+        return self.height
+
+    def block_seconds(self):
+        return self.pace
 
     def check_key_needed(self, _height):
         return {None: Need.PENDING, True: Need.POSSIBLE, False: Need.RULED_OUT}[self.chain_needs_key]
@@ -202,7 +211,7 @@ class SignerHarness:
             self.signatures,
             self.clock.later,
             ALONE,
-            arbiter=NodeArbiter(tuple, FixedPower(), self.signatures),
+            arbiter=NodeArbiter(tuple, FixedOutlook(), self.signatures, lambda: 0.0),
             clock=lambda: 0.0,
             on_repeat=lambda _: None,
             on_forwarded=lambda _: None,

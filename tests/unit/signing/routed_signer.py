@@ -16,9 +16,9 @@ from cmkms.signing.route_types import LocalLeader, NoLeader, Route, Routing, Via
 from cmkms.signing.signer import Signer
 from cmkms.signing.signing_key import UnsharedKey
 from tests.support.votes import CHAIN, KEY, is_signature
-from tests.unit.signing.fakes import CountingKey, DelayedQuorum, FixedPower, ManualClock, ask
+from tests.unit.signing.fakes import CountingKey, DelayedQuorum, FixedOutlook, ManualClock, ask
 
-__all__ = ["CUT_OFF", "ELECTION", "FAR", "THIRD", "RoutedSigner", "answer_to", "forward_of", "request_in"]
+__all__ = ["CUT_OFF", "ELECTION", "FAR", "THIRD", "RoutedSigner", "answer_to", "forward_of", "request_in", "result"]
 
 FAR = ViaPeer("node-1", "node-1", 3)
 THIRD = ViaPeer("node-2", "node-1", 3)
@@ -62,8 +62,8 @@ class RoutedSigner:
         self.signatures = Signatures()
         self.barred = True
         self.node_ids = set()
-        self.power = FixedPower()
-        self.arbiter = NodeArbiter(lambda: self.node_ids, self.power, self.signatures)
+        self.chain = FixedOutlook()
+        self.arbiter = NodeArbiter(lambda: self.node_ids, self.chain, self.signatures, lambda: self.clock.now)
         self.upgraded = {"node-1", "node-2"}
         routing = Routing(self.routes, self._link, verify, lambda *_: self.barred, lambda peer: peer in self.upgraded)
         self.signing_key = UnsharedKey(self.key)
@@ -129,6 +129,12 @@ def answer_to(request, *, asked=None, replayed=False):
         vote = wanted.vote
         extension_signature = KEY.sign(extension_sign_bytes(CHAIN, vote.height, vote.round, vote.extension))
     return Signed(sign_bytes, KEY.sign(sign_bytes), extension_signature, replayed)
+
+
+def result(asked):
+    if not asked.answers:
+        return "waiting"
+    return "signed" if isinstance(asked.answer, Signed) else asked.answer.because.value
 
 
 def forward_of(request, *, rpc=7, target="node-0", hops=1, budget_ms=5000):

@@ -1,14 +1,16 @@
-"""How a signer treats several nodes: the lock, early nil votes and lost races."""
+"""How a signer treats several nodes: the lock, lost races and a node that is on an earlier chain."""
+
+import math
 
 import pytest
 
 from cmkms.privval.messages import encode_request
-from cmkms.signing.answers import Signed
 from cmkms.signing.messages import Forward, ForwardFromNode, node_id_of
-from cmkms.signing.node_arbiter import BREAKS_LOCK, WAIT_SECONDS
+from cmkms.signing.node_arbiter import BREAKS_LOCK, FAR_AHEAD, FAR_HEIGHTS
 from cmkms.signing.route_types import LocalLeader
+from cmkms.signing.voting_nodes import WAIT_SECONDS
 from tests.support.votes import BLOCK_A, BLOCK_B, CHAIN, NIL, precommit, prevote, proposal
-from tests.unit.signing.routed_signer import ELECTION, FAR, RoutedSigner, answer_to
+from tests.unit.signing.routed_signer import ELECTION, FAR, RoutedSigner, answer_to, result
 
 AGAINST_LOCK = prevote(10, 1, BLOCK_B)
 TICK = 0.06
@@ -35,12 +37,6 @@ def follower(leader):
     leader.change_route(FAR)
     leader.barred = False
     return leader
-
-
-def result(asked):
-    if not asked.answers:
-        return "waiting"
-    return "signed" if isinstance(asked.answer, Signed) else asked.answer.because.value
 
 
 def forward(request, node_id, target="node-0", hops=1):
@@ -70,11 +66,14 @@ def test_refused_prevote_reaches_no_guard_and_leaves_the_round_to_the_locked_nod
     ids=["locked block", "nil", "precommit", "proposal", "next height", "next height, later round"],
 )
 def test_lock_restricts_nothing_but_prevotes_for_another_block(locked, harmless):
-    assert result(locked.ask(harmless, "second")) == "signed"
+    asked = locked.ask(harmless, "second")
+    locked.clock.advance(WAIT_SECONDS + TICK)
+    assert result(asked) == "signed"
 
 
 def test_lock_outlasts_a_nil_precommit(locked):
-    assert result(locked.ask(precommit(10, 1, NIL), "second")) == "signed"
+    locked.ask(precommit(10, 1, NIL), "second")
+    assert result(locked.ask(precommit(10, 1, NIL), "first")) == "signed"
     assert locked.ask(prevote(10, 2, BLOCK_B), "second").answer == BREAKS_LOCK
 
 
@@ -132,17 +131,17 @@ def test_node_whose_relay_has_a_new_id_is_not_restricted(locked, node_ids):
 
 
 def test_vote_that_the_chain_needs_is_signed_at_once(locked):
-    locked.power.chain_needs_key = True
+    locked.chain.chain_needs_key = True
     assert result(locked.ask(AGAINST_LOCK, "second")) == "signed"
 
 
 @pytest.mark.parametrize(("is_needed", "expected"), [(False, "other_node"), (True, "signed"), (None, "signed")])
 def test_prevote_waits_briefly_for_the_voting_power(locked, is_needed, expected):
-    locked.power.chain_needs_key = None
+    locked.chain.chain_needs_key = None
     asked = locked.ask(AGAINST_LOCK, "second")
     locked.clock.advance(WAIT_SECONDS - TICK)
     assert result(asked) == "waiting"
-    locked.power.chain_needs_key = is_needed
+    locked.chain.chain_needs_key = is_needed
     locked.clock.advance(2 * TICK)
     assert result(asked) == expected
 
@@ -164,9 +163,9 @@ def test_leader_of_a_later_term_knows_no_lock_even_after_replaying_the_precommit
 
 
 def test_forwarded_prevote_is_ruled_on_again_after_waiting(locked):
-    locked.power.chain_needs_key = None
+    locked.chain.chain_needs_key = None
     locked.signer.serve("node-1", forward(AGAINST_LOCK, "second"))
-    locked.power.chain_needs_key = False
+    locked.chain.chain_needs_key = False
     locked.clock.advance(TICK)
     assert [reply.answer for _, reply in locked.replies] == [BREAKS_LOCK]
 
@@ -203,7 +202,7 @@ def test_follower_leaves_a_second_nodes_replay_to_the_leader(follower):
 )
 def test_follower_passes_on_only_a_refusal_that_a_lock_could_explain(follower, wanted, node_ids, is_needed, expected):
     follower.node_ids = node_ids
-    follower.power.chain_needs_key = is_needed
+    follower.chain.chain_needs_key = is_needed
     asked = follower.ask(wanted, "second")
     follower.answer(BREAKS_LOCK)
     assert result(asked) == expected
@@ -237,44 +236,54 @@ def test_new_leader_tells_a_lost_race_from_two_nodes_that_are_both_behind(locked
     assert [result(locked.ask(prevote(height), node)) for node in ("second", "first")] == [reason, reason]
 
 
-# ------------------------------------------------------------------------------------------------------ early nil votes
+# ----------------------------------------------------------------------------------------------------- an earlier chain
+
+FAR_ABOVE = prevote(10 + FAR_HEIGHTS + 1, block=NIL)
 
 
-@pytest.fixture
-def displaced(leader):
-    assert result(leader.ask(prevote(block=NIL), "second")) == "signed"
-    assert result(leader.ask(prevote(), "first")) == "other_node"
-    return leader
+@pytest.mark.parametrize("asked", [FAR_ABOVE, proposal(200_000), precommit(200_000)])
+def test_request_far_above_the_other_node_and_the_sentries_reaches_no_guard(locked, asked):
+    locked.chain.height = 10
+    assert locked.ask(asked, "second").answer == FAR_AHEAD
+    assert len(locked.quorum.proposed) == 1
+    assert result(locked.ask(prevote(11, block=NIL), "first")) == "signed"
 
 
-def test_node_that_votes_nil_early_wins_only_once(displaced):
-    for make, height in ((precommit, 10), (prevote, 11), (precommit, 11)):
-        early = displaced.ask(make(height, block=NIL), "second")
-        displaced.clock.advance(WAIT_SECONDS - 2 * TICK)
-        assert result(displaced.ask(make(height), "first")) == "signed"
-        displaced.clock.advance(TICK)
-        assert result(early) == "other_node"
+@pytest.mark.parametrize(
+    ("other_node", "sentries"),
+    [(11, 10), (10, 11), (10, math.inf)],
+    ids=["near the other node", "near the sentries", "no recent block"],
+)
+def test_one_witness_is_not_enough_to_refuse_a_high_request(leader, other_node, sentries):
+    leader.ask(precommit(other_node), "first")
+    leader.chain.height = sentries
+    assert result(leader.ask(precommit(10 + FAR_HEIGHTS + 1), "second")) == "signed"
 
 
-def test_nil_vote_waits_only_once_for_a_node_that_is_gone(displaced):
-    asked = displaced.ask(precommit(block=NIL), "second")
-    displaced.clock.advance(WAIT_SECONDS + TICK)
-    assert result(asked) == "signed"
-    assert result(displaced.ask(prevote(10, 1, NIL), "second")) == "signed"
+@pytest.mark.parametrize("node_ids", [{"first"}, {"first", "second"}])
+def test_node_that_voted_last_may_jump_ahead_of_the_sentries(locked, node_ids):
+    locked.node_ids = node_ids
+    locked.chain.height = 10
+    assert result(locked.ask(FAR_ABOVE, "first")) == "signed"
 
 
-def test_nil_vote_is_signed_as_soon_as_the_other_node_agrees(displaced):
-    asked = displaced.ask(precommit(block=NIL), "second")
-    assert result(displaced.ask(precommit(block=NIL), "first")) == "signed"
-    displaced.clock.advance(TICK)
-    assert result(asked) == "signed"
+def test_high_request_is_refused_before_its_node_is_listed(leader):
+    leader.node_ids = {"first"}
+    leader.chain.height = 10
+    leader.ask(precommit(), "first")
+    assert leader.ask(FAR_ABOVE, "second").answer == FAR_AHEAD
 
 
-def test_vote_for_a_block_never_waits(displaced):
-    assert result(displaced.ask(precommit(), "second")) == "signed"
+@pytest.mark.parametrize(("holder", "voter"), [(None, "second"), ("first", None)])
+def test_high_request_is_signed_unless_the_nodes_are_known_to_differ(leader, holder, voter):
+    leader.chain.height = 10
+    leader.ask(precommit(), holder)
+    assert result(leader.ask(FAR_ABOVE, voter)) == "signed"
 
 
-def test_node_at_an_earlier_height_delays_no_nil_vote(leader):
-    leader.ask(prevote(block=NIL), "first")
-    leader.ask(prevote(9), "second")
-    assert result(leader.ask(precommit(block=NIL), "first")) == "signed"
+@pytest.mark.parametrize(("sentries", "expected"), [(10, "other_node"), (11, "waiting"), (math.inf, "waiting")])
+def test_follower_passes_on_the_refusal_of_a_high_request_only_if_its_own_sentries_agree(follower, sentries, expected):
+    follower.chain.height = sentries
+    asked = follower.ask(FAR_ABOVE, "second")
+    follower.answer(FAR_AHEAD)
+    assert result(asked) == expected

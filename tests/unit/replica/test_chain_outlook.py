@@ -1,13 +1,20 @@
-"""When the endpoints are asked for the voting power, and what their responses allow."""
+"""When the endpoints are asked for the voting power, what their responses allow, and how high the chain can be."""
+
+from math import inf
+from types import SimpleNamespace
 
 import pytest
 
+from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import PowerReport, RpcObserver
-from cmkms.replica.key.voting_power import RpcVotingPower
+from cmkms.replica.key.chain_outlook import RpcChainOutlook
 from cmkms.signing.node_arbiter import Need
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY
+
+NOW = 1_800_000_000
 
 
 class Endpoints:
@@ -23,6 +30,10 @@ class Endpoints:
         self.queried.append(height)
 
 
+def outlook_of(rpc, clock=lambda: 0.0, block_seconds=2.0):
+    return RpcChainOutlook(rpc, SimpleNamespace(clock=clock, wall=lambda: NOW), lambda: block_seconds)
+
+
 CASES = {
     "one response is enough": ([(10, False)], Need.RULED_OUT),
     "another height proves nothing": ([(9, False), (0, False)], Need.PENDING),
@@ -36,23 +47,23 @@ CASES = {
 @pytest.mark.parametrize(("results", "expected"), CASES.values(), ids=CASES)
 def test_only_the_validator_set_of_the_same_height_allows_a_refusal(results, expected):
     rpc = Endpoints(*results)
-    assert RpcVotingPower(rpc, lambda: 0.0).check_key_needed(10) is expected
+    assert outlook_of(rpc).check_key_needed(10) is expected
     assert rpc.queried == ([10] if expected is Need.PENDING else [])
 
 
 def test_key_may_be_needed_if_there_is_no_endpoint():
     rpc = Endpoints()
     rpc.names = ()
-    assert RpcVotingPower(rpc, lambda: 0.0).check_key_needed(10) is Need.POSSIBLE
+    assert outlook_of(rpc).check_key_needed(10) is Need.POSSIBLE
 
 
 @pytest.mark.parametrize(("is_needed", "queries"), [(False, 2), (None, 24)])
 def test_unknown_power_is_queried_more_often(is_needed, queries):
     rpc = Endpoints((0, is_needed))
     now = 0
-    power = RpcVotingPower(rpc, lambda: now)
+    outlook = outlook_of(rpc, lambda: now)
     while now < 120:
-        power.refresh()
+        outlook.refresh()
         now += 1
     assert rpc.queried == [0] * queries
 
@@ -61,3 +72,29 @@ def test_unknown_power_is_queried_more_often(is_needed, queries):
 def test_key_is_needed_from_exactly_a_third_and_only_its_own_chain_can_tell(chain, others, expected):
     with sentry((), others=others) as url:
         assert RpcObserver(NodeRpc(url), chain, KEY.address).query_power(HEIGHT) == (HEIGHT, expected)
+
+
+def block(height, age, **fields):
+    return OnChain(height, block_time=rfc3339(NOW - age), **fields)
+
+
+HEIGHTS = {
+    "a new block": ([block(100, 0)], 100),
+    "the chain may have run twice as fast since": ([block(100, 30)], 130),
+    "this host's clock is behind": ([block(100, -30)], 100),
+    "the highest endpoint counts": ([block(100, 0), block(500, 0)], 500),
+    "one is still on the old chain": ([block(100, 0), block(200_000, 9000, trouble="old", is_behind=True)], 100),
+    "no block yet": ([OnChain()], inf),
+    "no response": ([OnChain(trouble="refused")], inf),
+}
+
+
+@pytest.mark.parametrize(("reports", "expected"), HEIGHTS.values(), ids=HEIGHTS)
+def test_only_a_recent_block_limits_the_height_of_the_chain(reports, expected):
+    rpc = SimpleNamespace(reports=dict(enumerate(reports)))
+    assert outlook_of(rpc).highest_plausible_height() == expected
+
+
+def test_blocks_that_take_no_time_set_no_limit():
+    rpc = SimpleNamespace(reports={"rpc": block(100, 1)})
+    assert outlook_of(rpc, block_seconds=0.0).highest_plausible_height() == inf

@@ -1,0 +1,121 @@
+"""Make a weaker request wait until the validator's other voting nodes have asked, because one of them may do better.
+
+A broken node is usually the quicker one: it rejects a block without executing it, or has no oracle to wait for. Two
+kinds of request are therefore weaker:
+
+- **A nil vote.**
+- **A precommit with an empty extension**, but only while another node's latest extension was not empty. Otherwise,
+  every precommit would wait on a chain that has no extensions.
+
+Waiting for a broken node must not cost the healthy one its place in a block. A node therefore counts as voting only
+while it keeps up: it was not late for the last precommit, and has not let a wait run out since its last request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from enum import IntEnum, auto
+from typing import Final
+
+from msgspec import Struct
+
+from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.signing.pending_votes import PendingRequest
+from cmkms.signing.vote_extensions import extension_of
+
+WAIT_SECONDS: Final = 0.8
+"""The longest wait for another node's request, or for the voting power. A signature counts as late after a second."""
+MIN_WAIT_SECONDS: Final = 0.2
+"""Lower bound on a precommit's wait, which is otherwise half a block. Even healthy nodes can be this far apart."""
+HEAD_START_SECONDS: Final = 0.3
+"""How long a better request stays ahead. Peers keep the first extension that they get, and gossip every 0.1 s."""
+
+
+class _Strength(IntEnum):
+    NIL = auto()
+    EMPTY_EXTENSION = auto()
+    FULL = auto()
+
+
+def _strength_of(pending: PendingRequest) -> _Strength:
+    if pending.block_id.is_nil:
+        return _Strength.NIL
+    return _Strength.EMPTY_EXTENSION if extension_of(pending.request) == b"" else _Strength.FULL
+
+
+class _Node(Struct):
+    """A node's latest request, and what can be expected of its next one."""
+
+    hrs: HRS = NEVER
+    strength: _Strength = _Strength.NIL
+    asked_at: float = 0.0
+    keeps_up: bool = False
+    has_extensions: bool = False
+    """Whether its latest extension was not empty."""
+
+    def could_do_better(self, strength: _Strength) -> bool:
+        return strength is _Strength.NIL or self.has_extensions
+
+
+class VotingNodes:
+    """The leader's record of what each of a key's nodes last requested. `clock` is monotonic."""
+
+    def __init__(self, clock: Callable[[], float], block_seconds: Callable[[], float]) -> None:
+        self._clock = clock
+        self._block_seconds = block_seconds
+        self._nodes: dict[str | None, _Node] = {}
+        self._precommit_hrs = NEVER
+        self._precommit_signed_at = 0.0
+        """When the latest precommit for a block was signed."""
+
+    def note_precommit(self, hrs: HRS) -> None:
+        """Record that a precommit for a block has just been signed."""
+        self._precommit_hrs = hrs
+        self._precommit_signed_at = self._clock()
+
+    def note_request(self, pending: PendingRequest, node_ids: Collection[str]) -> None:
+        """Record a request from one of the nodes in `node_ids`, and forget any node that is not among them."""
+        self._nodes = {node_id: node for node_id, node in self._nodes.items() if node_id in node_ids}
+        node = self._nodes.setdefault(pending.node_id, _Node())
+        hrs = pending.hrs
+        # A relay sends a slow request to every replica, and a copy may arrive after the node's next request.
+        is_copy = hrs <= node.hrs and hrs.height >= node.hrs.height - 1
+        if is_copy:
+            return
+        now = self._clock()
+        # Only a vote for a block shows who is late. Any nil vote that this node has missed may have been early.
+        is_late = hrs <= self._precommit_hrs and now - self._precommit_signed_at > self._precommit_wait
+        node.hrs = hrs
+        node.strength = _strength_of(pending)
+        node.asked_at = now
+        node.keeps_up = not is_late
+        if (extension := extension_of(pending.request)) is not None:
+            node.has_extensions = bool(extension)
+
+    def hold_back(self, pending: PendingRequest, waited: float) -> bool:
+        """Return True if a request must go on waiting. Once its time is up, give up on the nodes that it waited for."""
+        strength = _strength_of(pending)
+        if strength is _Strength.FULL:
+            return False
+        hrs = pending.hrs
+        awaited = []
+        for other in self._nodes.values():  # The request's own node meets neither condition.
+            if other.hrs == hrs:
+                if other.strength > strength and self._clock() < other.asked_at + HEAD_START_SECONDS:
+                    return True
+            elif other.hrs < hrs and _is_voting(other, hrs.height) and other.could_do_better(strength):
+                awaited.append(other)
+        if waited < (self._precommit_wait if hrs.step is Step.PRECOMMIT else WAIT_SECONDS):
+            return bool(awaited)
+        for other in awaited:
+            other.keeps_up = False
+        return False
+
+    @property
+    def _precommit_wait(self) -> float:
+        """How long a precommit can wait and still be in the block. Most chains collect them for over half a block."""
+        return min(max(self._block_seconds() / 2, MIN_WAIT_SECONDS), WAIT_SECONDS)
+
+
+def _is_voting(node: _Node, height: int) -> bool:
+    return node.keeps_up and node.hrs.height >= height - 1
