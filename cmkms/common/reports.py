@@ -23,6 +23,9 @@ SignResult = Literal["signed", "replayed", "refused", "gone"]
 
 OTHER_NODE: Final = "other_node"
 """The reason for refusing a request that another of the validator's nodes has preempted."""
+EMPTY_EXTENSION: Final = "empty_extension"
+FULL_EXTENSION: Final = "full_extension"
+"""What a signed precommit reports in place of a reason. Earlier releases send neither, and ignore both."""
 
 UNUSED_STATE: Final = InitialWatermark(WatermarkKind.UNKNOWN, sign_bytes=b"")
 """How an inactive guard reports a state file at height 0. Its kind is `UNKNOWN`, so no release acts on it."""
@@ -66,7 +69,8 @@ class SignEvent(Struct, frozen=True):
         step: 1 for a proposal, 2 for a prevote or 3 for a precommit.
         block_hash: The 32-byte block hash, or empty for nil.
         who: The node's address.
-        reason: A short, fixed label for a refusal (conflict, regression, sealed, held and so on), or empty.
+        reason: A short, fixed label for a refusal (conflict, regression, sealed, held and so on) or for a signed
+            extension, or empty.
         detail: A human-readable explanation for the log.
         seconds: The time from the last byte of the request to the first byte of the response.
     """
@@ -94,7 +98,9 @@ class SignEvent(Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """The reason, or `proposal` for a conflicting proposal, since each of a validator's nodes builds its own."""
+        """Why it was not signed. A conflicting proposal is just `proposal`, since each node builds its own."""
+        if self.is_signed:
+            return ""
         return "proposal" if self.kind == "proposal" and self.reason in {"conflict", OTHER_NODE} else self.reason
 
     @property

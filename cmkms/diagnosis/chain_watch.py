@@ -190,7 +190,7 @@ class ChainWatch:
 
     def _note_blocks(self, keys: Sequence[OpenKey], chain_count: int) -> None:
         """Record the blocks of each key's highest endpoint, unless another endpoint contradicts it."""
-        node_height = max(self._recent.nodes.heights[self._chain_id].values(), default=self._signed_height_at_start)
+        node_height = self._recent.nodes.leading_height.get(self._chain_id, self._signed_height_at_start)
         blocks_by_key = []
         for key in keys:
             blocks_by_endpoint = key.rpc.blocks

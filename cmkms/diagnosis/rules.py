@@ -27,15 +27,26 @@ from cmkms.problems import Verbatim
 from cmkms.problems.guards import KeyTaken, SentriesSilent
 from cmkms.problems.host import NoiseIdentityMissing, RestartNeeded
 from cmkms.problems.inclusion import (
+    AwaitsVote,
+    BlockStuck,
     ChainHalted,
     ChainUnseen,
+    LeftBehind,
     LongBlock,
     MissesShared,
     ProposalsLost,
     VotesSlow,
 )
 from cmkms.problems.network import OldMembership, RelayRejects, ReplicasTooFar
-from cmkms.problems.signing import NodeQuiet, NotListed, QuorumAwaitsBlock, Removed, TurnedAway
+from cmkms.problems.signing import (
+    HeightSkipped,
+    NodeQuiet,
+    NodeVotesNil,
+    NotListed,
+    QuorumAwaitsBlock,
+    Removed,
+    TurnedAway,
+)
 
 _AWAITS_SENTRY: Final = frozenset({SentriesSilent.code, code_of(MissCause.VERIFICATION)})
 _RANKED_WARNINGS: Final = frozenset(
@@ -495,6 +506,36 @@ RULES: Final[tuple[Headline | Cause | Reported, ...]] = (
 _STALL_SYMPTOMS: Final = frozenset({*STALLS, Code.NO_SPARE, VotesSlow.code, wording.LINK_DOWN})
 CONSEQUENCES: Final = dict.fromkeys((*STALLS, code_of(MissCause.DISK)), _STALL_SYMPTOMS)
 """For a main problem's code, the codes on other topics that are not shown, because they only follow from it."""
+
+_NODE_MISSES: Final = (
+    MissCause.NO_NODE,
+    MissCause.NODE_LINK,
+    MissCause.NODE_SILENT,
+    MissCause.NODE_LATE,
+    MissCause.NOT_INCLUDED,
+    MissCause.OTHER_CHAIN,
+    MissCause.TOO_HIGH,
+    MissCause.CONFLICT,
+    MissCause.UNKNOWN,
+)
+ABOUT_EVERY_NODE: Final = frozenset(
+    {
+        *map(code_of, _NODE_MISSES),
+        Code.NO_NODE,
+        Code.NO_RELAY,
+        Code.VOTES_STOPPED,
+        HeightSkipped.code,
+        AwaitsVote.code,
+        BlockStuck.code,
+        LeftBehind.code,
+        NodeQuiet.code,
+        NodeVotesNil.code,
+    }
+)
+"""The codes whose remedy concerns all of a validator's nodes, since any one could have prevented the problem.
+
+Every other problem that concerns a node names it.
+"""
 
 GENERAL_CODES: Final[Mapping[str, str]] = {
     Code.NO_RELAY: Code.NO_NODE,

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from cmkms.core.votes.hrs import NEVER
 from cmkms.diagnosis.facts import Concern, Facts, gather_facts
 from cmkms.diagnosis.rows import NO_PROBLEM, Cause, Headline, Outcome, Reported, Topic, render
-from cmkms.diagnosis.rules import CONSEQUENCES, RULES
+from cmkms.diagnosis.rules import ABOUT_EVERY_NODE, CONSEQUENCES, RULES
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.status import NodeStatus, Tone
 from cmkms.monitoring.summaries import group_by_message, name_some, summarize_problems
@@ -116,7 +116,16 @@ def verdict_of(facts: Facts) -> Verdict:
     if not concerns:
         return verdict
     main, *others = dict.fromkeys(concerns)  # A problem that two rows report keeps its higher rank.
-    return replace(verdict, code=main.code, reasons=main.reasons, advice=main.advice, others=_unrelated(main, others))
+    advice = _advice(main, facts.chain)
+    return replace(verdict, code=main.code, reasons=main.reasons, advice=advice, others=_unrelated(main, others))
+
+
+def _advice(main: Concern, chain: ChainStatus) -> str:
+    """Return what to do, and name the nodes if that speaks of "the node" although there are several."""
+    addresses = [*chain.distinct_nodes.values()]
+    if main.code in ABOUT_EVERY_NODE and len(addresses) > 1:
+        return f"{main.advice} This applies to every node: {name_some(addresses)}."
+    return main.advice
 
 
 def _unrelated(main: Concern, others: Iterable[Concern]) -> tuple[str, ...]:

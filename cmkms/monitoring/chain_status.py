@@ -6,7 +6,7 @@ Values are already in their JSON form, with times in RFC 3339 UTC and signatures
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Struct, field
 
@@ -18,8 +18,11 @@ from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import short_duration
 from cmkms.problems import Problem, Verbatim
+from cmkms.problems.inclusion import AwaitsRefusedVote, AwaitsVote, SpareNodeFails, VoteUndelivered
 from cmkms.problems.keys import RelayListsFormerMembers
 from cmkms.problems.network import EndpointFails
+
+_AWAITED_VOTES: Final = frozenset({AwaitsVote.code, AwaitsRefusedVote.code, VoteUndelivered.code})
 
 
 class LastSigned(Struct, frozen=True):
@@ -190,7 +193,8 @@ class ValidatorNode(Struct, frozen=True):
 
     Attributes:
         complaint: Set if it last asked for another chain.
-        is_voting: Whether it is connected, and has obtained a signature at the chain's latest height.
+        is_voting: Whether it is connected, has obtained a signature at the chain's latest height, and does not keep
+            asking for weaker votes than another node.
         id: Its relay's ID or its own pinned ID, or empty if no replica has found one.
     """
 
@@ -332,18 +336,30 @@ class ChainStatus(ChainHealth, frozen=True):
         return self.is_unconfirmed
 
     @property
-    def node_advice(self) -> str | None:
-        """How many of several nodes can fail. None if the validator has only one, or none is voting."""
+    def has_stalled_in_round(self) -> bool:
+        """Whether the chain is waiting for a vote that the nodes have failed to deliver."""
+        return self.inclusion is not None and self.inclusion.code in _AWAITED_VOTES
+
+    @property
+    def distinct_nodes(self) -> dict[str, str]:
+        """An address for each of the validator's nodes, by its ID if it has one."""
         dialed_here = {link.address for link in self.connections}
         # Leave out a node that has no ID and that only a peer dials. It may be one of ours under another address.
-        nodes = [node for node in self.nodes if node.id or node.address in dialed_here]
-        distinct_nodes = {node.id or node.address for node in nodes}
-        voting = {node.id or node.address: node.address for node in nodes if node.is_voting}
-        if not voting or len(distinct_nodes) == 1:
+        return {node.id or node.address: node.address for node in self.nodes if node.id or node.address in dialed_here}
+
+    @property
+    def node_advice(self) -> str | None:
+        """How many of several nodes can fail. None if the validator has only one, or none is known to be voting."""
+        nodes = self.distinct_nodes
+        voting = {node.id or node.address: node.address for node in self.nodes if node.is_voting}
+        voting = {name: address for name, address in voting.items() if name in nodes}
+        if not voting or len(nodes) == 1 or self.has_stalled_in_round:
             return None
         first, *spares = voting.values()
         if not spares:
             return f"only {first} is voting, so keep it running"
+        if len(voting) == len(nodes) and SpareNodeFails.code in self.warnings:
+            return f"{len(voting)} nodes are voting, but not all of them reliably"
         if self.lock_notice:
             return f"{len(voting)} nodes are voting, but {self.lock_notice}"
         tolerance = "one node" if len(spares) == 1 else f"{len(spares)} nodes"

@@ -21,10 +21,11 @@ _MAX_LISTED: Final = 16
 
 
 class _Merged(NamedTuple):
-    """The results of `NodeDirectory.address_of` and `NodeDirectory.ids` for one chain."""
+    """The results of `NodeDirectory.address_of`, `NodeDirectory.ids` and `NodeDirectory.nodes` for one chain."""
 
     addresses: Mapping[tuple[str, str], str]
     ids: Mapping[str, str]
+    nodes: tuple[str, ...]
 
 
 class NodeDirectory:
@@ -74,11 +75,14 @@ class NodeDirectory:
     def with_our_addresses(self, chain_id: ChainId, member: str, views: Iterable[NodeSeen]) -> tuple[NodeSeen, ...]:
         return tuple(replace(view, address=self.address_of(chain_id, member, view.address)) for view in views)
 
+    def nodes(self, chain_id: ChainId) -> tuple[str, ...]:
+        """Return the nodes' addresses. An address without an ID counts only if the local replica dials it."""
+        return self._nodes(chain_id).nodes
+
     def count(self, chain_id: ChainId) -> int:
-        """Return the number of nodes. An address without an ID counts only if the local replica dials it."""
+        """Return the number of nodes, of which those with the same ID count as one."""
         ids = self.ids(chain_id)
-        unidentified = [node for node in self._own.get(chain_id, ()) if node.address not in ids]
-        return len({*ids.values()}) + len(unidentified)
+        return len({ids.get(address, address) for address in self.nodes(chain_id)})
 
     def ids(self, chain_id: ChainId) -> Mapping[str, str]:
         """Return the known IDs by address. A node that is down keeps its ID for as long as a replica dials it."""
@@ -103,7 +107,8 @@ class NodeDirectory:
                 # The first ID for an address stands. A relay with a new ID is the same node, not a second one.
                 if node.node_id and member in self._reporting:
                     ids.setdefault(address, node.node_id)
-        return _Merged(addresses, ids)
+        nodes = dict.fromkeys([*(node.address for node in own), *ids])
+        return _Merged(addresses, ids, tuple(nodes))
 
 
 def _our_address_for(node: ListedNode, ids: Mapping[str, str], our_only_node: ListedNode | None) -> str:

@@ -228,7 +228,10 @@ class RecentActivity:
             return
         if member != self._me:
             event = replace(event, who=self.directory.address_of(event.chain_id, member, event.who))
-        self.nodes.add_request(member, event, now)
+        self.nodes.add_request(member, event)
+        nodes = self.directory.nodes(event.chain_id)
+        if len(nodes) > 1:
+            self.nodes.votes[event.chain_id].add(event, nodes, now)
         # The node has waited since its first attempt, if that went unanswered.
         waiting_since = min(now - event.seconds, self.requests.unanswered_since(event.chain_id, now))
         waited = now - waiting_since

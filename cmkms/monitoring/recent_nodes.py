@@ -6,12 +6,10 @@ from collections import defaultdict, deque
 from operator import itemgetter
 from typing import Final
 
-from cmkms.common.reports import (
-    LinkReport,
-    SignEvent,
-)
+from cmkms.common.reports import OTHER_NODE, LinkReport, SignEvent
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.eviction import to_evict
+from cmkms.monitoring.node_votes import NodeVotes
 from cmkms.monitoring.timeline import Period
 
 _MAX_PERIODS: Final = 16
@@ -20,7 +18,7 @@ _MAX_LINKS: Final = 64
 
 
 class RecentNodes:
-    """The links to each chain's nodes, the nodes' heights, and when they were reachable."""
+    """The links to each chain's nodes, the nodes' heights and votes, and when they were reachable."""
 
     def __init__(self) -> None:
         self.links: Final = defaultdict[ChainId, dict[tuple[str, str], LinkReport]](dict)
@@ -29,8 +27,12 @@ class RecentNodes:
         """The height that each of a chain's nodes last requested."""
         self._height_sources = defaultdict[ChainId, dict[str, str]](dict)
         """The replica that reported each of `heights`."""
-        self.signed_at: Final = defaultdict[ChainId, dict[str, float]](dict)
-        """When each of a chain's nodes last obtained a signature, by the monotonic clock."""
+        self.leading_height: Final[dict[ChainId, int]] = {}
+        """The height of each chain's last request that no other node had preempted."""
+        self.last_proposal: Final[dict[ChainId, SignEvent]] = {}
+        """The last proposal that was signed for each chain."""
+        self.votes: Final = defaultdict[ChainId, NodeVotes](NodeVotes)
+        """The recent rounds of each chain that has several nodes."""
         self.reached: Final = defaultdict[ChainId, deque[Period]](lambda: deque(maxlen=_MAX_PERIODS))
         """The periods in which any replica had a live connection to one of a chain's nodes."""
 
@@ -49,20 +51,19 @@ class RecentNodes:
         if len(links) > _MAX_LINKS:
             del links[to_evict(links, itemgetter(0))]  # The replica with the most links loses one.
 
-    def add_request(self, member: str, event: SignEvent, now: float) -> None:
-        """Record the height that a node has requested from `member`, and whether it got a signature."""
-        node = event.who
+    def add_request(self, member: str, event: SignEvent) -> None:
+        """Record the height that a node has requested from `member`."""
+        if event.reason != OTHER_NODE:
+            self.leading_height[event.chain_id] = event.height
+        if event.kind == "proposal" and event.is_signed:
+            self.last_proposal[event.chain_id] = event
         heights = self.heights[event.chain_id]
         sources = self._height_sources[event.chain_id]
-        signed_at = self.signed_at[event.chain_id]
-        heights[node] = event.height
-        sources[node] = member
-        if event.is_signed:
-            signed_at[node] = now
+        heights[event.who] = event.height
+        sources[event.who] = member
         if len(heights) > _MAX_LINKS:
             evicted = to_evict(sources, sources.get)  # The replica that has reported the most nodes loses one.
             del heights[evicted], sources[evicted]
-            signed_at.pop(evicted, None)
 
     def remove_links(self, chain_id: ChainId, member: str) -> None:
         links = self.links[chain_id].items()

@@ -37,6 +37,12 @@ class RecentRequests:
     def node_disconnected(self, chain_id: ChainId, address: str) -> None:
         self._disconnected_at[chain_id, address] = self._clock()
 
+    def last_lost_node(self, chain_id: ChainId, since: float) -> str | None:
+        """Return the node that this replica has lost most recently, unless that was before `since`."""
+        losses = ((when, address) for (chain, address), when in self._disconnected_at.items() if chain == chain_id)
+        when, address = max(losses, default=(-inf, ""))
+        return address if when >= since else None
+
     def add(self, request: CompletedRequest, waiting_since: float) -> None:
         """Record a request whose node has been waiting, including any earlier attempts, since `waiting_since`."""
         chain_id = request.event.chain_id

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.common.binary import inert
-from cmkms.common.reports import SignEvent, SignKind, SignResult
+from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, SignEvent, SignKind, SignResult
 from cmkms.core.votes.names import ChainId
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.core.votes.values import Proposal, SignedMsgType, Vote
@@ -73,6 +73,8 @@ def sign_event(
     match answer:
         case Signed(replayed=replayed):
             result = "replayed" if replayed else "signed"
+            if answer.extension_signature and isinstance(message, Vote):
+                reason = FULL_EXTENSION if message.extension else EMPTY_EXTENSION
         case Rejected():
             result = "refused"
             reason = answer.because.value

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cmkms.problems.problem import Problem
+from cmkms.problems.problem import THE_NODE, Problem
 
 
 class ChainUnseen(Problem, frozen=True):
@@ -65,13 +65,27 @@ class AwaitsVote(Problem, frozen=True):
 class AwaitsRefusedVote(Problem, frozen=True):
     code = "refused-vote-awaited"
     message = (
-        "the chain is waiting at height {height}, where cmkms refused the node's {kind} for round {round}: {reason}"
+        "the chain is waiting at height {height}, where cmkms refused {node} its {kind} for round {round}: {reason}"
     )
 
     kind: str
     height: int
     round: int
     reason: str
+    node: str = THE_NODE
+
+
+class VoteUndelivered(Problem, frozen=True):
+    code = "vote-undelivered"
+    message = (
+        "the chain is waiting at height {height} for the {kind} of round {round}, which the node at {address} has "
+        "obtained but not delivered, and which no other node can replace"
+    )
+
+    kind: str
+    height: int
+    round: int
+    address: str
 
 
 class ChainHalted(Problem, frozen=True):
@@ -96,18 +110,66 @@ class BlockStuck(Problem, frozen=True):
     minutes: float
 
 
-class SpareNodeDown(Problem, frozen=True):
+_NO_SPARE = ", so it could not take over from another node"
+
+
+class SpareNodeFails(Problem, frozen=True):
     code = "spare-node"
-    message = "no replica can reach the node at {address}, so it could not take over from another node"
 
     address: str
 
 
-class SpareNodeIdle(Problem, frozen=True):
-    code = "spare-node"
-    message = "the node at {address} is not requesting current votes, so it could not take over from another node"
+class SpareNodeDown(SpareNodeFails, frozen=True):
+    message = "no replica can reach the node at {address}" + _NO_SPARE
+
+
+class SpareNodeIdle(SpareNodeFails, frozen=True):
+    message = "the node at {address} is not requesting current votes" + _NO_SPARE
+
+
+class SpareNodeSilent(SpareNodeFails, frozen=True):
+    message = (
+        "the node at {address} is hung or is using another signer" + _NO_SPARE + "; so far, the chain shows no vote "
+        "that cmkms did not sign"
+    )
+
+
+class SpareNodeUnsteady(SpareNodeFails, frozen=True):
+    message = "the node at {address} keeps dropping out, so it may be unable to take over from another node"
+
+
+class SpareNodeVotesNil(SpareNodeFails, frozen=True):
+    message = (
+        "the node at {address} rejects blocks or times out early: it votes nil where the others do not" + _NO_SPARE
+    )
+
+
+class SpareNodeLacksExtensions(SpareNodeFails, frozen=True):
+    message = "the node at {address} sends empty vote extensions where the others do not" + _NO_SPARE
+
+
+class SpareNodeFarAhead(SpareNodeFails, frozen=True):
+    message = "the node at {address} has asked for height {height}, and may be on an earlier chain" + _NO_SPARE
+
+    height: int
+
+
+class NodeUnreached(Problem, frozen=True):
+    code = "node-unreached"
+    message = "{replicas:are} not connected to the relay at {address}, although another replica is"
 
     address: str
+    replicas: tuple[str, ...]
+
+
+class SameRelayId(Problem, frozen=True):
+    code = "same-relay-id"
+    message = (
+        "{addresses:and} respond with the same ID, so either one relay is listed twice, or a relay was cloned and the "
+        "nodes do not share Tendermint's lock"
+    )
+
+    addresses: tuple[str, ...]
 
 
 class LockNotKept(Problem, frozen=True):
@@ -137,6 +199,12 @@ class ProposalsLost(Problem, frozen=True):
 
     count: int
     height: int
+
+
+class NodeProposalsLost(ProposalsLost, frozen=True):
+    message = ProposalsLost.message + ", through {node}"
+
+    node: str
 
 
 class VotesSlow(Problem, frozen=True):

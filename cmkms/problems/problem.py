@@ -13,6 +13,8 @@ from msgspec.structs import astuple
 EVERY_REPLICA: Final = "every replica"
 ANY_REPLICA: Final = "one replica"
 """Special values of `Remedy.replica`, which cannot collide with a replica ID because they contain a space."""
+THE_NODE: Final = "the node"
+"""What a message calls a validator's only node. One of several is "the node at" its address."""
 
 
 class Remedy(Struct, frozen=True, omit_defaults=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cmkms.problems.problem import EVERY_REPLICA, Problem
+from cmkms.problems.problem import EVERY_REPLICA, THE_NODE, Problem
 
 # ------------------------------------------------------------------------------------------------------- another signer
 
@@ -250,30 +250,38 @@ class ConfirmationNeeded(QuorumAwaitsProof, frozen=True):
     )
 
 
-class NodeGaveUp(Problem, frozen=True):
-    code = "node-gave-up"
-    message = (
-        "the node has stopped asking for its vote at height {height}, and will ask again only once it has restarted"
-    )
+class ConfirmationCanceled(Problem, frozen=True):
+    code = "confirmation-canceled"
+    message = "the confirmation for height {height} was canceled, because the node at {address} disconnected"
 
     height: int
+    address: str
+
+
+class NodeGaveUp(Problem, frozen=True):
+    code = "node-gave-up"
+    message = "{node} has stopped asking for its vote at height {height}, and will ask again only once it has restarted"
+
+    height: int
+    node: str = THE_NODE
 
 
 class NodeGaveUpBeforeConfirmation(Problem, frozen=True):
     code = "node-gave-up"
-    message = "the node has stopped asking for its vote at height {height}, and a restart voids the confirmation"
-    advice = f"Stop the node. Only if {UNSIGNED.format(height='{confirmed}')}, run {{run}}. Then start the node"
+    message = "{node} has stopped asking for its vote at height {height}, and a restart voids the confirmation"
+    advice = f"Stop every node. Only if {UNSIGNED.format(height='{confirmed}')}, run {{run}}. Then start {{node}}"
     command = "cmkms chain allow-height {chain} {confirmed}"
-    first = "stop the node"
+    first = "stop every node"
 
     chain: str
     height: int
     confirmed: int
+    node: str = THE_NODE
 
 
 class NodeTooHigh(Problem, frozen=True):
     code = "node-too-high"
-    message = "the node is requesting height {asked}, which is too far above the last signed height, {signed}"
+    message = "{node} is requesting height {asked}, which is too far above the last signed height, {signed}"
     advice = "Only if the chain really is at that height, stop each replica in turn and run {run}"
     command = "cmkms chain allow-height {chain} {asked}"
     run_on = EVERY_REPLICA
@@ -282,42 +290,46 @@ class NodeTooHigh(Problem, frozen=True):
     chain: str
     asked: int
     signed: int
+    node: str = THE_NODE
 
 
 class StartsLater(Problem, frozen=True):
     code = "starts-later"
-    message = "signing starts at height {first_height}, as set by `--above`; the node is at {asked}"
+    message = "signing starts at height {first_height}, as set by `--above`; {node} is at {asked}"
 
     first_height: int
     asked: int
+    node: str = THE_NODE
 
 
 class RoundBehind(Problem, frozen=True):
     code = "round-behind"
-    message = "the node is requesting round {asked} of height {height}, but the key has signed up to round {signed}"
+    message = "{node} is requesting round {asked} of height {height}, but the key has signed up to round {signed}"
     advice = "No action is needed; signing resumes in round {next_round}"
 
     height: int
     asked: int
     signed: int
     next_round: int
+    node: str = THE_NODE
 
 
 class NodeBehind(Problem, frozen=True):
     code = "node-behind"
     message = (
-        "the node is requesting height {asked}, but the key has signed up to {signed}, so the node is behind or was "
+        "{node} is requesting height {asked}, but the key has signed up to {signed}, so the node is behind or was "
         "restored from a backup"
     )
 
     asked: int
     signed: int
+    node: str = THE_NODE
 
 
 class ChainReset(Problem, frozen=True):
     code = "chain-reset"
     message = (
-        "the node is requesting height {asked}, but the key has signed up to {signed}, so the chain seems to have "
+        "{node} is requesting height {asked}, but the key has signed up to {signed}, so the chain seems to have "
         "restarted"
     )
     advice = "Only if this is a testnet that was reset, run {run} on every replica"
@@ -328,6 +340,7 @@ class ChainReset(Problem, frozen=True):
     chain: str
     asked: int
     signed: int
+    node: str = THE_NODE
 
 
 class StandaloneChainReset(ChainReset, frozen=True):

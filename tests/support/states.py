@@ -250,6 +250,7 @@ class Cluster:
             newest_signed=self._report.newest_signed,
             chain_id=CHAIN,
             standing=self._report,
+            has_several_nodes=len(self._nodes) > 1,
         )
         view = replace(view, **self._view)
         tasks = [
@@ -403,7 +404,11 @@ STATES = {
         "No vote in a block yet": lambda c: c.unconfirmed(inclusion.NoRecentVote(HEIGHT - 1)).on_chain(signed=0),
         "A spare node down": lambda c: c.node("away", SPARE).warn(inclusion.SpareNodeDown(SPARE)),
         "Slow votes": lambda c: c.slow_link(),
+        "A spare node that has stopped responding": lambda c: c.node("waits", SPARE).warn(inclusion.SpareNodeSilent(SPARE)),
         "A spare node that hangs": lambda c: c.node("waits", SPARE, seconds=200),
+        "A spare node in a crash loop": lambda c: c.node("served", SPARE).warn(inclusion.SpareNodeUnsteady(SPARE)),
+        "A replica that does not reach the spare node": lambda c: c.node("served", SPARE).warn(inclusion.NodeUnreached(SPARE, ("kms-2",))),
+        "Two addresses with one relay ID": lambda c: c.node("served", SPARE).warn(inclusion.SameRelayId((RELAY, SPARE))),
         "A spare node on another chain": lambda c: c.node("away", SPARE).chain(
             connections=(
                 ConnectionStatus(RELAY, "connected", "", relay="kms-1"),

@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from msgspec.structs import asdict, replace
 
-from cmkms.common.reports import Stage
+from cmkms.common.reports import SignEvent, Stage
 from cmkms.core.guard.status import GuardPhase
 from cmkms.diagnosis.status.health import evaluate_chain, render_health
 from cmkms.diagnosis.status.inclusion import Observations, evaluate_inclusion, unchecked
-from cmkms.diagnosis.status.nodes import lock_problem, node_statuses, spare_node_problems, without_lost_races
-from cmkms.diagnosis.status.obstacles import ChainView, find_obstacles
+from cmkms.diagnosis.status.nodes import lock_problem, node_statuses, without_lost_races
+from cmkms.diagnosis.status.obstacles import ChainView, Obstacles, find_obstacles
 from cmkms.diagnosis.status.patterns import do_others_miss_too, persistent_refusal, typical_timeline
 from cmkms.diagnosis.status.peers import explain_absence
-from cmkms.diagnosis.status.proof import operator_task, proof_evidence
+from cmkms.diagnosis.status.proof import canceled_confirmation, operator_task, proof_evidence
 from cmkms.diagnosis.status.restart import restart_risks
+from cmkms.diagnosis.status.spare_nodes import relay_problems, spare_node_problems
 from cmkms.monitoring.chain_health import ChainHealth, Code
 from cmkms.monitoring.chain_status import (
     ChainStatus,
@@ -30,6 +31,7 @@ from cmkms.monitoring.chain_status import (
     ValidatorNode,
 )
 from cmkms.monitoring.miss_causes import grace_seconds
+from cmkms.monitoring.node_votes import Absence
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.summaries import group_by_text
@@ -39,7 +41,7 @@ from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import Problem, text_of
 from cmkms.problems.host import OnlyOwnNodes
-from cmkms.problems.inclusion import MissesShared, ProposalsLost, VotesSlow
+from cmkms.problems.inclusion import MissesShared, NodeProposalsLost, ProposalsLost, VotesSlow
 from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.membership.history import roster_status
@@ -93,11 +95,14 @@ class ChainStatuses:
         task = None
         if obstacles.obstacle is None and not is_on_standby:
             task = operator_task(key, view, recent.requests.abandoned(key.chain_id), self._clock())
-        nodes = self._nodes(key, view)
+        absences = self._absences(key)
+        nodes = self._nodes(key, view, absences)
         problems = [task] if task else []
-        problems += self._warnings(key, view, nodes, slow_votes)
+        problems += spare_node_problems(view.nodes, nodes, absences, _silent_spare(obstacles))
+        problems += relay_problems(view.nodes, nodes)
+        problems += self._warnings(key, view, slow_votes)
         warnings = group_by_text((problem.code, str(problem)) for problem in problems)
-        inclusion = self._inclusion(key, on_chain)
+        inclusion = self._inclusion(key, view, on_chain)
         if Code.NODE_GAVE_UP in warnings or view.unanswered_seconds > _OVERDUE_SECONDS:
             inclusion = replace(inclusion, is_overdue=True)  # A signature that no node received does not count.
         health = render_health(view, obstacles, task=task, warning_code=_warning_code(view, inclusion, problems))
@@ -161,6 +166,7 @@ class ChainStatuses:
             stall=recent.stall(chain_id),
             missing=missing,
             was_reset=blocks.was_reset,
+            has_several_nodes=key.has_several_nodes,
         )
 
     def _with_since(self, key: OpenKey, health: ChainHealth) -> ChainHealth:
@@ -173,22 +179,32 @@ class ChainStatuses:
         self._can_sign_since[key] = health.can_sign, since
         return replace(health, since=rfc3339(since))
 
-    def _nodes(self, key: OpenKey, view: ChainView) -> tuple[ValidatorNode, ...]:
+    def _absences(self, key: OpenKey) -> dict[str, Absence]:
         recent = self._recent
+        votes = recent.nodes.votes[key.chain_id]
+        current = recent.requests.voting_nodes(key.chain_id)
+        return {
+            address: votes.absence_of(address, self._clock(), has_current_vote=address in current)
+            for address in recent.directory.nodes(key.chain_id)
+        }
+
+    def _nodes(self, key: OpenKey, view: ChainView, absences: Mapping[str, Absence]) -> tuple[ValidatorNode, ...]:
+        recent = self._recent
+        outdone = {address for address, absence in absences.items() if absence.weakness}
         return node_statuses(
             view.nodes,
             recent.nodes.links[key.chain_id],
             recent.nodes.heights[key.chain_id],
-            recent.requests.voting_nodes(key.chain_id),
+            recent.requests.voting_nodes(key.chain_id) - outdone,
             recent.directory.ids(key.chain_id),
         )
 
-    def _inclusion(self, key: OpenKey, report: OnChain | None) -> Inclusion:
+    def _inclusion(self, key: OpenKey, view: ChainView, report: OnChain | None) -> Inclusion:
         """Return what is known about the votes reaching the chain, and whether they are overdue."""
         now = self._clock()
         blocks = self._recent.blocks[key.chain_id]
         if key.config.rpc:
-            inclusion = evaluate_inclusion(self._observations(key, report), now)
+            inclusion = evaluate_inclusion(self._observations(key, view, report), now)
         else:
             signed = self._recent.requests.last_signed(key.chain_id)
             inclusion = unchecked(signed.when if signed else None, now)
@@ -199,7 +215,7 @@ class ChainStatuses:
         max_idle_seconds = max(_OVERDUE_BLOCKS * blocks.block_seconds, _OVERDUE_SECONDS)
         return replace(inclusion, is_overdue=now - idle_since > max_idle_seconds)
 
-    def _observations(self, key: OpenKey, report: OnChain | None) -> Observations:
+    def _observations(self, key: OpenKey, view: ChainView, report: OnChain | None) -> Observations:
         blocks = self._recent.blocks[key.chain_id]
         requests = self._recent.requests.of(key.chain_id)
         votes = [request.event for request in requests if request.event.kind != "proposal"]
@@ -209,21 +225,20 @@ class ChainStatuses:
             blocks,
             report,
             standstills=[standstill for standstill in key.rpc.standstills.values() if standstill.tip == tip],
-            # Of several nodes, the one that is furthest ahead counts.
-            last_vote=max(latest_by_node.values(), key=lambda vote: vote.hrs, default=None),
+            last_votes=tuple(latest_by_node.values()),
             own_node_count=len(key.config.validator_addrs) + len(key.config.rpc),
             max_age=Pace(blocks.block_seconds, len(self._recent.blocks)).max_age,
             signed_at=_signing_times(key, requests),
+            name_node=view.name_node,
         )
 
-    def _warnings(
-        self, key: OpenKey, view: ChainView, nodes: Sequence[ValidatorNode], slow_votes: Problem | None
-    ) -> Iterator[Problem]:
-        yield from spare_node_problems(view.nodes, nodes, self._recent.nodes.signed_at[key.chain_id])
+    def _warnings(self, key: OpenKey, view: ChainView, slow_votes: Problem | None) -> Iterator[Problem]:
+        if canceled := canceled_confirmation(key, self._recent.requests):
+            yield canceled
         blocks = self._recent.blocks[key.chain_id]
         lost = blocks.lost_proposals
         if len(lost) >= _LOST_PROPOSALS and max(lost) > blocks.maintained_through:
-            yield ProposalsLost(len(lost), max(lost))
+            yield _lost_proposals(lost, self._recent.nodes.last_proposal.get(key.chain_id), view)
         # The view leaves out the misses that the other validators share.
         if view.missing is None and (shared := blocks.missing(self._clock())):
             yield MissesShared(shared.extent(None))
@@ -231,6 +246,17 @@ class ChainStatuses:
             yield slow_votes
         if key.rpc.are_all_own:
             yield OnlyOwnNodes()
+
+
+def _silent_spare(obstacles: Obstacles) -> str | None:
+    """Return the address of a node that ignores every replica, unless an alarm already covers that."""
+    return None if obstacles.alarm else obstacles.elsewhere
+
+
+def _lost_proposals(heights: Collection[int], last_proposal: SignEvent | None, view: ChainView) -> Problem:
+    if view.has_several_nodes and last_proposal is not None and last_proposal.height == max(heights):
+        return NodeProposalsLost(len(heights), max(heights), view.name_node(last_proposal.who))
+    return ProposalsLost(len(heights), max(heights))
 
 
 def _slow_votes(timeline: Mapping[Stage, float], block_seconds: float) -> Problem | None:

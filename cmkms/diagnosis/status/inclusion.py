@@ -10,10 +10,10 @@ counts only if more of the sentry's peers are stuck at its height than the opera
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from cmkms.common.reports import SignEvent
+from cmkms.common.reports import OTHER_NODE, SignEvent
 from cmkms.monitoring.chain_status import Inclusion
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.on_chain import OnChain
@@ -33,6 +33,7 @@ from cmkms.problems.inclusion import (
     NoRecentVote,
     SentryBehindNode,
     SentryIsolated,
+    VoteUndelivered,
 )
 
 _MAX_OWN_PEERS: Final = 2
@@ -51,19 +52,29 @@ class Observations(NamedTuple):
     Attributes:
         report: The validator's on-chain status, or None if no endpoint has been polled yet.
         standstills: What the endpoints that are stuck at the report's height show about it.
-        last_vote: The latest request for a vote, on any replica.
+        last_votes: Each node's latest request for a vote, on any replica.
         own_node_count: The number of validator nodes and endpoints in the configuration.
         max_age: For how many seconds a precommit in a block counts as recent.
         signed_at: The monotonic time of the last signature at each recent height.
+        name_node: Returns what a message calls the node at an address.
     """
 
     blocks: MissedBlocks
     report: OnChain | None
     standstills: Sequence[Standstill]
-    last_vote: SignEvent | None
+    last_votes: Sequence[SignEvent]
     own_node_count: int
     max_age: float
     signed_at: Mapping[int, float]
+    name_node: Callable[[str], str]
+
+    @property
+    def last_vote(self) -> SignEvent | None:
+        """The request of the node that is furthest ahead. Of two equal requests, one that was signed counts."""
+        highest_signed = max(self.signed_at, default=0)
+        # A node that is refused in another one's favor, but is not behind, may be on an earlier chain.
+        votes = (vote for vote in self.last_votes if vote.reason != OTHER_NODE or vote.height <= highest_signed)
+        return max(votes, key=lambda vote: (vote.hrs, vote.is_signed), default=None)
 
 
 def unchecked(signed_at: float | None, now: float) -> Inclusion:
@@ -146,12 +157,20 @@ def _why_stopped(tip: int, stopped: Sequence[Standstill], seen: Observations) ->
     # A refusal matters only if it is above the tip, and after any vote by this key that the chain already has.
     start_of_next_height = (tip + 1, 0, 0)
     needed_after = max(start_of_next_height, (vote_on_chain.height, vote_on_chain.round, int(vote_on_chain.step)))
-    if vote is not None and vote.result == "refused" and vote.hrs > needed_after:
-        return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail)
+    if vote is not None and vote.hrs > needed_after:
+        if vote.result == "refused":
+            return AwaitsRefusedVote(vote.kind, vote.height, vote.round, vote.detail, seen.name_node(vote.who))
+        if _has_preempted(vote, seen.last_votes):
+            return VoteUndelivered(vote.kind, vote.height, vote.round, vote.who)
     witnesses = [standstill for standstill in stopped if _proves_halt(standstill, seen.own_node_count)]
     if not witnesses:
         return SentryIsolated(tip, max(standstill.peers for standstill in stopped))
     return AwaitsVote(tip + 1) if any(standstill.awaits_vote for standstill in witnesses) else ChainHalted(tip)
+
+
+def _has_preempted(vote: SignEvent, last_votes: Iterable[SignEvent]) -> bool:
+    """Return True if a vote was signed, and another node was last refused at that height."""
+    return vote.is_signed and any(other.result == "refused" and other.height == vote.height for other in last_votes)
 
 
 def _proves_halt(standstill: Standstill, own_node_count: int) -> bool:

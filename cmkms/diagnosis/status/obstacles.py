@@ -26,6 +26,7 @@ from cmkms.monitoring.missed_blocks import Missing
 from cmkms.monitoring.on_chain import OnChain, Tip, is_reset
 from cmkms.monitoring.times import to_second
 from cmkms.problems import Problem
+from cmkms.problems.problem import THE_NODE
 from cmkms.problems.signing import (
     ChainReset,
     HeightSkipped,
@@ -106,6 +107,11 @@ class ChainView(ClusterView, frozen=True):
     """Why the validator's current key is not open on this replica. The rest of the view is then about another key."""
     is_on_standby: bool = False
     """Whether the nodes are running the other side of a hard fork."""
+    has_several_nodes: bool = False
+
+    def name_node(self, address: str) -> str:
+        """Return what a message calls a node, which must say which one if there are several."""
+        return f"{THE_NODE} at {address}" if self.has_several_nodes else THE_NODE
 
     @property
     def has_rpc(self) -> bool:
@@ -214,6 +220,8 @@ def _alarm(view: ChainView, address: str | None) -> Problem | None:
     has_rpc_had_time = view.has_rpc and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)
     if do_blocks_lack_votes or has_rpc_had_time:
         return NodeHangs(address)
+    if view.served and view.has_rpc:
+        return None  # Another node's votes explain the blocks. Any that we did not sign would be `signed_elsewhere`.
     offline = tuple(member.replica for member in view.participants if member.is_offline)
     return NodePerhapsTaken(address, offline) if offline else NodeTaken(address)
 
@@ -278,22 +286,23 @@ def _why_height_refused(view: ChainView) -> Problem | None:
         return HeightSkipped(view.chain_id, view.skipped_height)
     if refused is None:
         return None
+    node = view.name_node(refused.who)
     if refused.reason == "ceiling":
-        return NodeTooHigh(refused.chain_id, refused.height, watermark.height)
+        return NodeTooHigh(refused.chain_id, refused.height, watermark.height, node)
     # Only an initial watermark is at the last round of its height.
     if watermark.round == MAX_ROUND and refused.height <= watermark.height:
-        return StartsLater(watermark.height + 1, refused.height)
+        return StartsLater(watermark.height + 1, refused.height, node)
     if refused.reason not in {"regression", OTHER_NODE}:
         return None
     if (refused.height, refused.round) >= (watermark.height, watermark.round):
         return None  # The node is not behind the watermark, so the refusal concerns only this one vote.
     if refused.height == watermark.height:
-        return RoundBehind(refused.height, refused.round, watermark.round, watermark.round + 1)
+        return RoundBehind(refused.height, refused.round, watermark.round, watermark.round + 1, node)
     has_chain_restarted = refused.height <= 1 or _do_blocks_show_reset(view)
     if not has_chain_restarted:
-        return NodeBehind(refused.height, watermark.height)
+        return NodeBehind(refused.height, watermark.height, node)
     reset = StandaloneChainReset if len(view.participants) == 1 else ChainReset
-    return reset(refused.chain_id, refused.height, watermark.height)
+    return reset(refused.chain_id, refused.height, watermark.height, node)
 
 
 def _do_blocks_show_reset(view: ChainView) -> bool:

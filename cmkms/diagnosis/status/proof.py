@@ -8,11 +8,12 @@ from cmkms.diagnosis.status.obstacles import UNANSWERED_SECONDS, ChainView, excl
 from cmkms.monitoring.chain_status import GuardEvidence, ProofEvidence
 from cmkms.monitoring.health import ELSEWHERE_SECONDS
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, unix
 from cmkms.nodes.rpc_observer import Standstill
 from cmkms.problems import Problem
-from cmkms.problems.signing import NodeGaveUp, NodeGaveUpBeforeConfirmation
+from cmkms.problems.signing import ConfirmationCanceled, NodeGaveUp, NodeGaveUpBeforeConfirmation
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.proof_forecast import last_vote_time
 from cmkms.replica.ports import Environment
@@ -35,9 +36,21 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     connection_ages = [node.seconds for seen in key.nodes.values() for node in seen if node.state == "served"]
     is_same_node = any(age + ELSEWHERE_SECONDS >= request_age for age in connection_ages)
     relies_on_confirmation = any(guard.is_confirmed for guard in key.proof_forecast.unverified.values())
+    node = view.name_node(event.who)
     if is_same_node and relies_on_confirmation and confirmed is not None:
-        return NodeGaveUpBeforeConfirmation(key.chain_id, event.height, confirmed)
-    return NodeGaveUp(event.height)
+        return NodeGaveUpBeforeConfirmation(key.chain_id, event.height, confirmed, node)
+    return NodeGaveUp(event.height, node)
+
+
+def canceled_confirmation(key: OpenKey, requests: RecentRequests) -> Problem | None:
+    """Return a problem if the guards need proof again, because a node disconnected after the last confirmation."""
+    confirmed = key.skipped_heights.confirmed
+    guard = key.proof_forecast.reported
+    if confirmed is None or guard is None:
+        return None
+    is_still_wanted = key.guards.highest_vote.height <= confirmed <= guard.needs_proof_at
+    lost_node = requests.last_lost_node(key.chain_id, since=key.skipped_heights.confirmed_at)
+    return ConfirmationCanceled(confirmed, lost_node) if is_still_wanted and lost_node else None
 
 
 def _could_sign_now(key: OpenKey, view: ChainView, abandoned: CompletedRequest) -> bool:

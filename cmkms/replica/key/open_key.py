@@ -215,8 +215,10 @@ class OpenKey:
         self.doubts: Final = KeyDoubts(guards, self.filters, self.custody, rpc, ports.disk)
         self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
         self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
-        block_seconds = partial(ports.recent.block_seconds, self.chain_id)
-        self.proof_forecast: Final = ProofForecast(guards, self.filters, rpc, environment, block_seconds, opened.reason)
+        self.outlook: Final = RpcChainOutlook(rpc, environment, partial(ports.recent.block_seconds, self.chain_id))
+        self.proof_forecast: Final = ProofForecast(
+            guards, self.filters, rpc, environment, self.outlook.block_seconds, opened.reason
+        )
         self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof_forecast, send)
         self.highest_request: Final = HighestRequest(environment.clock)
         self.roster_change: Final = RosterChange(
@@ -239,7 +241,6 @@ class OpenKey:
             guards, self.consensus_key, sharing, self.transport.unresponsive_guards, log
         )
         self._directory = directory = ports.recent.directory
-        self.outlook: Final = RpcChainOutlook(rpc, environment, block_seconds)
         self._arbiter = NodeArbiter(
             lambda: directory.ids(self.chain_id).values(), self.outlook, signatures, environment.clock
         )

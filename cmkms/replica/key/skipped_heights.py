@@ -57,6 +57,7 @@ class SkippedHeights:
         """The confirmations that are waiting for a second one, by replica."""
         self.confirmed: int | None = None
         """The last height that took effect, for display. The guards may have discarded it since."""
+        self.confirmed_at = 0.0
 
     # ---------------------------------------------------------------------------------------------------- confirmations
 
@@ -129,6 +130,7 @@ class SkippedHeights:
 
     def _confirm(self, height: int) -> None:
         self.confirmed = height
+        self.confirmed_at = self._others.clock()
         self._verifier.apply(Confirmed(height))
         self._proof.update()
 

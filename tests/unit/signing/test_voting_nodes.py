@@ -114,7 +114,8 @@ def test_late_copy_of_a_request_does_not_make_its_node_late(leader):
 
 def test_nodes_are_awaited_after_the_chain_has_started_over(leader):
     leader.signatures.follow(2)
-    leader.signer.majority = DelayedQuorum(at_once=True)
+    leader.signer.majority = DelayedQuorum()
+    leader.signer.majority.at_once = True
     for node in ("first", "second"):
         assert result(leader.ask(precommit(1), node)) == "signed"
     assert result(leader.ask(prevote(2, block=NIL), "first")) == "waiting"

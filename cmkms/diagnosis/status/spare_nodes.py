@@ -1,0 +1,91 @@
+"""Find what keeps one of a validator's several nodes from standing in for another."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from cmkms.common.reports import NodeSeen
+from cmkms.diagnosis.status.nodes import Seen, by_address
+from cmkms.monitoring.chain_status import ValidatorNode
+from cmkms.monitoring.node_votes import Absence, Weakness
+from cmkms.monitoring.summaries import group_by_text
+from cmkms.problems import Problem
+from cmkms.problems.inclusion import (
+    NodeUnreached,
+    SameRelayId,
+    SpareNodeDown,
+    SpareNodeFarAhead,
+    SpareNodeIdle,
+    SpareNodeLacksExtensions,
+    SpareNodeSilent,
+    SpareNodeUnsteady,
+    SpareNodeVotesNil,
+)
+from cmkms.signing.node_arbiter import FAR_HEIGHTS
+
+RESTART_SECONDS: Final = 30
+"""How long one of several nodes may be out of service without a warning, which leaves time to restart it."""
+
+
+def spare_node_problems(
+    seen: Seen, nodes: Sequence[ValidatorNode], absences: Mapping[str, Absence], silent_node: str | None
+) -> Iterator[Problem]:
+    """Yield a problem for each node that could not take over. `silent_node` is one that may use another signer."""
+    if not any(node.served_by for node in nodes):
+        return
+    views = by_address(seen)
+    voting_heights = [node.last_height or 0 for node in nodes if node.is_voting]
+    for node in nodes:
+        states = {view.state for view in views[node.address].values()}
+        absence = absences.get(node.address, Absence())
+        if node.address == silent_node:
+            yield SpareNodeSilent(node.address)
+        elif states == {"waits"} and not node.id:
+            continue  # This may be a standby's own address for the node that another replica serves.
+        elif not node.served_by:
+            # No node votes while the chain is halted, but one that cannot be reached is lost even then.
+            seconds_unserved = max(view.seconds for view in views[node.address].values())
+            if max(absence.seconds, seconds_unserved) >= RESTART_SECONDS:
+                yield SpareNodeIdle(node.address) if "waits" in states else SpareNodeDown(node.address)
+        elif voting_heights and absence.seconds >= RESTART_SECONDS:
+            yield _why_absent(node, absence, max(voting_heights))
+
+
+def _why_absent(node: ValidatorNode, absence: Absence, voting_height: int) -> Problem:
+    """Return why the other nodes have been voting without one that is connected."""
+    if absence.weakness is Weakness.EMPTY_EXTENSION:
+        return SpareNodeLacksExtensions(node.address)
+    if absence.weakness is not None:
+        return SpareNodeVotesNil(node.address)
+    if node.is_voting:
+        return SpareNodeUnsteady(node.address)
+    if node.last_height is not None and node.last_height > voting_height + FAR_HEIGHTS:
+        return SpareNodeFarAhead(node.address, node.last_height)
+    return SpareNodeIdle(node.address)
+
+
+def relay_problems(seen: Seen, nodes: Sequence[ValidatorNode]) -> Iterator[Problem]:
+    """Yield the addresses that share an ID, and the replicas that serve one relay but not another."""
+    addresses_by_id = group_by_text((node.id, node.address) for node in nodes if node.id)
+    for addresses in addresses_by_id.values():
+        if len(addresses) > 1:
+            yield SameRelayId(tuple(addresses))
+    if len(addresses_by_id) == 1:
+        return
+    # A replica that serves no node at all counts against the fault tolerance instead.
+    serving = {replica for node in nodes for replica in node.served_by}
+    views = by_address(seen)
+    for node in nodes:
+        if node.is_relay and node.served_by:
+            others = sorted(serving.difference(node.served_by))
+            left_out = tuple(replica for replica in others if _is_left_out(replica, views[node.address]))
+            if left_out:
+                yield NodeUnreached(node.address, left_out)
+
+
+def _is_left_out(replica: str, views: Mapping[str, NodeSeen]) -> bool:
+    """Return True if a relay has been serving other replicas for a while, but not this one, which may not list it."""
+    seconds_served = max(view.seconds for view in views.values() if view.state == "served")
+    seconds_unserved = views[replica].seconds if replica in views else seconds_served
+    return min(seconds_served, seconds_unserved) >= RESTART_SECONDS
