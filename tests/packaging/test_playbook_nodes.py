@@ -15,6 +15,7 @@ VALIDATOR = "F" * 40
 SOCKET = "unix:///run/cometbft/privval.sock"
 OLD = f"tcp://{'a' * 40}@10.0.0.20:9440"
 NEW = f"tcp://{'b' * 40}@10.0.0.21:9440"
+CLONED = f"tcp://{'a' * 40}@10.0.0.21:9440"
 HOME = {"path": "/srv/gaia", "key_file": "/srv/gaia/config/priv_validator_key.json", "key_address": "0" * 40}
 
 
@@ -22,6 +23,7 @@ def new_node(address=NEW, **changes):
     """Return a node's host after the playbook has installed its relay."""
     relay_id, _, endpoint = address.removeprefix("tcp://").partition("@")
     found = {"saved_listen": "", "listening": [], "configured": [], "has_node_config": True}
+    found |= {"ip_addresses": [endpoint.partition(":")[0]]}
     found |= {"name": "new", "relay_id": relay_id, "node_homes": [HOME], "node_units": ["gaiad.service"]}
     return hosts(validator={"address": endpoint.partition(":")[0], "node_user": "gaia"})[-1] | found | changes
 
@@ -40,7 +42,7 @@ class Cluster:
             "address": VALIDATOR,
             "guard": {"state": "armed"},
             "connections": [{"address": address} for address in dialed],
-            "nodes": [{"address": address, "served_by": ["kms1"]} for address in served],
+            "nodes": [{"address": address, "served_by": ["kms1"], "is_voting": True} for address in served],
         }
         homes = with_homes(hosts(variables)[:3], f"validator_addr = {json.dumps(dialed)}\n{config}")
         self.replicas = SETTINGS["with_settings"](homes)
@@ -109,9 +111,37 @@ def test_relay_that_is_served_under_another_name_is_not_added_again():
     assert Cluster([old_node()], ["tcp://alias:9440"], ["tcp://alias:9440"]).changes["edits"] == {}
 
 
-def test_relays_with_the_same_identity_are_refused():
-    cluster = Cluster([old_node(), old_node(NEW, name="clone", relay_id="a" * 40)], [OLD], [OLD])
-    assert "old and clone have the same identity" in cluster.nodes[1]["relay_problems"][0]
+def clone_problem(dialed, served=(), **shared):
+    """Return the problem with a clone that the inventory lists before its original."""
+    nodes = [old_node(CLONED, name="clone", **shared), old_node(**shared)]
+    [problem] = {problem for node in Cluster(nodes, dialed, served).nodes for problem in node["relay_problems"]}
+    assert "clone and old have the same identity" in problem
+    return problem
+
+
+@pytest.mark.parametrize(
+    ("dialed", "listen"),
+    [(OLD, ":9440"), ("tcp://10.0.0.20:9440", ":9440"), ("tcp://alias:9440", "10.0.0.20:9440")],
+    ids=["dialed with its ID", "dialed without an ID", "listening on its own address"],
+)
+def test_cloned_relay_is_deleted_only_on_the_clone(dialed, listen):
+    problem = clone_problem([dialed], saved_listen=listen)
+    assert "Leave old as it is. On clone, stop cmkms-relay, delete /var/lib/cmkms-relay," in problem
+    assert "validator_addr" not in problem
+
+
+def test_voting_relay_is_kept_if_the_replicas_dial_its_clone_too():
+    problem = clone_problem([CLONED, OLD], [OLD])
+    assert "Leave old as it is" in problem
+    assert f"remove {CLONED} from validator_addr" in problem
+
+
+def test_clone_is_not_guessed_if_the_replicas_use_an_unknown_name():
+    assert "Leave the host that validator_addr names" in clone_problem(["tcp://alias:9440"], saved_listen=":9440")
+
+
+def test_cloned_identity_outside_the_home_is_deleted_too():
+    assert "/var/lib/cmkms-relay and /etc/id.json" in clone_problem([OLD], saved_relay={"identity": "/etc/id.json"})
 
 
 def test_edit_that_failed_is_the_first_step():

@@ -26,6 +26,7 @@ def _host(name, variables):
     empty = {"home": "empty", "relay_home": "empty", "replica": "", "relay": "", "saved": {}, "saved_relay": {}}
     facts = {
         "name": name,
+        "machine": name,
         "is_replica": name != "validator",
         "is_node": name == "validator",
         "variables": {key: INVENTORY["texts"](value) for key, value in values.items()},

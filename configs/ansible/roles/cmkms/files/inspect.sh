@@ -44,6 +44,9 @@ python_with() {
 
 has_foreign_unit() { [ -e /etc/systemd/system/cmkms.service ] && ! grep -qF /opt/cmkms/bin/cmkms /etc/systemd/system/cmkms.service; }
 
+# Unlike /etc/machine-id, the boot ID is not copied with a disk. Containers share it, but have their own root directories.
+machine() { echo "$(cat /proc/sys/kernel/random/boot_id) $(stat -c %d:%i /)"; }
+
 relay_user=$(stat -c %U "$relay" 2>/dev/null)
 show_id() { runuser -u "$relay_user" -- /opt/cmkms/bin/cmkms relay --show-id --home "$relay" "$@"; }
 relay_id() {
@@ -56,6 +59,7 @@ relay_id() {
 [ ! -e /etc/os-release ] || . /etc/os-release
 cat <<END
 {
+  "machine": "$(machine)",
   "os_name": "$(echo "${NAME:-$ID} $VERSION_ID" | tr -d '"\\')",
   "os_family": "$ID $ID_LIKE",
   "os_version": "$VERSION_ID",

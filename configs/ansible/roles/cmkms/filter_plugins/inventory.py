@@ -136,8 +136,11 @@ def _parse(text: str, allowed: Sequence[str]) -> tuple[dict[str, Any], list[str]
 
 def review(hosts: Sequence[Facts]) -> dict[str, list[str]]:
     """Return the inventory's `problems`, which stop the run, and `warnings` about values that it does not use."""
-    problems = [*_disagreements(hosts), *_duplicates(hosts)]
-    warnings = []
+    repeated = _repeated_machines(hosts)
+    collisions = [_describe_repetition(same) for same in repeated if _would_collide(same)]
+    # A repeated machine also looks like a duplicate or a copy, and the advice for those would be wrong.
+    problems = [*_disagreements(hosts), *(collisions or (*_duplicates(hosts), *_copied_homes(hosts)))]
+    warnings = [_describe_repetition(same) for same in repeated if not _would_collide(same)]
     for role, names in _USED_BY.items():
         users = [host for host in hosts if host[f"is_{role}"]]
         for host in users:
@@ -167,6 +170,51 @@ def _group(pairs: Iterable[tuple[Facts, object]]) -> list[list[Facts]]:
     for host, value in pairs:
         groups.setdefault(repr(value), []).append(host)
     return list(groups.values())
+
+
+def _machine(host: Facts) -> object:
+    # A virtual machine that was cloned with its memory differs from the original only in its addresses.
+    return host["machine"], sorted(host["ip_addresses"])
+
+
+def _repeated_machines(hosts: Sequence[Facts]) -> list[list[Facts]]:
+    return [same for same in _group((host, _machine(host)) for host in hosts) if len(same) > 1]
+
+
+def _would_collide(same: Sequence[Facts]) -> bool:
+    """Return whether the names of one machine ask for two relays or two new replicas, where only one can run."""
+    nodes = [host for host in same if host["is_node"]]
+    replicas = [host for host in same if host["is_replica"]]
+    has_repeated_id = len({host["id"] for host in replicas}) < len(replicas)
+    return len(nodes) > 1 or has_repeated_id or (len(replicas) > 1 and replicas[0]["home"] != "complete")
+
+
+def _describe_repetition(same: Sequence[Facts]) -> str:
+    return (
+        f"{_names(same)} are the same machine. Correct the inventory: set each ansible_host to a different machine, or "
+        "list this one under a single name."
+    )
+
+
+def repetitions(hosts: Sequence[Facts]) -> list[str]:
+    """Describe each machine that the inventory lists under several names."""
+    return [_describe_repetition(same) for same in _repeated_machines(hosts)]
+
+
+def _copied_homes(hosts: Sequence[Facts]) -> Iterator[str]:
+    """Check for a replica's home that was copied along with its host's disk."""
+    for same in _group((host, host["saved"]["id"]) for host in hosts if "id" in host["saved"]):
+        if len(_group((host, _machine(host)) for host in same)) == 1:
+            continue
+        replica = same[0]["saved"]["id"]
+        at_own_address = [host for host in same if host["saved"].get("peer_address") == host["peer_address"]]
+        originals = at_own_address or [host for host in same if host["id"] == replica]
+        copies = [host for host in same if _machine(host) not in map(_machine, originals)]
+        where = _names(copies) if originals and copies else "the host that has the copy"
+        yield (
+            f"{_names(same)} each have the home of replica {replica}, which must run on only one machine. On {where}, "
+            "run `sudo systemctl disable --now cmkms` and empty /var/lib/cmkms."
+        )
 
 
 def _disagreements(hosts: Sequence[Facts]) -> Iterator[str]:
@@ -236,5 +284,6 @@ class FilterModule:
             "cmkms_describe": describe,
             "cmkms_flags": flags,
             "cmkms_relay_identity": relay_identity,
+            "cmkms_repetitions": repetitions,
             "cmkms_review": review,
         }

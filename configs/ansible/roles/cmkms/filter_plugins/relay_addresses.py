@@ -47,21 +47,54 @@ def with_relays(nodes: Sequence[Facts], chain: Facts) -> list[Facts]:
     for node in nodes:
         own = [address for address in dialed if address.host == node["address"]]
         relay = _with_relay(node, own or moved, is_active)
-        relay["relay_problems"].extend(_identity_problems(node, nodes))
+        relay["relay_problems"].extend(_identity_problems(node, nodes, chain))
         planned.append(relay)
     return planned
 
 
-def _identity_problems(node: Facts, nodes: Sequence[Facts]) -> Iterator[str]:
-    """Check for a relay that was copied along with its host's disk."""
+def _identity_problems(node: Facts, nodes: Sequence[Facts], chain: Facts) -> Iterator[str]:
+    """Check for a relay that was copied along with its host's disk. No machine is listed twice (inventory.py)."""
     if not node.get("relay_id"):
         return
-    names = [other["name"] for other in nodes if other["relay_id"] == node["relay_id"]]
-    if len(names) > 1:
-        yield (
-            f"The relays on {' and '.join(names)} have the same identity, so the replicas cannot tell their nodes "
-            "apart. On the host that has the copy, stop cmkms-relay and delete /var/lib/cmkms-relay."
-        )
+    same = [other for other in nodes if other["relay_id"] == node["relay_id"]]
+    if len(same) == 1:
+        return
+    kept = max(same, key=lambda other: _signs_of_use(other, chain))
+    copies = [other for other in same if other is not kept]
+    if any(_signs_of_use(kept, chain)):
+        where = f"Leave {kept['name']} as it is. On {' and '.join(other['name'] for other in copies)}"
+    else:
+        where = "Leave the host that validator_addr names on the replicas as it is. On the copy"
+    identity = node["saved_relay"].get("identity", "")
+    files = f"/var/lib/cmkms-relay and {identity}" if identity.startswith("/") else "/var/lib/cmkms-relay"
+    problem = (
+        f"The relays on {' and '.join(other['name'] for other in same)} have the same identity, so the replicas cannot "
+        f"tell their nodes apart. {where}, stop cmkms-relay, delete {files}, and make sure that the node has its own "
+        "node_key.json."
+    )
+    if stale := [address for other in copies for address in _dialed_at(other, chain.get("connections", ()))]:
+        problem += f" Also remove {', '.join(stale)} from validator_addr on every replica."
+    yield problem
+
+
+def _signs_of_use(node: Facts, chain: Facts) -> tuple[bool, ...]:
+    """Return the reasons to keep this relay rather than another with its identity, strongest first."""
+    voting = [one for one in chain.get("nodes", ()) if one.get("is_voting")]
+    return (
+        bool(_dialed_at(node, voting)),
+        bool(_dialed_at(node, chain.get("connections", ()))),
+        _is_at(node, Address.parse(node["saved_listen"])),
+    )
+
+
+def _dialed_at(node: Facts, entries: Sequence[Facts]) -> list[str]:
+    """Return the addresses among a status's entries that lead to this node's relay."""
+    parsed = {entry["address"]: Address.parse(entry["address"]) for entry in entries}
+    return [text for text, one in parsed.items() if _is_at(node, one) and one.pinned_id in {"", node["relay_id"]}]
+
+
+def _is_at(node: Facts, address: Address) -> bool:
+    return address.host in {node["address"], *node["ip_addresses"]}
 
 
 def _with_relay(node: Facts, dialed: Sequence[Address], is_active: bool) -> Facts:

@@ -37,6 +37,19 @@
   check_mode: false
   when: _cmkms_running == _cmkms_replicas or _cmkms_is_home_missing
 
+- name: Check that no machine is listed in place of another replica
+  ansible.builtin.assert:
+    that: _cmkms_repeated == [] or _cmkms_unlisted == []
+    fail_msg: "{{ _cmkms_repeated | join(' ') }} No host in the inventory runs {{ _cmkms_unlisted | join(', ') }}."
+    quiet: true
+  vars:
+    _cmkms_repeated: "{{ _cmkms_replica_facts | cmkms_repetitions }}"
+    _cmkms_unlisted: >-
+      {{ (_cmkms_chain.guard.members or (_cmkms_status.stdout | from_json).peers | default([]) | map(attribute='id') | list)
+         | difference(_cmkms_identities | map(attribute='id') | list) }}
+  run_once: true
+  when: _cmkms_running == _cmkms_replicas
+
 # The relays accept exactly the replicas in the inventory.
 - name: Check that the inventory lists the cluster's members
   ansible.builtin.assert:
