@@ -5,7 +5,7 @@ set -eu
 # Each entry is PROGRAM:PACKAGE. A program from another source will do, because the distribution's package may conflict
 # with it. Ubuntu has Chromium and kubectl only as snaps, but GitHub's runners come with both.
 NEEDED="
-cc:build-essential chromium:chromium git:git ip:iproute2 kubectl:kubernetes-client mkfs.ext4:e2fsprogs nft:nftables
+cc:build-essential chromium:chromium git:git ip:iproute2 jq:jq kubectl:kubernetes-client mkfs.ext4:e2fsprogs nft:nftables
 nginx:nginx npm:npm openssl:openssl prometheus:prometheus promtool:prometheus ps:procps rsync:rsync shellcheck:shellcheck
 softhsm2-util:softhsm2 spin:spin ssh-keygen:openssh-client sudo:sudo systemd-analyze:systemd
 wg-quick:wireguard-tools wireguard-go:wireguard-go

@@ -32,6 +32,13 @@ def with_validator_addr(config, line):
     return edited
 
 
+def with_one_node(command, address):
+    """Return a command from the manual with `address` as its only `--validator-addr`."""
+    edited, count = re.subn(r"--validator-addr \S+( +--validator-addr \S+)*", f"--validator-addr {address}", command)
+    assert count == 1
+    return edited
+
+
 def with_addresses(line, **addresses):
     """Replace the manual's example addresses, each of which is named by its placeholder for the relay's ID."""
     return re.sub(r"tcp://(\w+)@[\d.:]+", lambda example: addresses[example[1]], line)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.realnode.chain import NO_ROUND_IS_LOST_BY_CHANCE
+from tests.realnode.manual import with_one_node
 from tests.realnode.networks import AT_THE_USUAL_PACE
 from tests.realnode.node import Transport
 from tests.support.binaries import COMETBFT_0_38
@@ -84,7 +85,8 @@ class Hosts:
     def init(name):
         """Return the manual's commands for creating a home, adapted to this host's name and address."""
         address = f"10.0.0.{10 + int(name.rpartition('-')[2])}"
-        return on_the_page("cmkms init").replace("kms-2", name).replace("10.0.0.12", address)
+        commands = with_one_node(on_the_page("cmkms init"), f"tcp://{NODE}:{PORT}")
+        return commands.replace("kms-2", name).replace("10.0.0.12", address)
 
     def make(self, name):
         """Set up and start a new host, and return the peer line that `init` prints for `cluster add`."""

@@ -7,7 +7,7 @@ import pytest
 
 from tests.realnode.ansible.chain import deploy_and_sign
 from tests.realnode.ansible.site import REPLICAS, add_command
-from tests.realnode.manual import Section, with_addresses
+from tests.realnode.manual import Section, with_addresses, with_one_node
 from tests.support.binaries import COMETBFT_0_38, MINID
 from tests.support.timeouts import wait_until
 
@@ -58,7 +58,7 @@ def replace_compromised_host(site, chain, archive, *, shares):
 
     host = site.add("kms-2", "10.0.0.13")
     host.run(site.unpack("kms-2", archive))
-    init = page[f"{CMKMS} init"].replace("tcp://10.0.0.20:9440", node_address(site))
+    init = with_one_node(page[f"{CMKMS} init"], node_address(site))
     init = re.sub(r"(\S+)=\S+#FINGERPRINT", lambda peer: identity(site, peer[1]), init)
     if shares:
         key = re.search(r"public_key\W+? (\S+)", site.cmkms("kms-0", "key", "show"))[1]
@@ -83,7 +83,7 @@ def node_address(site):
 
 def fork(site, chain):
     page = Section("CHAINS.md", "Hard forks")
-    add = page[f"{CMKMS} chain add"].replace("tcp://10.0.0.20:9440", node_address(site))
+    add = with_one_node(page[f"{CMKMS} chain add"], node_address(site))
     for name in REPLICAS:
         site.follow(name, add)
     site.follow("kms-0", page[f"{CMKMS} cluster activate"] + " --yes")
