@@ -17,6 +17,8 @@ class Lost(Enum):
     """The commit has our precommit, but for nil instead of the block."""
     EXTENSION = auto()
     """The commit has our precommit for the block, but with an empty extension."""
+    EXTENSION_FOR_ROUND = auto()
+    """The same, but the height took fewer rounds, because the spare had a proposal that the healthy node lacked."""
 
 
 class Loss(NamedTuple):
@@ -50,4 +52,4 @@ def _compare(actual, expected):
     elif actual.ours.vote.block_id.is_nil and not expected.ours.vote.block_id.is_nil:
         yield Lost.BLOCK_VOTE
     elif expected.ours.vote.extension and not actual.ours.vote.extension:
-        yield Lost.EXTENSION
+        yield Lost.EXTENSION_FOR_ROUND if actual.round < expected.round else Lost.EXTENSION

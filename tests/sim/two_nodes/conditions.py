@@ -14,7 +14,7 @@ _PROPOSAL_BLOCKS = (0.1, 0.25)
 """How long a proposal takes to arrive, in block times."""
 _GOSSIP_SECONDS = (0.005, 0.1)
 _JITTER_SECONDS = 0.01
-_WARM_UP_BLOCKS = 6
+_WARM_UP_BLOCKS = 4
 _WARM_UP_SECONDS = 6.0
 
 
@@ -29,6 +29,16 @@ class Mishap(Enum):
     """The healthy node sees the commit before the block, so it skips its prevote and precommits nil."""
 
 
+class Onset(NamedTuple):
+    """A fault that begins `blocks` block times into a height with this mishap."""
+
+    mishap: Mishap
+    blocks: float
+
+    def __str__(self):
+        return f"{self.mishap.name.lower()}@{self.blocks:g}"
+
+
 class Conditions(NamedTuple):
     """A chain, and the validator's setup on it.
 
@@ -39,6 +49,7 @@ class Conditions(NamedTuple):
         store_seconds: How long a key store takes for a signature, or None if the key is in memory.
         loses_leader: Whether the leader is killed and restarted while the fault lasts.
         fault_seconds: How long the fault is observed, if no round fails meanwhile.
+        onset: The circumstances in which the fault begins, or None to leave them to chance.
     """
 
     block_seconds: float = 2.0
@@ -48,7 +59,8 @@ class Conditions(NamedTuple):
     threshold: int = 0
     store_seconds: float | None = None
     loses_leader: bool = False
-    fault_seconds: float = 36.0
+    fault_seconds: float = 24.0
+    onset: Onset | None = None
     seed: int = 1
 
     def __str__(self):
@@ -60,6 +72,7 @@ class Conditions(NamedTuple):
             "shares": self.threshold,
             "store": self.store_seconds,
             "new_leader": self.loses_leader,
+            str(self.onset): self.onset,
         }
         chosen = [name for name, is_chosen in options.items() if is_chosen]
         return "-".join([f"{self.block_seconds:g}s", *chosen, f"seed{self.seed}"])
@@ -76,11 +89,14 @@ class Conditions(NamedTuple):
     @property
     def fault_offset(self):
         """How many seconds into `fault_height` the fault begins."""
-        return self._random("fault").uniform(0, self.block_seconds)
+        blocks = self.onset.blocks if self.onset else self._random("fault").random()
+        return blocks * self.block_seconds
 
     def mishap(self, height, round_):
         if round_ > 0:
             return None
+        if self.onset and height == self.fault_height:
+            return self.onset.mishap
         period, position = divmod(height, _MISHAP_HEIGHTS)
         positions = self._random("mishaps", period).sample(range(_MISHAP_HEIGHTS), len(Mishap))
         return dict(zip(positions, Mishap, strict=True)).get(position)

@@ -80,6 +80,8 @@ class Node:
                 yield from self.time_out(round_.height, round_.number)
                 return
             yield from self._take_part(round_, delay)
+            if not self.has_peers:
+                return
             is_committed = yield round_.decided.wait(delay)
             position = (round_.height + 1, 0) if is_committed else (round_.height, round_.number + 1)
             round_ = self.chain.round(*position)
@@ -103,6 +105,8 @@ class Node:
         yield round_.began.wait(delay + seconds)
         yield from vote(SignedMsgType.PREVOTE, block=block)
         has_majority = yield round_.prevoted.wait(delay)
+        if not self.has_peers:
+            return
         yield from vote(SignedMsgType.PRECOMMIT, block=round_.block if has_majority and not lacks_block else NIL_BLOCK)
 
     def _choose_prevote(self, round_, *, lacks_block):

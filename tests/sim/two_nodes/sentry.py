@@ -3,6 +3,7 @@
 from functools import partial
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
+from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.monitoring.on_chain import HEIGHTS, SEARCHED_COMMITS, Block, OnChain, Presence
 from cmkms.monitoring.times import rfc3339
@@ -138,4 +139,7 @@ class Sentry:
     def _explain_standstill(self, tip):
         # Only a chain that needs our key ever stops, and then it is waiting for our vote.
         needs_key = self._needs_key
-        return Standstill(tip, height=tip + 1, peers=_VALIDATORS, awaits_vote=needs_key, needs_key=needs_key)
+        voted = self._undecided_vote or NEVER
+        return Standstill(
+            tip, height=tip + 1, peers=_VALIDATORS, voted=voted, awaits_vote=needs_key, needs_key=needs_key
+        )

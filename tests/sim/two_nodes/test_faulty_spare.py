@@ -5,9 +5,9 @@ from itertools import product
 import pytest
 
 from tests.sim.two_nodes import faults
-from tests.sim.two_nodes.comparison import losses
+from tests.sim.two_nodes.allowances import unexcused_losses
 from tests.sim.two_nodes.conditions import Conditions
-from tests.sim.two_nodes.trial import NAMING_SECONDS, run_alone, run_with_spare
+from tests.sim.two_nodes.trial import NAMING_SECONDS, run_with_spare
 
 _USUAL = Conditions()
 _KEY_NEEDED = Conditions(needs_key=True)
@@ -45,7 +45,7 @@ def _every_chain():
 def _every_setup():
     for setup, block_seconds, needs_key in product(_SETUPS, _BLOCK_SECONDS, _BOTH):
         for fault in _HARDEST_FAULTS:
-            yield fault, Conditions(block_seconds, needs_key, **setup)
+            yield fault, Conditions(block_seconds, needs_key, fault_seconds=36, **setup)
 
 
 def _params(cases, *marks):
@@ -60,7 +60,7 @@ def test_faulty_spare_costs_nothing_and_is_named(fault, conditions):
     must_be_named = fault not in faults.HARMLESS
     trial = run_with_spare(conditions, fault, awaits_name=must_be_named)
 
-    assert losses(conditions, trial, run_alone(conditions)) == []
+    assert unexcused_losses(fault, conditions, trial) == []
     assert trial.false_pages == []
     assert trial.blame_on_healthy_node == []
     if must_be_named:

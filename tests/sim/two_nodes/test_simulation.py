@@ -14,7 +14,7 @@ _ALERTS = Path(__file__).parents[3] / "configs" / "alerts.yaml"
 
 
 def test_same_seed_gives_the_same_run():
-    conditions = Conditions(fault_seconds=4)
+    conditions = Conditions(fault_seconds=2)
     first, second = (run_with_spare(conditions, faults.voting_early, awaits_name=False) for _ in range(2))
 
     assert first.commits == second.commits

@@ -5,6 +5,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+from cmkms.core.votes.values import SignedMsgType
 from tests.sim.two_nodes.chain import Commit
 from tests.sim.two_nodes.node import Exchange
 from tests.sim.two_nodes.validator import HEALTHY, SPARE, Scrape, Validator
@@ -24,11 +25,13 @@ class Trial(NamedTuple):
         commits: The commits of the compared heights. Some are absent if the chain has halted.
         scrapes: Their times count from the beginning of the fault.
         exchanges: The healthy node's requests.
+        dropouts: The heights at which the spare did not request a precommit, having done so at the previous one.
     """
 
     commits: dict[int, Commit]
     scrapes: list[Scrape]
     exchanges: list[Exchange]
+    dropouts: set[int]
 
     @property
     def named_after(self):
@@ -86,4 +89,11 @@ def _run(conditions, fault, *, awaits_name):
         {height: commit for height, commit in validator.chain.commits.items() if height in heights},
         [scrape._replace(time=scrape.time - fault_time) for scrape in validator.scrapes if scrape.time >= fault_time],
         [exchange for exchange in validator.healthy.exchanges if exchange.vote.height in heights],
+        _dropouts(validator.spare) if validator.spare else set(),
     )
+
+
+def _dropouts(node):
+    votes = (exchange.vote for exchange in node.exchanges)
+    precommitted = {vote.height for vote in votes if vote.type is SignedMsgType.PRECOMMIT}
+    return {height + 1 for height in precommitted} - precommitted
