@@ -40,6 +40,10 @@ _IF_GIVEN_UP: Final = (
     "If the chain is halted and the node does not repeat its request, stop the node, run this command again, and start "
     "the node"
 )
+_WITH_SEVERAL_NODES: Final = (
+    "A confirmation ends when the last connected node disconnects, so keep any node that is crashing stopped until the "
+    "validator has voted."
+)
 
 
 def confirm_height(home: str | None, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
@@ -124,6 +128,7 @@ def _next_step(home: str | None, chain_id: ChainId, status_before: ChainStatus |
             return "If the node restarts before it has voted, repeat this command."
         raise NotYetError("the node has not repeated its request")
 
+    advice = _IF_GIVEN_UP
     with suppress(CmkmsError):
-        return Deadline(_RETRY_SECONDS).wait_for(current_advice)
-    return _IF_GIVEN_UP
+        advice = Deadline(_RETRY_SECONDS).wait_for(current_advice)
+    return f"{advice}\n{_WITH_SEVERAL_NODES}" if len(status_before.distinct_nodes) > 1 else advice

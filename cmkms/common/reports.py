@@ -98,9 +98,7 @@ class SignEvent(Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """Why it was not signed. A conflicting proposal is just `proposal`, since each node builds its own."""
-        if self.is_signed:
-            return ""
+        """The reason, or `proposal` for a conflicting proposal, since each of a validator's nodes builds its own."""
         return "proposal" if self.kind == "proposal" and self.reason in {"conflict", OTHER_NODE} else self.reason
 
     @property

@@ -508,7 +508,6 @@ CONSEQUENCES: Final = dict.fromkeys((*STALLS, code_of(MissCause.DISK)), _STALL_S
 """For a main problem's code, the codes on other topics that are not shown, because they only follow from it."""
 
 _NODE_MISSES: Final = (
-    MissCause.NO_NODE,
     MissCause.NODE_LINK,
     MissCause.NODE_SILENT,
     MissCause.NODE_LATE,
@@ -524,6 +523,7 @@ ABOUT_EVERY_NODE: Final = frozenset(
         Code.NO_NODE,
         Code.NO_RELAY,
         Code.VOTES_STOPPED,
+        Code.NODE_GAVE_UP,
         HeightSkipped.code,
         AwaitsVote.code,
         BlockStuck.code,

@@ -124,7 +124,7 @@ def _advice(main: Concern, chain: ChainStatus) -> str:
     """Return what to do, and name the nodes if that speaks of "the node" although there are several."""
     addresses = [*chain.distinct_nodes.values()]
     if main.code in ABOUT_EVERY_NODE and len(addresses) > 1:
-        return f"{main.advice} This applies to every node: {name_some(addresses)}."
+        return f"{main.advice} This applies to each of the validator's nodes: {name_some(addresses)}."
     return main.advice
 
 

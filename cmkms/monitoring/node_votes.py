@@ -7,9 +7,8 @@ vote. Only votes count, and not the time that passes between them, so a halted c
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from enum import Enum, auto
-from itertools import groupby
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
@@ -24,8 +23,10 @@ _MAX_ROUNDS: Final = 1000
 """Upper bound on the rounds of one chain, because a peer can report any height."""
 _REPORTED_SECONDS: Final = 1.5
 """How long it takes until the peers have reported their requests in a round."""
-_OUTDONE_ROUNDS: Final = 2
-"""Consecutive weaker votes from which a node no longer counts as voting. Any node can miss one proposal."""
+_HICCUP_SECONDS: Final = 1.5
+"""An absence this short is normal on a fast chain, where a node pauses to prune or to compact its database."""
+_PATTERN_ROUNDS: Final = 2
+"""How many rounds make a pattern. Any node can miss one proposal, and a broken one can do well once."""
 
 
 class Weakness(Enum):
@@ -42,10 +43,12 @@ class Absence(NamedTuple):
     Attributes:
         seconds: For how long they have done so. The longest absence that has ended is left out, as maintenance.
         weakness: How the node's requests have fallen short in the latest rounds, if they have.
+        dropouts: The number of absences that were longer than a hiccup.
     """
 
     seconds: float = 0.0
     weakness: Weakness | None = None
+    dropouts: int = 0
 
 
 class _Round(Struct):
@@ -72,9 +75,13 @@ class _Round(Struct):
         return node not in self.signed_for or self.weakness_of(node) is not None
 
     def tells_about(self, node: str) -> bool:
-        """Return True if the round shows whether a node works. Even a broken one can join the others in voting nil."""
-        has_joined_nil_vote = node in self.signed_for and not self.avoided
-        return bool(self.signed_for) and node in self.listed and not has_joined_nil_vote
+        """Return True if the round shows whether a node works. Beside a nil vote, even a broken one can look good."""
+        if not self.signed_for or node not in self.listed:
+            return False
+        is_beside_nil_vote = any(
+            other != node and weakness is not Weakness.EMPTY_EXTENSION for other, weakness in self.weak_requests
+        )
+        return self.lacks(node) or not is_beside_nil_vote
 
 
 class NodeVotes:
@@ -109,15 +116,27 @@ class NodeVotes:
         """Measure a node's absence. `has_current_vote` tells of a signature that may be too new to be judged here."""
         reported = (each for each in self._rounds.values() if each.began_at <= now - _REPORTED_SECONDS)
         rounds = sorted((each for each in reported if each.tells_about(node)), key=lambda each: each.began_at)
-        if not rounds:
-            return Absence()
-        weaknesses = [each.weakness_of(node) for each in rounds[-_OUTDONE_ROUNDS:]]
-        is_outdone = len(weaknesses) == _OUTDONE_ROUNDS and all(weaknesses)
-        is_back = not rounds[-1].lacks(node) or (has_current_vote and not is_outdone)
+        latest = rounds[-_PATTERN_ROUNDS - 1 :]
+        weaknesses = [weakness for each in latest if (weakness := each.weakness_of(node))]
+        weakness = weaknesses[-1] if len(weaknesses) >= _PATTERN_ROUNDS else None
 
-        # Measure each absence from its first round to its last, so that one missed round counts for nothing.
-        runs = [[*run] for is_absent, run in groupby(rounds, key=lambda each: each.lacks(node)) if is_absent]
-        absences = [run[-1].began_at - run[0].began_at for run in runs]
-        ended = absences if is_back else absences[:-1]
-        seconds = sum(absences) - max(ended, default=0.0)
-        return Absence(seconds, weaknesses[-1] if is_outdone else None)
+        absences = _absences(node, rounds)
+        is_still_absent = any(each.lacks(node) for each in rounds[-1:]) and not has_current_vote
+        ended = absences[:-1] if weakness or is_still_absent else absences
+        dropouts = sum(seconds > _HICCUP_SECONDS for seconds in absences)
+        return Absence(sum(absences) - max(ended, default=0.0), weakness, dropouts)
+
+
+def _absences(node: str, rounds: Iterable[_Round]) -> list[float]:
+    """Return the seconds from the first round to the last of each absence. One missed round thus counts for nothing."""
+    absences: list[list[float]] = []
+    rounds_present = _PATTERN_ROUNDS
+    for round_ in rounds:
+        if not round_.lacks(node):
+            rounds_present += 1
+            continue
+        if rounds_present >= _PATTERN_ROUNDS:
+            absences.append([])
+        absences[-1].append(round_.began_at)
+        rounds_present = 0
+    return [times[-1] - times[0] for times in absences]

@@ -78,13 +78,15 @@ class RequestLog:
 
     def _log_request(self, event: SignEvent, times: int, suppressed: int) -> None:
         """Log a request that has occurred `times` times, after the rate limit has `suppressed` other lines."""
+        is_signed = event.is_signed
         write = self._log.warning
-        if event.is_routine_refusal or (event.is_signed and event.seconds < LATE_SECONDS):
+        if event.is_routine_refusal or (is_signed and event.seconds < LATE_SECONDS):
             write = self._log.info
         elif event.reason in _ALARMS:
             write = self._log.error
         # These fields are omitted if they are empty or zero.
-        optional = {"reason": event.label, "times": times if times > 1 else 0, "held_back": suppressed}
+        reason = "" if is_signed else event.label
+        optional = {"reason": reason, "times": times if times > 1 else 0, "held_back": suppressed}
         write(
             event.result,
             chain=event.chain_id,

@@ -28,7 +28,7 @@ class SignedElsewhere(Problem, frozen=True):
 class NodeTaken(Problem, frozen=True):
     code = "node-taken"
     message = "the node at {address} is using another signer or is not responding"
-    advice = "Stop any other signer permanently. If there is none, restart the node"
+    advice = "Stop any other signer permanently. If there is none, restart that node"
 
     address: str
 
@@ -185,7 +185,7 @@ class NodeHangs(Problem, frozen=True):
         "the node at {address} is not responding: it sends no requests to any replica, and no other signer is using "
         "this key"
     )
-    advice = "Restart the node"
+    advice = "Restart that node"
 
     address: str
 
@@ -218,7 +218,7 @@ class HeightSkipped(Problem, frozen=True):
         "height {height} is being skipped because this key may have signed it, before a restore or through another "
         "signer, and the chain appears to be waiting there"
     )
-    advice = f"Only if {UNSIGNED}, run {{run}}, then restart the node"
+    advice = f"Only if {UNSIGNED}, stop the node, run {{run}}, and start the node again"
     command = "cmkms chain allow-height {chain} {height}"
     first = f"make sure that {UNSIGNED}"
 
@@ -252,7 +252,10 @@ class ConfirmationNeeded(QuorumAwaitsProof, frozen=True):
 
 class ConfirmationCanceled(Problem, frozen=True):
     code = "confirmation-canceled"
-    message = "the confirmation for height {height} was canceled, because the node at {address} disconnected"
+    message = (
+        "the confirmation for height {height} was canceled when the node at {address} disconnected, and another would "
+        "be too if that node keeps restarting"
+    )
 
     height: int
     address: str
@@ -260,23 +263,23 @@ class ConfirmationCanceled(Problem, frozen=True):
 
 class NodeGaveUp(Problem, frozen=True):
     code = "node-gave-up"
-    message = "{node} has stopped asking for its vote at height {height}, and will ask again only once it has restarted"
+    message = (
+        "the node has stopped asking for its vote at height {height}, and will ask again only once it has restarted"
+    )
 
     height: int
-    node: str = THE_NODE
 
 
 class NodeGaveUpBeforeConfirmation(Problem, frozen=True):
     code = "node-gave-up"
-    message = "{node} has stopped asking for its vote at height {height}, and a restart voids the confirmation"
-    advice = f"Stop every node. Only if {UNSIGNED.format(height='{confirmed}')}, run {{run}}. Then start {{node}}"
+    message = "the node has stopped asking for its vote at height {height}, and a restart voids the confirmation"
+    advice = f"Stop the node. Only if {UNSIGNED.format(height='{confirmed}')}, run {{run}}. Then start the node"
     command = "cmkms chain allow-height {chain} {confirmed}"
-    first = "stop every node"
+    first = "stop the node"
 
     chain: str
     height: int
     confirmed: int
-    node: str = THE_NODE
 
 
 class NodeTooHigh(Problem, frozen=True):

@@ -404,11 +404,17 @@ STATES = {
         "No vote in a block yet": lambda c: c.unconfirmed(inclusion.NoRecentVote(HEIGHT - 1)).on_chain(signed=0),
         "A spare node down": lambda c: c.node("away", SPARE).warn(inclusion.SpareNodeDown(SPARE)),
         "Slow votes": lambda c: c.slow_link(),
-        "A spare node that has stopped responding": lambda c: c.node("waits", SPARE).warn(inclusion.SpareNodeSilent(SPARE)),
+        "A spare node that has stopped responding": lambda c: c.node("waits", SPARE).warn(
+            inclusion.SpareNodeSilent(SPARE)
+        ),
         "A spare node that hangs": lambda c: c.node("waits", SPARE, seconds=200),
         "A spare node in a crash loop": lambda c: c.node("served", SPARE).warn(inclusion.SpareNodeUnsteady(SPARE)),
-        "A replica that does not reach the spare node": lambda c: c.node("served", SPARE).warn(inclusion.NodeUnreached(SPARE, ("kms-2",))),
-        "Two addresses with one relay ID": lambda c: c.node("served", SPARE).warn(inclusion.SameRelayId((RELAY, SPARE))),
+        "A replica that does not reach the spare node": lambda c: c.node("served", SPARE).warn(
+            inclusion.NodeUnreached(SPARE, ("kms-2",))
+        ),
+        "Two addresses with one relay ID": lambda c: c.node("served", SPARE).warn(
+            inclusion.SameRelayId((RELAY, SPARE))
+        ),
         "A spare node on another chain": lambda c: c.node("away", SPARE).chain(
             connections=(
                 ConnectionStatus(RELAY, "connected", "", relay="kms-1"),
@@ -478,6 +484,9 @@ STATES = {
         ),
         "A reboot during a halt, without sentries": lambda c: _needs_confirmation(c).node("away").lose_sentries(),
         "A skipped height": lambda c: c.asked(HEIGHT + 1).unverified().view(skipped_height=HEIGHT + 1).stall(),
+        "A canceled confirmation": lambda c: (
+            _needs_confirmation(c).node("away").warn(signing.ConfirmationCanceled(HEIGHT + 1, RELAY))
+        ),
         "The node gave up": lambda c: c.asked(HEIGHT + 1).stall().warn(signing.NodeGaveUp(HEIGHT + 1)),
         "The node gave up before the confirmation": lambda c: (
             c.asked(HEIGHT + 1).stall().warn(signing.NodeGaveUpBeforeConfirmation(CHAIN, HEIGHT + 1, HEIGHT + 1))
@@ -512,6 +521,9 @@ STATES = {
         ),
         "The chain waits for a refused vote": lambda c: c.stall(
             inclusion.AwaitsRefusedVote("prevote", HEIGHT, 1, _CONFLICT)
+        ),
+        "The chain waits for a vote that one of two nodes holds": lambda c: c.node("served", SPARE).stall(
+            inclusion.VoteUndelivered("prevote", HEIGHT, 0, SPARE)
         ),
         "No votes, and no `rpc`": lambda c: c.without_rpc(95),
     },

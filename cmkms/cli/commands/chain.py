@@ -73,7 +73,7 @@ def add(
     A running replica dials the node at once. If another signer still serves the node at that address, stop it first, or
     pass the address of a relay.
 
-    To prepare a hard fork, pass the address that the old chain uses, and no key. The new chain gets the old one's key
+    To prepare a hard fork, pass every address that the old chain uses, and no key. The new chain gets the old one's key
     and settings, and the replica signs for whichever of the two the node is running.
     """
     replica_home = home_at(home)

@@ -504,7 +504,7 @@ def export(
 ) -> None:
     """Export the last sign state and stop signing, to move to another signer.
 
-    First check that the other signer can use the key; with key shares, run `cmkms shares combine`. Then stop the node.
+    First check that the other signer can use the key; with key shares, run `cmkms shares combine`. Then stop each node.
     If the replicas are running, the exported state reflects a majority of the guards, so one file covers the whole
     cluster. After an export, the replicas sign nothing for this chain, but keep signing for any others. Only if the
     other signer is permanently stopped or was never started, run `cmkms cluster activate` to reclaim the key.

@@ -48,6 +48,7 @@ def relay(
             typer.echo(f"Warning: {warning}", err=True)
     write_config(config.home.config_file, config.text)
     typer.echo(f"Wrote {config.home.config_file}. Set this in every replica's config.toml:")
+    typer.echo("(If the validator has another node, keep its address too, and list both.)")
     if config.listen.is_every_interface:
         typer.echo("(Replace ADDRESS with the address at which the replicas reach this host.)")
     where = f"ADDRESS:{config.listen.port}" if config.listen.is_every_interface else config.listen

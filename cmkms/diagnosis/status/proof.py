@@ -36,10 +36,9 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     connection_ages = [node.seconds for seen in key.nodes.values() for node in seen if node.state == "served"]
     is_same_node = any(age + ELSEWHERE_SECONDS >= request_age for age in connection_ages)
     relies_on_confirmation = any(guard.is_confirmed for guard in key.proof_forecast.unverified.values())
-    node = view.name_node(event.who)
     if is_same_node and relies_on_confirmation and confirmed is not None:
-        return NodeGaveUpBeforeConfirmation(key.chain_id, event.height, confirmed, node)
-    return NodeGaveUp(event.height, node)
+        return NodeGaveUpBeforeConfirmation(key.chain_id, event.height, confirmed.height)
+    return NodeGaveUp(event.height)
 
 
 def canceled_confirmation(key: OpenKey, requests: RecentRequests) -> Problem | None:
@@ -48,9 +47,9 @@ def canceled_confirmation(key: OpenKey, requests: RecentRequests) -> Problem | N
     guard = key.proof_forecast.reported
     if confirmed is None or guard is None:
         return None
-    is_still_wanted = key.guards.highest_vote.height <= confirmed <= guard.needs_proof_at
-    lost_node = requests.last_lost_node(key.chain_id, since=key.skipped_heights.confirmed_at)
-    return ConfirmationCanceled(confirmed, lost_node) if is_still_wanted and lost_node else None
+    is_still_wanted = key.guards.highest_vote.height <= confirmed.height <= guard.needs_proof_at
+    lost_node = requests.last_lost_node(key.chain_id, since=confirmed.at)
+    return ConfirmationCanceled(confirmed.height, lost_node) if is_still_wanted and lost_node else None
 
 
 def _could_sign_now(key: OpenKey, view: ChainView, abandoned: CompletedRequest) -> bool:
@@ -64,7 +63,7 @@ def _could_sign_now(key: OpenKey, view: ChainView, abandoned: CompletedRequest) 
         return abandoned.waited >= UNANSWERED_SECONDS
     # The only refusal that can be lifted is that of a skipped height, by an operator's confirmation.
     confirmed = key.skipped_heights.confirmed
-    return event.reason == "sealed" and confirmed is not None and confirmed <= event.height
+    return event.reason == "sealed" and confirmed is not None and confirmed.height <= event.height
 
 
 def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | None:

@@ -24,8 +24,10 @@ from cmkms.problems.inclusion import (
 )
 from cmkms.signing.node_arbiter import FAR_HEIGHTS
 
-RESTART_SECONDS: Final = 30
+_RESTART_SECONDS: Final = 30
 """How long one of several nodes may be out of service without a warning, which leaves time to restart it."""
+_MAX_DROPOUTS: Final = 3
+"""How often it may drop out, however briefly. An operator restarts a node once or twice, but a crash loop goes on."""
 
 
 def spare_node_problems(
@@ -39,6 +41,7 @@ def spare_node_problems(
     for node in nodes:
         states = {view.state for view in views[node.address].values()}
         absence = absences.get(node.address, Absence())
+        is_out = absence.seconds >= _RESTART_SECONDS or absence.dropouts > _MAX_DROPOUTS
         if node.address == silent_node:
             yield SpareNodeSilent(node.address)
         elif states == {"waits"} and not node.id:
@@ -46,9 +49,9 @@ def spare_node_problems(
         elif not node.served_by:
             # No node votes while the chain is halted, but one that cannot be reached is lost even then.
             seconds_unserved = max(view.seconds for view in views[node.address].values())
-            if max(absence.seconds, seconds_unserved) >= RESTART_SECONDS:
+            if is_out or seconds_unserved >= _RESTART_SECONDS:
                 yield SpareNodeIdle(node.address) if "waits" in states else SpareNodeDown(node.address)
-        elif voting_heights and absence.seconds >= RESTART_SECONDS:
+        elif is_out and voting_heights:
             yield _why_absent(node, absence, max(voting_heights))
 
 
@@ -88,4 +91,4 @@ def _is_left_out(replica: str, views: Mapping[str, NodeSeen]) -> bool:
     """Return True if a relay has been serving other replicas for a while, but not this one, which may not list it."""
     seconds_served = max(view.seconds for view in views.values() if view.state == "served")
     seconds_unserved = views[replica].seconds if replica in views else seconds_served
-    return min(seconds_served, seconds_unserved) >= RESTART_SECONDS
+    return min(seconds_served, seconds_unserved) >= _RESTART_SECONDS

@@ -70,7 +70,7 @@ def chain_details(status: NodeStatus, chain: ChainStatus, now: float) -> Iterato
 def _nodes(status: NodeStatus, chain: ChainStatus) -> Iterator[str]:
     for node in chain.nodes:
         served = "served" if node.served_by else "not served"
-        if chain.node_advice:  # There are several nodes.
+        if len(chain.distinct_nodes) > 1:
             served += ", voting" if node.is_voting else ", not voting"
         yield f"{node.address}: {served}, {node.activity}"
     if not chain.nodes:  # Earlier releases report only their own connections.

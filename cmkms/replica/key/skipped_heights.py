@@ -38,6 +38,11 @@ class _Confirmation(NamedTuple):
     scope: tuple[RosterId, Custody | None]
 
 
+class AppliedConfirmation(NamedTuple):
+    height: int
+    at: float
+
+
 class SkippedHeights:
     """Collects confirmations that a height is unsigned, and reports when an operator's confirmation is needed."""
 
@@ -55,9 +60,8 @@ class SkippedHeights:
         """For each peer whose node has repeated its last request, the height that follows that request."""
         self._confirmations: dict[str, _Confirmation] = {}
         """The confirmations that are waiting for a second one, by replica."""
-        self.confirmed: int | None = None
-        """The last height that took effect, for display. The guards may have discarded it since."""
-        self.confirmed_at = 0.0
+        self.confirmed: AppliedConfirmation | None = None
+        """The last confirmation that took effect, for display. The guards may have discarded it since."""
 
     # ---------------------------------------------------------------------------------------------------- confirmations
 
@@ -129,8 +133,7 @@ class SkippedHeights:
             self._confirm(max(valid_heights))
 
     def _confirm(self, height: int) -> None:
-        self.confirmed = height
-        self.confirmed_at = self._others.clock()
+        self.confirmed = AppliedConfirmation(height, self._others.clock())
         self._verifier.apply(Confirmed(height))
         self._proof.update()
 

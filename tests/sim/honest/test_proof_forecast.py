@@ -14,6 +14,7 @@ from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix
+from cmkms.problems.signing import ConfirmationCanceled
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.cluster.shorthands import restart, stop_node
 from tests.sim.honest.shorthands import DEPLOYMENTS, do, rebooted, signing
@@ -65,6 +66,31 @@ def test_warning_returns_if_the_node_restarts_before_its_vote(tmp_path):
     assert commands(life) == {None}
     stop_node(life.cluster)
     assert commands(life) == {f"{CONFIRM} 4"}
+
+
+def test_status_names_the_node_whose_exit_canceled_the_confirmation(tmp_path):
+    def crash():
+        life.node.connect("node-0")
+        life.cluster.run(2)
+        stop_node(life.cluster)
+        replica.ports.recent.requests.node_disconnected(CHAIN, "spare")
+        life.cluster.run(1)
+
+    def warning():
+        return status(replica).warnings.get(ConfirmationCanceled.code)
+
+    life = halted(rebooted(tmp_path))
+    replica = life.cluster.process("node-0")
+    crash()
+    assert warning() is None
+    do(life, "open", height=4)
+    crash()
+    assert warning() == str(ConfirmationCanceled(4, "spare"))
+    do(life, "open", height=4)
+    assert warning() is None
+    assert life.block()
+    crash()
+    assert warning() is None
 
 
 @pytest.mark.parametrize(("down", "expected"), [(1, None), (2, f"{CONFIRM} 4")])

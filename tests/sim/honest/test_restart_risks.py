@@ -4,6 +4,8 @@ import pytest
 
 from cmkms.common.reports import NodeSeen
 from cmkms.diagnosis.status.chain import ChainStatuses
+from cmkms.diagnosis.status.restart import restart_risks
+from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.replica.key.open_key import FIRST_BLOCK_SECONDS
 from tests.sim.cluster.process import _Nodes
 from tests.sim.cluster.shorthands import stop_node
@@ -117,6 +119,27 @@ def test_two_replicas_must_reach_the_node(tmp_path, firewalled, size, threshold)
     assert not risks(life)
     firewalled.add(last)
     assert f"{last}: it cannot reach any node" in risks(life)
+
+
+@pytest.mark.parametrize(
+    ("spare", "is_risky"),
+    [
+        pytest.param({"served_by": ("node-1",), "is_voting": True}, False, id="voting"),
+        pytest.param({"served_by": ("node-1",)}, True, id="served but idle"),
+        pytest.param({"id": "relay"}, True, id="identified but hung"),
+        pytest.param({}, False, id="perhaps another address of the voting node"),
+    ],
+)
+def test_reaching_only_a_node_that_does_not_vote_is_like_reaching_none(tmp_path, monkeypatch, spare, is_risky):
+    def seen(view, chain_id):
+        return (NodeSeen(chain_id, "node" if view.process is serving else "spare", "served", 0),)
+
+    life = signing(tmp_path)
+    [serving] = [process for process in life.cluster.running if process.nodes]
+    monkeypatch.setattr(_Nodes, "seen", seen)
+    life.cluster.run(REPORTED)
+    nodes = ValidatorNode("node", (serving.host.name,), is_voting=True), ValidatorNode("spare", **spare)
+    assert ("cannot reach any node" in str(restart_risks(serving.open_key, nodes))) == is_risky
 
 
 @pytest.mark.parametrize("size", [3, 5])

@@ -37,7 +37,8 @@ def assert_fits(status):
     assert (len(lines) <= 24, max(map(len, lines)) <= 100) == (True, True), printed
     assert lines[0] == verdict.headline
     assert printed.count("What to do") == bool(verdict.advice), printed
-    assert verdict.advice in unwrapped(screen(status))
+    advice_without_node_ids = re.sub(r"\w{40}@", "", verdict.advice)
+    assert advice_without_node_ids in unwrapped(screen(status))
     assert [line for line in lines if line.count("`") % 2] == [], "a command must stay on one line"
 
 
@@ -137,6 +138,7 @@ def test_no_consequence_appears_beside_its_cause():
         "Jailed, and the outage continues",
         "Not a validator, and no quorum",
         "A reboot on an idle chain",
+        "A canceled confirmation",
         "A stopped node, and a state file to apply",
     }
 

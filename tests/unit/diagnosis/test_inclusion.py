@@ -27,11 +27,13 @@ def signed(first, last, newest_at=NOW):
     return {height: Block(Presence.SIGNED, 0, newest_at - (last - height)) for height in range(first, last + 1)}
 
 
-def evaluate(*polls, report=AT_TIP, standstills=(), vote=None, after=0.0, signed_at=()):
+def evaluate(*polls, report=AT_TIP, standstills=(), vote=None, other_vote=None, after=0.0, signed_at=()):
     blocks = MissedBlocks(lambda: NOW)
     for shown in polls:
         blocks.observe(shown, NOW, MAX_AGE)
-    return evaluate_inclusion(Observations(blocks, report, standstills, vote, 2, MAX_AGE, dict(signed_at)), NOW + after)
+    votes = [*filter(None, (other_vote, vote))]
+    seen = Observations(blocks, report, standstills, votes, 2, MAX_AGE, dict(signed_at), lambda address: address)
+    return evaluate_inclusion(seen, NOW + after)
 
 
 @pytest.mark.parametrize("skew", [0, 90, -90])
@@ -148,3 +150,25 @@ def test_sentry_is_busy_if_only_its_consensus_state_times_out():
     assert (standstill.is_busy, standstill.is_own) == (True, False)
     with node(shows=False) as observer:
         assert not observer.explain_standstill(99).is_busy
+
+
+LOST_RACE = replace(PREVOTE, who="other", result="refused", reason="other_node")
+
+
+@pytest.mark.parametrize(
+    ("sentry", "other_vote", "code"),
+    [
+        pytest.param({}, LOST_RACE, "vote-undelivered", id="undelivered"),
+        pytest.param({"votes": [(1, 1)]}, LOST_RACE, "no-vote-due", id="delivered"),
+        pytest.param({}, replace(LOST_RACE, round=2), "refused-vote-awaited", id="refused in a later round"),
+        pytest.param({}, replace(LOST_RACE, height=90), "no-vote-due", id="the other node is behind"),
+        pytest.param({}, replace(LOST_RACE, height=200_000), "no-vote-due", id="it is on an earlier chain"),
+        pytest.param({}, replace(PREVOTE, who="other"), "no-vote-due", id="both have the vote"),
+    ],
+)
+def test_node_is_named_if_it_holds_the_vote_that_another_was_refused(sentry, other_vote, code):
+    with node(**{"peers": (100, 100, 100)} | sentry) as observer:
+        standstills = [observer.explain_standstill(99)]
+    inclusion = evaluate(standstills=standstills, vote=PREVOTE, other_vote=other_vote, signed_at={100: NOW})
+    assert inclusion.code == code
+    assert ("the node at node has" in inclusion.text) == (code == "vote-undelivered")

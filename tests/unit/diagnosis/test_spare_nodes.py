@@ -3,49 +3,118 @@
 import pytest
 
 from cmkms.common.reports import LinkReport, NodeSeen, SignEvent
-from cmkms.diagnosis.status.nodes import lock_problem, node_statuses, spare_node_problems, without_lost_races
+from cmkms.diagnosis.status.nodes import lock_problem, node_statuses, without_lost_races
+from cmkms.diagnosis.status.spare_nodes import relay_problems, spare_node_problems
 from cmkms.monitoring.chain_status import ValidatorNode
+from cmkms.monitoring.node_votes import Absence, Weakness
 from cmkms.monitoring.timeline import CompletedRequest
-from cmkms.problems.inclusion import NodeUnidentified, PowerTooHigh, PowerUnknown, SpareNodeDown, SpareNodeIdle
+from cmkms.problems.inclusion import (
+    NodeUnidentified,
+    NodeUnreached,
+    PowerTooHigh,
+    PowerUnknown,
+    SameRelayId,
+    SpareNodeDown,
+    SpareNodeFarAhead,
+    SpareNodeIdle,
+    SpareNodeLacksExtensions,
+    SpareNodeSilent,
+    SpareNodeUnsteady,
+    SpareNodeVotesNil,
+)
 
 DOWN = [SpareNodeDown("spare")]
 IDLE = [SpareNodeIdle("spare")]
+FIRST = NodeSeen("c-1", "first", "served", 600)
 
 
-def problems(state, seconds, behind, *, voting=("first",), node_id="Y"):
-    """Evaluate a node that only a peer dials, and whose last signature is `behind` seconds older than the first's."""
-    seen = {"a": (NodeSeen("c-1", "first", "served", 600),), "b": (NodeSeen("c-1", "spare", state, seconds),)}
-    signed_at = {"first": 1000.0} | ({} if behind is None else {"spare": 1000.0 - behind})
-    return [*spare_node_problems(seen, node_statuses(seen, {}, {}, voting, {"spare": node_id}), signed_at)]
+def problems(state, seconds, absence, *, voting=("first",), node_id="Y", height=100, silent=None):
+    """Evaluate a node that only a peer dials, and that has been in this state for `seconds`."""
+    seen = {"a": (FIRST,), "b": (NodeSeen("c-1", "spare", state, seconds),)}
+    nodes = node_statuses(seen, {}, {"first": 100, "spare": height}, voting, {"spare": node_id})
+    return [*spare_node_problems(seen, nodes, {"spare": absence}, silent)]
 
 
 CASES = {
-    "restarting": ("away", 29, 29, []),
-    "down": ("away", 30, 30, DOWN),
-    "down during a halt": ("away", 30, 0, DOWN),
-    "never reached": ("away", 30, None, DOWN),
-    "its relay hangs": ("waits", 15, 30, DOWN),
-    "crash loop, while down": ("away", 1, 30, DOWN),
-    "crash loop, while up": ("served", 1, 30, IDLE),
-    "briefly behind": ("served", 600, 29, []),
-    "behind or hung": ("served", 600, 30, IDLE),
-    "just connected": ("served", 29, None, []),
-    "syncing": ("served", 30, None, IDLE),
+    "restarting": ("away", 29, Absence(29), []),
+    "down": ("away", 30, Absence(30), DOWN),
+    "down during a halt": ("away", 30, Absence(), DOWN),
+    "its relay hangs": ("waits", 15, Absence(30), IDLE),
+    "crash loop, while down": ("away", 1, Absence(30), DOWN),
+    "crash loop, while up": ("served", 1, Absence(30), IDLE),
+    "restarted three times": ("served", 1, Absence(12, dropouts=3), []),
+    "quick crash loop": ("served", 1, Absence(12, dropouts=4), IDLE),
+    "briefly behind": ("served", 600, Absence(29), []),
+    "behind or hung": ("served", 600, Absence(30), IDLE),
+    "briefly votes nil": ("served", 600, Absence(29, Weakness.NIL_PREVOTE), []),
+    "prevotes nil": ("served", 600, Absence(30, Weakness.NIL_PREVOTE), [SpareNodeVotesNil("spare")]),
+    "precommits nil": ("served", 600, Absence(30, Weakness.NIL_PRECOMMIT), [SpareNodeVotesNil("spare")]),
+    "has no oracle": ("served", 600, Absence(30, Weakness.EMPTY_EXTENSION), [SpareNodeLacksExtensions("spare")]),
 }
 
 
-@pytest.mark.parametrize(("state", "seconds", "behind", "expected"), CASES.values(), ids=CASES)
-def test_node_is_reported_after_30_seconds_out_of_service(state, seconds, behind, expected):
-    assert problems(state, seconds, behind) == expected
+@pytest.mark.parametrize(("state", "seconds", "absence", "expected"), CASES.values(), ids=CASES)
+def test_node_is_reported_after_30_seconds_out_of_service(state, seconds, absence, expected):
+    assert problems(state, seconds, absence) == expected
 
 
-@pytest.mark.parametrize("voting", [(), ("first", "spare")])
-def test_node_is_not_idle_if_it_votes_or_no_node_does(voting):
-    assert problems("served", 600, 60, voting=voting) == []
+def test_connected_node_is_not_blamed_if_no_node_is_voting():
+    assert problems("served", 600, Absence(60), voting=()) == []
+
+
+def test_node_that_votes_between_its_crashes_is_reported():
+    assert problems("served", 3, Absence(30), voting=("first", "spare")) == [SpareNodeUnsteady("spare")]
+
+
+@pytest.mark.parametrize(("height", "expected"), [(110, IDLE), (111, [SpareNodeFarAhead("spare", 111)])])
+def test_node_far_above_the_others_may_be_on_an_earlier_chain(height, expected):
+    assert problems("served", 600, Absence(30), height=height) == expected
+
+
+def test_node_that_may_be_using_another_signer_is_reported_at_once():
+    assert problems("waits", 10, Absence(), silent="spare") == [SpareNodeSilent("spare")]
 
 
 def test_standby_connection_at_another_address_is_not_a_failed_node():
-    assert problems("waits", 600, 600, node_id="") == []
+    assert problems("waits", 600, Absence(600), node_id="") == []
+
+
+@pytest.mark.parametrize(("state", "is_voting"), [("served", True), ("waits", False), ("away", False)])
+def test_node_with_the_latest_vote_is_voting_only_while_it_is_served(state, is_voting):
+    (node,) = node_statuses({"a": (NodeSeen("c-1", "first", state, 1),)}, {}, {}, {"first"}, {})
+    assert node.is_voting == is_voting
+
+
+def relay_warnings(views_of_b, *, seconds_served=600, spare_id="Y", is_relay=True):
+    """Evaluate two nodes that replica a serves, given how replica b sees them."""
+    seen = {"a": (FIRST, NodeSeen("c-1", "spare", "served", seconds_served)), "b": views_of_b}
+    links = {("a", address): LinkReport("c-1", address, 0.0, is_relay) for address in ("first", "spare")}
+    return [*relay_problems(seen, node_statuses(seen, links, {}, (), {"first": "X", "spare": spare_id}))]
+
+
+UNREACHED = [NodeUnreached("spare", ("b",))]
+REACH_CASES = {
+    "served": ((FIRST, NodeSeen("c-1", "spare", "served", 600)), 600, []),
+    "reconnecting": ((FIRST, NodeSeen("c-1", "spare", "away", 29)), 600, []),
+    "unreachable": ((FIRST, NodeSeen("c-1", "spare", "away", 30)), 600, UNREACHED),
+    "the node has just come back": ((FIRST, NodeSeen("c-1", "spare", "away", 600)), 29, []),
+    "about to be listed": ((FIRST,), 29, []),
+    "not listed": ((FIRST,), 30, UNREACHED),
+    "it reaches no node, which is reported elsewhere": ((NodeSeen("c-1", "first", "away", 600),), 600, []),
+}
+
+
+@pytest.mark.parametrize(("views", "seconds_served", "expected"), REACH_CASES.values(), ids=REACH_CASES)
+def test_replica_that_serves_only_one_of_two_relays_is_named(views, seconds_served, expected):
+    assert relay_warnings(views, seconds_served=seconds_served) == expected
+
+
+def test_node_without_a_relay_is_served_by_one_replica_only():
+    assert relay_warnings((FIRST,), is_relay=False) == []
+
+
+def test_two_addresses_with_one_id_are_reported():
+    assert relay_warnings((FIRST,), spare_id="X") == [SameRelayId(("first", "spare"))]
 
 
 @pytest.mark.parametrize(("winner", "kept"), [("served", 1), ("away", 2)])

@@ -1,5 +1,7 @@
 """A chain has one verdict, which puts the most urgent problem first and blames only on evidence."""
 
+import re
+
 import pytest
 from msgspec.structs import replace
 
@@ -10,7 +12,7 @@ from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.chain_status import OwnGuardStatus
 from cmkms.monitoring.metrics import Metrics
 from cmkms.problems import Verbatim, guards, host, inclusion
-from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, Cluster
+from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, RELAY, SPARE, Cluster
 
 
 def verdict_in(state, change=lambda cluster: cluster):
@@ -35,6 +37,35 @@ def test_healthy_second_chain_does_not_change_the_advice(state):
     both = summary(replace(status, chains=(other, *status.chains)))
     alone = summary(status)
     assert (both.advice, both.tone) == (alone.advice, alone.tone)
+
+
+GIVEN_PROBLEMS = {"Lost proposals", "The chain waits for a refused vote", "Slow votes"}
+"""States whose ready-made problem does not pass through the code that would name the node, or is about no one node."""
+
+
+@pytest.mark.parametrize("state", [state for state in ALL_STATES if state not in GIVEN_PROBLEMS])
+def test_remedy_about_one_of_two_nodes_says_which(state):
+    status = ALL_STATES[state](Cluster().node("away", SPARE)).status()
+    [chain] = status.chains
+    nodes = tuple(replace(node, id=node.address) for node in chain.nodes)
+    verdict = summary(replace(status, chains=(replace(chain, nodes=nodes),)))
+    if re.search(r"\b(the|that) node\b", verdict.advice, re.IGNORECASE):
+        assert RELAY in verdict.explanation or SPARE in verdict.explanation
+
+
+@pytest.mark.parametrize(
+    ("change", "is_danger"),
+    [
+        pytest.param(lambda c: c, False, id="our votes explain the blocks"),
+        pytest.param(lambda c: c.view(signed_elsewhere=HEIGHT), True, id="a block has another signer's vote"),
+        pytest.param(lambda c: c.view(rivals=("old-0",)), True, id="another cluster has the key"),
+        pytest.param(lambda c: c.view(newest_signed=None), True, id="no sentry shows the blocks"),
+        pytest.param(lambda c: c.node("away"), True, id="no other node is served"),
+    ],
+)
+def test_silent_spare_pages_unless_the_blocks_have_only_our_own_votes(change, is_danger):
+    verdict = summary(change(Cluster().node("waits", SPARE)).status())
+    assert (verdict.outcome is Outcome.DANGER) == is_danger
 
 
 @pytest.mark.parametrize(
