@@ -39,6 +39,8 @@ class _Confirmation(NamedTuple):
 
 
 class AppliedConfirmation(NamedTuple):
+    """A confirmed height, and the monotonic time at which it took effect."""
+
     height: int
     at: float
 
