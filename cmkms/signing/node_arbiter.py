@@ -10,7 +10,7 @@ The first request for a vote normally wins. The leader makes three exceptions, w
   watermark out of the other nodes' reach. Its request is refused if both they and the sentries are far below it.
 
 The arbiter acts only on nodes with different IDs (`monitoring/node_directory.py`), so it never affects a single node.
-It keeps nothing on disk. A new leader knows nothing about the nodes, and signs.
+It keeps nothing on disk. A new leader knows of no lock, and signs.
 """
 
 from __future__ import annotations
@@ -31,6 +31,9 @@ from cmkms.signing.voting_nodes import WAIT_SECONDS, VotingNodes
 
 FAR_HEIGHTS: Final = 10
 """How far a node may be ahead of the others, and of the chain as the sentries show it."""
+_LEARNING_BLOCKS: Final = 3
+_LEARNING_SECONDS: Final = 5.0
+"""A new leader allows this many blocks, and this many more seconds, for a node that is voting to show itself."""
 
 _LOST_RACE: Final = frozenset({RejectedBecause.CONFLICT, RejectedBecause.REGRESSION, RejectedBecause.TIMESTAMP_DIFFERS})
 _NodeId = str | None
@@ -113,6 +116,7 @@ class NodeArbiter:
 
     def _start_term(self, term: int | None) -> None:
         self._term: int | None = term
+        self._term_began_at = self._clock()
         self._last_issued: _Issued | None = None
         self._lock: _Issued | None = None
         """The latest precommit for a block."""
@@ -138,6 +142,8 @@ class NodeArbiter:
             return FAR_AHEAD
         if not self.is_one_of_several(pending.node_id):
             return Ruling.PROCEED
+        if last is None and self._may_be_on_other_chain(pending):
+            return Ruling.WAIT
         self._voting_nodes.note_request(pending, self._node_ids())
         if self._signatures.has_signed_above(pending.hrs):
             return Ruling.PROCEED  # The guards will refuse it.
@@ -169,6 +175,14 @@ class NodeArbiter:
         Both are required, because either may lag.
         """
         return pending.node_id is not None and self._is_held_by_others(last, pending) and self._is_beyond_chain(pending)
+
+    def _may_be_on_other_chain(self, pending: PendingRequest) -> bool:
+        """Return True if a request is implausibly high, but a new leader has yet to learn which node voted last."""
+        last_signature = self._signatures.last
+        if last_signature is None or pending.hrs.height <= last_signature.hrs.height + FAR_HEIGHTS:
+            return False
+        learning_seconds = _LEARNING_BLOCKS * self._chain.block_seconds() + _LEARNING_SECONDS
+        return self._clock() < self._term_began_at + learning_seconds and self._is_beyond_chain(pending)
 
     def _is_beyond_chain(self, pending: PendingRequest) -> bool:
         return pending.hrs.height > self._chain.highest_plausible_height() + FAR_HEIGHTS

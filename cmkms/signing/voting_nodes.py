@@ -24,9 +24,11 @@ from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.vote_extensions import extension_of
 
 WAIT_SECONDS: Final = 0.8
-"""The longest wait for another node's request, or for the voting power. A signature counts as late after a second."""
+"""The usual wait for another node's request, or for the voting power. A signature counts as late after a second."""
 MIN_WAIT_SECONDS: Final = 0.2
 """Lower bound on a precommit's wait, which is otherwise half a block. Even healthy nodes can be this far apart."""
+MAX_WAIT_SECONDS: Final = 2.0
+"""Upper bound on a prevote's wait, which grows with the block time and the round. It is below every timeout."""
 HEAD_START_SECONDS: Final = 0.3
 """How long a better request stays ahead. Peers keep the first extension that they get, and gossip every 0.1 s."""
 
@@ -105,11 +107,15 @@ class VotingNodes:
                     return True
             elif other.hrs < hrs and _is_voting(other, hrs.height) and other.could_do_better(strength):
                 awaited.append(other)
-        if waited < (self._precommit_wait if hrs.step is Step.PRECOMMIT else WAIT_SECONDS):
+        if waited < (self._precommit_wait if hrs.step is Step.PRECOMMIT else self._prevote_wait(hrs.round)):
             return bool(awaited)
         for other in awaited:
             other.keeps_up = False
         return False
+
+    def _prevote_wait(self, round_: int) -> float:
+        """Return how long a nil prevote waits. Like Tendermint's timeouts, this grows until a proposal is in time."""
+        return min(max(self._block_seconds() / 3, WAIT_SECONDS) * (round_ + 1), MAX_WAIT_SECONDS)
 
     @property
     def _precommit_wait(self) -> float:

@@ -8,7 +8,7 @@ from cmkms.privval.messages import encode_request
 from cmkms.signing.messages import Forward, ForwardFromNode, node_id_of
 from cmkms.signing.node_arbiter import BREAKS_LOCK, FAR_AHEAD, FAR_HEIGHTS
 from cmkms.signing.route_types import LocalLeader
-from cmkms.signing.voting_nodes import WAIT_SECONDS
+from cmkms.signing.voting_nodes import MAX_WAIT_SECONDS, WAIT_SECONDS
 from tests.support.votes import BLOCK_A, BLOCK_B, CHAIN, NIL, precommit, prevote, proposal
 from tests.unit.signing.routed_signer import ELECTION, FAR, RoutedSigner, answer_to, result
 
@@ -67,7 +67,7 @@ def test_refused_prevote_reaches_no_guard_and_leaves_the_round_to_the_locked_nod
 )
 def test_lock_restricts_nothing_but_prevotes_for_another_block(locked, harmless):
     asked = locked.ask(harmless, "second")
-    locked.clock.advance(WAIT_SECONDS + TICK)
+    locked.clock.advance(MAX_WAIT_SECONDS + TICK)
     assert result(asked) == "signed"
 
 
@@ -265,6 +265,32 @@ def test_node_that_voted_last_may_jump_ahead_of_the_sentries(locked, node_ids):
     locked.node_ids = node_ids
     locked.chain.height = 10
     assert result(locked.ask(FAR_ABOVE, "first")) == "signed"
+
+
+def test_new_leader_holds_a_high_request_until_another_node_has_voted(locked):
+    locked.chain.height = 10
+    locked.arbiter.lead(TERM + 1)
+    asked = locked.ask(prevote(200_000), "second")
+    locked.clock.advance(2 * locked.chain.pace)
+    assert result(locked.ask(prevote(11), "first")) == "signed"
+    locked.clock.advance(TICK)
+    assert asked.answer == FAR_AHEAD
+
+
+def test_new_leader_does_not_hold_a_request_that_only_the_sentries_contradict(locked):
+    locked.chain.height = 0
+    locked.arbiter.lead(TERM + 1)
+    assert result(locked.ask(prevote(10 + FAR_HEIGHTS), "second")) == "signed"
+
+
+def test_new_leader_signs_a_high_request_if_no_other_node_is_voting(locked):
+    locked.chain.height = 10
+    locked.arbiter.lead(TERM + 1)
+    asked = locked.ask(prevote(200_000), "second")
+    locked.clock.advance(3 * locked.chain.pace + 5 - TICK)
+    assert result(asked) == "waiting"
+    locked.clock.advance(2 * TICK)
+    assert result(asked) == "signed"
 
 
 def test_high_request_is_refused_before_its_node_is_listed(leader):

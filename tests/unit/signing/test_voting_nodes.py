@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.signing.route_types import LocalLeader
-from cmkms.signing.voting_nodes import HEAD_START_SECONDS, MIN_WAIT_SECONDS, WAIT_SECONDS
+from cmkms.signing.voting_nodes import HEAD_START_SECONDS, MAX_WAIT_SECONDS, MIN_WAIT_SECONDS, WAIT_SECONDS
 from tests.support.votes import NIL, precommit, prevote, proposal
 from tests.unit.signing.fakes import DelayedQuorum
 from tests.unit.signing.routed_signer import RoutedSigner, result
@@ -12,7 +12,7 @@ TICK = 0.06
 PRICES = b"prices"
 
 
-def voted(extensions, *, pace=6.0):
+def voted(extensions, *, pace=2.0):
     """Return a leader from which each of the named nodes has obtained the precommit at height 10."""
     leader = RoutedSigner(LocalLeader())
     leader.node_ids = {*extensions}
@@ -97,10 +97,23 @@ def test_node_that_lags_by_over_half_a_block_is_not_awaited(lag, expected):
     assert result(leader.ask(prevote(12, block=NIL), "first")) == expected
 
 
-@pytest.mark.parametrize(("pace", "seconds"), [(0.1, MIN_WAIT_SECONDS), (0.5, 0.25), (1.0, 0.5), (6.0, WAIT_SECONDS)])
-def test_nil_precommit_waits_for_half_a_block_at_most(pace, seconds):
+@pytest.mark.parametrize(
+    ("pace", "vote", "seconds"),
+    [
+        (0.1, precommit(11, block=NIL), MIN_WAIT_SECONDS),
+        (0.5, precommit(11, block=NIL), 0.25),
+        (1.0, precommit(11, 3, NIL), 0.5),
+        (6.0, precommit(11, block=NIL), WAIT_SECONDS),
+        (0.5, prevote(11, block=NIL), WAIT_SECONDS),
+        (0.5, prevote(11, 1, NIL), 2 * WAIT_SECONDS),
+        (0.5, prevote(11, 9, NIL), MAX_WAIT_SECONDS),
+        (3.0, prevote(11, block=NIL), 1.0),
+        (60.0, prevote(11, block=NIL), MAX_WAIT_SECONDS),
+    ],
+)
+def test_wait_depends_on_the_block_time_and_the_vote(pace, vote, seconds):
     leader = voted({"first": b"", "second": b""}, pace=pace)
-    asked = leader.ask(precommit(11, block=NIL), "first")
+    asked = leader.ask(vote, "first")
     leader.clock.advance(seconds - TICK)
     assert result(asked) == "waiting"
     leader.clock.advance(2 * TICK)
