@@ -1,26 +1,30 @@
-"""The losses that a second node may cause, because no signer could avoid them without a worse one elsewhere."""
+"""The losses that a second node may cause, because avoiding them would let a broken node win instead."""
 
 from tests.sim.two_nodes import faults
 from tests.sim.two_nodes.comparison import Lost, losses
+from tests.sim.two_nodes.conditions import Mishap
 from tests.sim.two_nodes.trial import run_alone
 
 _FAST_BLOCK_SECONDS = 0.5
+"""The block time at which a wait for the spare can outlast a block."""
 _LAGS = frozenset({faults.lagging_most_of_a_block, faults.lagging_several_blocks})
 """The faults in which the spare goes on requesting every precommit, but too late."""
+_NIL_PRECOMMIT = frozenset({Mishap.LATE_PROPOSAL, Mishap.LATE_BLOCK})
+"""The mishaps at which a height ends with the healthy node's nil precommit."""
 
 
 def unexcused_losses(fault, conditions, trial):
     """Return what the validator lost through its spare, except for the allowances in this module."""
+    allowances = (_is_extension_traded_for_round, _is_wait_for_lost_spare, _is_wait_for_lagging_spare)
     found = losses(conditions, trial, run_alone(conditions))
-    return [
-        loss
-        for loss in found
-        if not _is_extension_traded_for_round(loss, fault)
-        and not _is_wait_for_lost_spare(loss, fault, conditions, trial)
-    ]
+    remaining = [loss for loss in found if not any(allows(loss, fault, conditions, trial) for allows in allowances)]
+    # A leader change excuses only one loss.
+    if remaining and _is_first_request_of_new_leader(remaining[0], conditions, trial):
+        return remaining[1:]
+    return remaining
 
 
-def _is_extension_traded_for_round(loss, fault):
+def _is_extension_traded_for_round(loss, fault, _conditions, _trial):
     """Return True if a spare without extensions has saved a round that the healthy node would have failed.
 
     The healthy node lacked the proposal, so the only precommit for that block had an empty extension.
@@ -29,13 +33,38 @@ def _is_extension_traded_for_round(loss, fault):
 
 
 def _is_wait_for_lost_spare(loss, fault, conditions, trial):
-    """Return True if a nil vote on a fast chain waited in vain, at the very height at which the spare dropped out.
+    """Return True if the healthy node's nil vote waited in vain, at the very height at which the spare dropped out.
 
-    Until that wait runs out, a spare that has just failed looks the same as one that is about to vote for the block.
+    Until that wait runs out, a spare that has just failed looks the same as one that is about to vote for the block. A
+    prevote's wait is longer than a fast block, so it can cost the next height as well.
     """
-    is_fast = conditions.block_seconds <= _FAST_BLOCK_SECONDS
-    if not is_fast or loss.what is not Lost.PRECOMMIT or loss.mishap is None:
+    if not _is_precommit_on_fast_chain(loss, conditions):
         return False
-    if fault in _LAGS:
-        return loss.blocks <= 1  # The lag begins to show at the fault height or the next.
-    return conditions.fault_height + loss.blocks in trial.dropouts
+    # A lag begins to show at the fault height or at the next one.
+    dropouts = {conditions.fault_height, conditions.fault_height + 1} if fault in _LAGS else trial.dropouts
+    height = conditions.fault_height + loss.blocks
+    if height in dropouts and loss.mishap is not None:
+        return True
+    return height - 1 in dropouts and conditions.mishap(height - 1, 0) is Mishap.LATE_PROPOSAL
+
+
+def _is_wait_for_lagging_spare(loss, fault, conditions, _trial):
+    """Return True if the healthy node voted nil at two heights in a row, and waited for a lagging spare at the second.
+
+    Only a precommit for a block shows that the spare is late.
+    """
+    if fault is not faults.lagging_most_of_a_block or not _is_precommit_on_fast_chain(loss, conditions):
+        return False
+    previous_mishap = conditions.mishap(conditions.fault_height + loss.blocks - 1, 0)
+    return loss.mishap in _NIL_PRECOMMIT and previous_mishap in _NIL_PRECOMMIT
+
+
+def _is_first_request_of_new_leader(loss, conditions, trial):
+    """Return True if the spare's weaker request reached a new leader before it had heard from the healthy node."""
+    if trial.leader_lost_at is None or loss.what not in {Lost.EXTENSION, Lost.ROUND}:
+        return False
+    return conditions.fault_height + loss.blocks in {trial.leader_lost_at, trial.leader_lost_at + 1}
+
+
+def _is_precommit_on_fast_chain(loss, conditions):
+    return loss.what is Lost.PRECOMMIT and conditions.block_seconds <= _FAST_BLOCK_SECONDS

@@ -49,6 +49,8 @@ class Node:
         self.rejects_blocks = False
         self.votes_early = False
         self.has_peers = True
+        self.requested = []
+        """Every vote that it has requested, including any that it did not live to see answered."""
         self.exchanges = []
         self._script = Script(_nothing())
 
@@ -131,6 +133,7 @@ class Node:
             skip_extension_signing=not self.chain.conditions.has_extensions,
             validator=bytes.fromhex(KEY.address),
         )
+        self.requested.append(vote)
         self._judge.asked(self.relay.name, request)
         response = yield from self._request(RequestKind.SIGN_VOTE, request)
         is_signed = response.error is None

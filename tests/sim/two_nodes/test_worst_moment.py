@@ -37,6 +37,14 @@ def test_spare_that_fails_before_a_nil_vote_costs_no_more_than_allowed(block_sec
     assert unexcused_losses(fault, conditions, trial) == []
 
 
+@pytest.mark.parametrize("needs_key", [False, True])
+def test_early_nil_voter_does_not_displace_a_slow_proposal(needs_key):
+    conditions = Conditions(block_seconds=6.0, needs_key=needs_key, fault_seconds=72)  # A proposal takes up to 1.5 s.
+    trial = run_with_spare(conditions, faults.voting_early, awaits_name=False)
+
+    assert unexcused_losses(faults.voting_early, conditions, trial) == []
+
+
 def test_spare_that_is_cut_off_with_our_vote_halts_a_chain_that_needs_the_key_and_is_named():
     # No signer can prevent this. The vote is signed and never delivered, and the healthy node's would conflict with it.
     conditions = Conditions(needs_key=True, onset=_AFTER_PROPOSAL)

@@ -26,12 +26,14 @@ class Trial(NamedTuple):
         scrapes: Their times count from the beginning of the fault.
         exchanges: The healthy node's requests.
         dropouts: The heights at which the spare did not request a precommit, having done so at the previous one.
+        leader_lost_at: The chain's height when the leader was killed, or None if it was not.
     """
 
     commits: dict[int, Commit]
     scrapes: list[Scrape]
     exchanges: list[Exchange]
     dropouts: set[int]
+    leader_lost_at: int | None
 
     @property
     def named_after(self):
@@ -90,10 +92,10 @@ def _run(conditions, fault, *, awaits_name):
         [scrape._replace(time=scrape.time - fault_time) for scrape in validator.scrapes if scrape.time >= fault_time],
         [exchange for exchange in validator.healthy.exchanges if exchange.vote.height in heights],
         _dropouts(validator.spare) if validator.spare else set(),
+        validator.leader_lost_at,
     )
 
 
 def _dropouts(node):
-    votes = (exchange.vote for exchange in node.exchanges)
-    precommitted = {vote.height for vote in votes if vote.type is SignedMsgType.PRECOMMIT}
+    precommitted = {vote.height for vote in node.requested if vote.type is SignedMsgType.PRECOMMIT}
     return {height + 1 for height in precommitted} - precommitted

@@ -54,6 +54,7 @@ class Validator:
         self.spare = self._create_node(SPARE, delays[1], has_mishaps=False) if has_spare else None
         self.nodes = [node for node in (self.healthy, self.spare) if node is not None]
         self.scrapes = []
+        self.leader_lost_at = None
         self._pager = Pager()
 
         relays = [node.relay for node in self.nodes]
@@ -80,6 +81,7 @@ class Validator:
     def restart_leader(self):
         name = self.cluster.leader
         daemon = self.cluster.process(name).ports.nodes
+        self.leader_lost_at = self.chain.current.height
         self.cluster.kill(name)
         daemon.reset_connections()
         self.events.later(_RESTART_SECONDS, partial(self.cluster.start, name))
