@@ -11,10 +11,9 @@ from tests.sim.two_nodes.trial import NAMING_SECONDS, run_with_spare
 
 _USUAL = Conditions()
 _KEY_NEEDED = Conditions(needs_key=True)
-_FAST = Conditions(block_seconds=0.5)
 
 _QUICK_CASES = [
-    (faults.down, _FAST),
+    (faults.down, _USUAL),
     (faults.hung, _USUAL),
     (faults.crashing_at_startup, _USUAL),
     (faults.crashing_between_votes, _USUAL),
@@ -22,7 +21,7 @@ _QUICK_CASES = [
     (faults.lagging_several_blocks, _USUAL),
     (faults.isolated, _KEY_NEEDED),
     (faults.rejecting_blocks, _KEY_NEEDED),
-    (faults.voting_early, _KEY_NEEDED),
+    (faults.voting_early, _USUAL),
     (faults.without_extensions, _USUAL),
     (faults.on_another_chain, _USUAL),
     (faults.with_old_testnet_data, _USUAL),

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.sim.two_nodes import faults
@@ -28,6 +29,7 @@ def test_every_critical_alert_is_accounted_for():
     assert critical == {*CRITICAL, *SLASHING}
 
 
+@pytest.mark.slow
 def test_losing_both_nodes_pages(tmp_path):
     validator = Validator(tmp_path, Conditions(), has_spare=True)
     validator.cluster.run(8)

@@ -25,7 +25,7 @@ class Trial(NamedTuple):
         commits: The commits of the compared heights. Some are absent if the chain has halted.
         scrapes: Their times count from the beginning of the fault.
         exchanges: The healthy node's requests.
-        dropouts: The heights at which the spare did not request a precommit, having done so at the previous one.
+        dropouts: The heights at which the spare requested no precommit, although it was active at the previous one.
         leader_lost_at: The chain's height when the leader was killed, or None if it was not.
     """
 
@@ -98,4 +98,4 @@ def _run(conditions, fault, *, awaits_name):
 
 def _dropouts(node):
     precommitted = {vote.height for vote in node.requested if vote.type is SignedMsgType.PRECOMMIT}
-    return {height + 1 for height in precommitted} - precommitted
+    return {vote.height + 1 for vote in node.requested} - precommitted
