@@ -7,8 +7,9 @@ vote. Only votes count, and not the time that passes between them, so a halted c
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Container, Iterable
 from enum import Enum, auto
+from math import inf
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
@@ -43,7 +44,7 @@ class Absence(NamedTuple):
     Attributes:
         seconds: For how long they have done so. The longest absence that has ended is left out, as maintenance.
         weakness: How the node's requests have fallen short in the latest rounds, if they have.
-        dropouts: The number of absences that were longer than a hiccup.
+        dropouts: How often it has returned after making no request for longer than a hiccup.
     """
 
     seconds: float = 0.0
@@ -56,6 +57,7 @@ class _Round(Struct):
 
     listed: Collection[str]
     began_at: float
+    askers: set[str] = field(default_factory=set)
     signed_for: set[str] = field(default_factory=set)
     weak_requests: set[tuple[str, Weakness]] = field(default_factory=set)
     avoided: set[Weakness] = field(default_factory=set)
@@ -74,14 +76,13 @@ class _Round(Struct):
     def lacks(self, node: str) -> bool:
         return node not in self.signed_for or self.weakness_of(node) is not None
 
-    def tells_about(self, node: str) -> bool:
-        """Return True if the round shows whether a node works. Beside a nil vote, even a broken one can look good."""
-        if not self.signed_for or node not in self.listed:
-            return False
+    def is_inconclusive(self, node: str, avoidable: Container[Weakness]) -> bool:
+        """Return True if a node's weak request went unchallenged, perhaps only because another node voted nil."""
+        is_weak = any(asker == node and weakness in avoidable for asker, weakness in self.weak_requests)
         is_beside_nil_vote = any(
-            other != node and weakness is not Weakness.EMPTY_EXTENSION for other, weakness in self.weak_requests
+            asker != node and weakness is not Weakness.EMPTY_EXTENSION for asker, weakness in self.weak_requests
         )
-        return self.lacks(node) or not is_beside_nil_vote
+        return is_weak and is_beside_nil_vote and not self.lacks(node)
 
 
 class NodeVotes:
@@ -98,6 +99,7 @@ class NodeVotes:
         if round_ is None:
             self._drop_old_rounds(when)
             round_ = self._rounds[event.height, event.round] = _Round(listed, when)
+        round_.askers.add(event.who)
         if event.is_signed:
             round_.signed_for.add(event.who)
         nil_vote = Weakness.NIL_PREVOTE if event.kind == "prevote" else Weakness.NIL_PRECOMMIT
@@ -115,7 +117,11 @@ class NodeVotes:
     def absence_of(self, node: str, now: float, *, has_current_vote: bool) -> Absence:
         """Measure a node's absence. `has_current_vote` tells of a signature that may be too new to be judged here."""
         reported = (each for each in self._rounds.values() if each.began_at <= now - _REPORTED_SECONDS)
-        rounds = sorted((each for each in reported if each.tells_about(node)), key=lambda each: each.began_at)
+        rounds = [each for each in reported if each.signed_for and node in each.listed]
+        rounds.sort(key=lambda each: each.began_at)
+        avoidable = {weakness for each in rounds for weakness in each.avoided}
+        rounds = [each for each in rounds if not each.is_inconclusive(node, avoidable)]
+
         latest = rounds[-_PATTERN_ROUNDS - 1 :]
         weaknesses = [weakness for each in latest if (weakness := each.weakness_of(node))]
         weakness = weaknesses[-1] if len(weaknesses) >= _PATTERN_ROUNDS else None
@@ -123,8 +129,7 @@ class NodeVotes:
         absences = _absences(node, rounds)
         is_still_absent = any(each.lacks(node) for each in rounds[-1:]) and not has_current_vote
         ended = absences[:-1] if weakness or is_still_absent else absences
-        dropouts = sum(seconds > _HICCUP_SECONDS for seconds in absences)
-        return Absence(sum(absences) - max(ended, default=0.0), weakness, dropouts)
+        return Absence(sum(absences) - max(ended, default=0.0), weakness, _count_dropouts(node, rounds))
 
 
 def _absences(node: str, rounds: Iterable[_Round]) -> list[float]:
@@ -140,3 +145,15 @@ def _absences(node: str, rounds: Iterable[_Round]) -> list[float]:
         absences[-1].append(round_.began_at)
         rounds_present = 0
     return [times[-1] - times[0] for times in absences]
+
+
+def _count_dropouts(node: str, rounds: Iterable[_Round]) -> int:
+    dropouts = 0
+    silent_since = inf
+    for round_ in rounds:
+        if node in round_.askers:
+            dropouts += round_.began_at - silent_since > _HICCUP_SECONDS
+            silent_since = inf
+        elif round_.avoided:  # A round with only nil votes may be one that a broken node has entered on its own.
+            silent_since = min(silent_since, round_.began_at)
+    return dropouts

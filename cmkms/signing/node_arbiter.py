@@ -136,15 +136,17 @@ class NodeArbiter:
 
         The request has `waited` this many seconds so far. `undecided` holds the votes that are already with the guards.
         """
-        # This comes first, because a node may ask before the replicas have listed its ID.
+        is_one_of_several = self.is_one_of_several(pending.node_id)
+        if is_one_of_several:
+            self._voting_nodes.note_request(pending, self._node_ids())
+        # This applies to any node, because one may ask before the replicas have listed its ID.
         last = self._last_issued
         if last and pending.hrs.height > last.hrs.height + FAR_HEIGHTS and self._is_on_other_chain(pending, last):
             return FAR_AHEAD
-        if not self.is_one_of_several(pending.node_id):
+        if not is_one_of_several:
             return Ruling.PROCEED
         if last is None and self._may_be_on_other_chain(pending):
             return Ruling.WAIT
-        self._voting_nodes.note_request(pending, self._node_ids())
         if self._signatures.has_signed_above(pending.hrs):
             return Ruling.PROCEED  # The guards will refuse it.
 
@@ -174,7 +176,10 @@ class NodeArbiter:
 
         Both are required, because either may lag.
         """
-        return pending.node_id is not None and self._is_held_by_others(last, pending) and self._is_beyond_chain(pending)
+        if pending.node_id is None or last.nodes.isdisjoint(self._other_nodes(pending)):
+            return False
+        has_other_node_jumped = self._voting_nodes.has_other_node_reached(pending.hrs.height - FAR_HEIGHTS, pending)
+        return not has_other_node_jumped and self._is_beyond_chain(pending)
 
     def _may_be_on_other_chain(self, pending: PendingRequest) -> bool:
         """Return True if a request is implausibly high, but a new leader has yet to learn which node voted last."""
@@ -201,13 +206,12 @@ class NodeArbiter:
         is_later_round = pending.hrs.height == lock.hrs.height and pending.hrs.round > lock.hrs.round
         if not is_later_round or not _may_break_lock(pending) or pending.block_id == lock.block_id:
             return False
-        return self._is_held_by_others(lock, pending)
+        # Every holder of the lock must be a known node other than this one. A holder without a current ID may be this
+        # very node, behind a relay that has been reinstalled since.
+        return lock.nodes <= self._other_nodes(pending)
 
-    def _is_held_by_others(self, issued: _Issued, pending: PendingRequest) -> bool:
-        """Return True if every node that obtained a signature is known to differ from the one that is asking now."""
-        # A node without a current ID may be this very node, behind a relay that has been reinstalled since.
-        other_nodes = set(self._node_ids()) - {pending.node_id}
-        return issued.nodes <= other_nodes
+    def _other_nodes(self, pending: PendingRequest) -> set[_NodeId]:
+        return {*self._node_ids()} - {pending.node_id}
 
     # ---------------------------------------------------------------------------------------------------------- answers
 

@@ -8,7 +8,7 @@ kinds of request are therefore weaker:
   every precommit would wait on a chain that has no extensions.
 
 Waiting for a broken node must not cost the healthy one its place in a block. A node therefore counts as voting only
-while it keeps up: it was not late for the last precommit, and has not let a wait run out since its last request.
+while it keeps up: it was not late for the last precommit, and has not kept another node waiting since its last request.
 """
 
 from __future__ import annotations
@@ -93,6 +93,21 @@ class VotingNodes:
         node.keeps_up = not is_late
         if (extension := extension_of(pending.request)) is not None:
             node.has_extensions = bool(extension)
+        if node.strength is _Strength.NIL:
+            self._give_up_on_stalled_nodes(hrs, now)
+
+    def _give_up_on_stalled_nodes(self, hrs: HRS, now: float) -> None:
+        """Stop waiting for a node that asked for this vote long before another timed out, and for nothing since.
+
+        It has probably lost its peers. Waiting for its precommit would make the other node late for the next round.
+        """
+        for node in self._nodes.values():
+            if node.hrs == hrs and now - node.asked_at > WAIT_SECONDS:
+                node.keeps_up = False
+
+    def has_other_node_reached(self, height: int, pending: PendingRequest) -> bool:
+        """Return True if a node other than this request's has last asked for a vote at `height` or above."""
+        return any(node.hrs.height >= height for node_id, node in self._nodes.items() if node_id != pending.node_id)
 
     def hold_back(self, pending: PendingRequest, waited: float) -> bool:
         """Return True if a request must go on waiting. Once its time is up, give up on the nodes that it waited for."""

@@ -37,7 +37,6 @@ def spare_node_problems(
     if not any(node.served_by for node in nodes):
         return
     views = by_address(seen)
-    voting_heights = [node.last_height or 0 for node in nodes if node.is_voting]
     for node in nodes:
         states = {view.state for view in views[node.address].values()}
         absence = absences.get(node.address, Absence())
@@ -51,11 +50,12 @@ def spare_node_problems(
             seconds_unserved = max(view.seconds for view in views[node.address].values())
             if is_out or seconds_unserved >= _RESTART_SECONDS:
                 yield SpareNodeIdle(node.address) if "waits" in states else SpareNodeDown(node.address)
-        elif is_out and voting_heights:
-            yield _why_absent(node, absence, max(voting_heights))
+        elif is_out:
+            others_height = max((other.last_height or 0 for other in nodes if other is not node), default=0)
+            yield _why_absent(node, absence, others_height)
 
 
-def _why_absent(node: ValidatorNode, absence: Absence, voting_height: int) -> Problem:
+def _why_absent(node: ValidatorNode, absence: Absence, others_height: int) -> Problem:
     """Return why the other nodes have been voting without one that is connected."""
     if absence.weakness is Weakness.EMPTY_EXTENSION:
         return SpareNodeLacksExtensions(node.address)
@@ -63,7 +63,7 @@ def _why_absent(node: ValidatorNode, absence: Absence, voting_height: int) -> Pr
         return SpareNodeVotesNil(node.address)
     if node.is_voting:
         return SpareNodeUnsteady(node.address)
-    if node.last_height is not None and node.last_height > voting_height + FAR_HEIGHTS:
+    if node.last_height is not None and node.last_height > others_height + FAR_HEIGHTS:
         return SpareNodeFarAhead(node.address, node.last_height)
     return SpareNodeIdle(node.address)
 

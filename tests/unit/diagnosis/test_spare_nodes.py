@@ -58,8 +58,9 @@ def test_node_is_reported_after_30_seconds_out_of_service(state, seconds, absenc
     assert problems(state, seconds, absence) == expected
 
 
-def test_connected_node_is_not_blamed_if_no_node_is_voting():
-    assert problems("served", 600, Absence(60), voting=()) == []
+@pytest.mark.parametrize(("absence", "expected"), [(Absence(), []), (Absence(30), IDLE)])
+def test_connected_node_is_blamed_only_for_votes_that_others_have_cast(absence, expected):
+    assert problems("served", 600, absence, voting=()) == expected
 
 
 def test_node_that_votes_between_its_crashes_is_reported():

@@ -267,6 +267,13 @@ def test_node_that_voted_last_may_jump_ahead_of_the_sentries(locked, node_ids):
     assert result(locked.ask(FAR_ABOVE, "first")) == "signed"
 
 
+def test_node_that_shared_the_last_signature_may_jump_only_once_the_other_has_too(locked):
+    locked.chain.height = 10
+    locked.ask(precommit(), "second")
+    assert locked.ask(prevote(200_000), "second").answer == FAR_AHEAD
+    assert result(locked.ask(prevote(200_000), "first")) == "signed"
+
+
 def test_new_leader_holds_a_high_request_until_another_node_has_voted(locked):
     locked.chain.height = 10
     locked.arbiter.lead(TERM + 1)

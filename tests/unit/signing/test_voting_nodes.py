@@ -120,6 +120,14 @@ def test_wait_depends_on_the_block_time_and_the_vote(pace, vote, seconds):
     assert result(asked) == "signed"
 
 
+@pytest.mark.parametrize(("lead", "expected"), [(WAIT_SECONDS - TICK, "waiting"), (WAIT_SECONDS + TICK, "signed")])
+def test_node_that_has_stalled_after_its_prevote_is_not_awaited(leader, lead, expected):
+    leader.ask(prevote(11), "second")
+    leader.clock.advance(lead)
+    assert result(leader.ask(prevote(11, block=NIL), "first")) == "other_node"
+    assert result(leader.ask(precommit(11, block=NIL), "first")) == expected
+
+
 def test_late_copy_of_a_request_does_not_make_its_node_late(leader):
     leader.ask(prevote(), "first")
     assert result(leader.ask(prevote(11, block=NIL), "second")) == "waiting"
