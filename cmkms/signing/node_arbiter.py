@@ -210,7 +210,7 @@ class NodeArbiter:
         # very node, behind a relay that has been reinstalled since.
         return lock.nodes <= self._other_nodes(pending)
 
-    def _other_nodes(self, pending: PendingRequest) -> set[_NodeId]:
+    def _other_nodes(self, pending: PendingRequest) -> set[str]:
         return {*self._node_ids()} - {pending.node_id}
 
     # ---------------------------------------------------------------------------------------------------------- answers

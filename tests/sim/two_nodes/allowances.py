@@ -15,7 +15,12 @@ _NIL_PRECOMMIT = frozenset({Mishap.LATE_PROPOSAL, Mishap.LATE_BLOCK})
 
 def unexcused_losses(fault, conditions, trial):
     """Return what the validator lost through its spare, except for the allowances in this module."""
-    allowances = (_is_extension_traded_for_round, _is_wait_for_lost_spare, _is_wait_for_lagging_spare)
+    allowances = (
+        _is_extension_traded_for_round,
+        _is_wait_for_lost_spare,
+        _is_wait_for_lagging_spare,
+        _is_vote_undelivered,
+    )
     found = losses(conditions, trial, run_alone(conditions))
     remaining = [loss for loss in found if not any(allows(loss, fault, conditions, trial) for allows in allowances)]
     # A leader change excuses only one loss.
@@ -57,6 +62,12 @@ def _is_wait_for_lagging_spare(loss, fault, conditions, _trial):
         return False
     previous_mishap = conditions.mishap(conditions.fault_height + loss.blocks - 1, 0)
     return loss.mishap in _NIL_PRECOMMIT and previous_mishap in _NIL_PRECOMMIT
+
+
+def _is_vote_undelivered(loss, fault, _conditions, trial):
+    """Return True if the spare was cut off just as it obtained a vote that the chain needs, and the status says so."""
+    is_halt_at_onset = fault is faults.isolated and (loss.what, loss.blocks) == (Lost.HEIGHT, 0)
+    return is_halt_at_onset and {verdict.code for verdict in trial.scrapes[-1].verdicts} == {"vote-undelivered"}
 
 
 def _is_first_request_of_new_leader(loss, conditions, trial):

@@ -4,7 +4,6 @@ import pytest
 
 from tests.sim.two_nodes import faults
 from tests.sim.two_nodes.allowances import unexcused_losses
-from tests.sim.two_nodes.comparison import Lost
 from tests.sim.two_nodes.conditions import Conditions, Mishap, Onset
 from tests.sim.two_nodes.trial import NAMING_SECONDS, run_with_spare
 
@@ -50,7 +49,7 @@ def test_spare_that_is_cut_off_with_our_vote_halts_a_chain_that_needs_the_key_an
     conditions = Conditions(needs_key=True, onset=_AFTER_PROPOSAL)
     trial = run_with_spare(conditions, faults.isolated)
 
-    assert [loss.what for loss in unexcused_losses(faults.isolated, conditions, trial)] == [Lost.HEIGHT]
+    assert not trial.commits
     assert {verdict.code for verdict in trial.scrapes[-1].verdicts} == {"vote-undelivered"}
     assert trial.named_after <= NAMING_SECONDS
     assert trial.blame_on_healthy_node == []
