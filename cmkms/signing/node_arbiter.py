@@ -94,17 +94,22 @@ class _Issued(Struct, frozen=True):
 
 
 class NodeArbiter:
-    """Tracks which node has obtained which of one key's signatures. `node_ids` returns the nodes' current IDs."""
+    """Tracks which node has obtained which of one key's signatures.
+
+    `node_ids` returns the nodes' current IDs, and `VotingNodes` describes `seconds_served`.
+    """
 
     def __init__(
         self,
         node_ids: Callable[[], Collection[str]],
+        seconds_served: Callable[[str | None], float | None],
         chain: ChainOutlook,
         signatures: Signatures,
         clock: Callable[[], float],
     ) -> None:
         self._signatures = signatures
         self._node_ids = node_ids
+        self._seconds_served = seconds_served
         self._chain = chain
         self._clock = clock
         self._start_term(None)
@@ -120,7 +125,7 @@ class NodeArbiter:
         self._last_issued: _Issued | None = None
         self._lock: _Issued | None = None
         """The latest precommit for a block."""
-        self._voting_nodes = VotingNodes(self._clock, self._chain.block_seconds)
+        self._voting_nodes = VotingNodes(self._clock, self._chain.block_seconds, self._seconds_served)
         self._last_hrs_by_node: dict[_NodeId, HRS] = {}
         """The HRS of each node's latest signature."""
 

@@ -8,7 +8,8 @@ kinds of request are therefore weaker:
   every precommit would wait on a chain that has no extensions.
 
 Waiting for a broken node must not cost the healthy one its place in a block. A node therefore counts as voting only
-while it keeps up: it was not late for the last precommit, and has not kept another node waiting since its last request.
+while it keeps up: it was not late for the last precommit, and has neither disconnected nor kept another node waiting
+since its last request.
 """
 
 from __future__ import annotations
@@ -31,6 +32,8 @@ MAX_WAIT_SECONDS: Final = 2.0
 """Upper bound on a prevote's wait, which grows with the block time and the round. It is below every timeout."""
 HEAD_START_SECONDS: Final = 0.3
 """How long a better request stays ahead. Peers keep the first extension that they get, and gossip every 0.1 s."""
+_AGE_ERROR_SECONDS: Final = 2.0
+"""How much older a connection can be than it is reported to be. Replicas report whole seconds, once a second."""
 
 
 class _Strength(IntEnum):
@@ -60,11 +63,21 @@ class _Node(Struct):
 
 
 class VotingNodes:
-    """The leader's record of what each of a key's nodes last requested. `clock` is monotonic."""
+    """The leader's record of what each of a key's nodes last requested.
 
-    def __init__(self, clock: Callable[[], float], block_seconds: Callable[[], float]) -> None:
+    `clock` is monotonic. `seconds_served` returns for how long the node with an ID has been connected to some replica,
+    or None if it is not.
+    """
+
+    def __init__(
+        self,
+        clock: Callable[[], float],
+        block_seconds: Callable[[], float],
+        seconds_served: Callable[[str | None], float | None],
+    ) -> None:
         self._clock = clock
         self._block_seconds = block_seconds
+        self._seconds_served = seconds_served
         self._nodes: dict[str | None, _Node] = {}
         self._precommit_hrs = NEVER
         self._precommit_signed_at = 0.0
@@ -116,17 +129,25 @@ class VotingNodes:
             return False
         hrs = pending.hrs
         awaited = []
-        for other in self._nodes.values():  # The request's own node meets neither condition.
+        for node_id, other in self._nodes.items():  # The request's own node meets neither condition.
             if other.hrs == hrs:
                 if other.strength > strength and self._clock() < other.asked_at + HEAD_START_SECONDS:
                     return True
-            elif other.hrs < hrs and _is_voting(other, hrs.height) and other.could_do_better(strength):
+            elif other.hrs < hrs and other.could_do_better(strength) and self._is_voting(node_id, hrs.height):
                 awaited.append(other)
         if waited < (self._precommit_wait if hrs.step is Step.PRECOMMIT else self._prevote_wait(hrs.round)):
             return bool(awaited)
         for other in awaited:
             other.keeps_up = False
         return False
+
+    def _is_voting(self, node_id: str | None, height: int) -> bool:
+        node = self._nodes[node_id]
+        if not node.keeps_up or node.hrs.height < height - 1:
+            return False
+        # A restarted node reconnects long before it votes again, so its earlier requests prove nothing.
+        seconds_served = self._seconds_served(node_id)
+        return seconds_served is not None and self._clock() - node.asked_at <= seconds_served + _AGE_ERROR_SECONDS
 
     def _prevote_wait(self, round_: int) -> float:
         """Return how long a nil prevote waits. Like Tendermint's timeouts, this grows until a proposal is in time."""
@@ -136,7 +157,3 @@ class VotingNodes:
     def _precommit_wait(self) -> float:
         """How long a precommit can wait and still be in the block. Most chains collect them for over half a block."""
         return min(max(self._block_seconds() / 2, MIN_WAIT_SECONDS), WAIT_SECONDS)
-
-
-def _is_voting(node: _Node, height: int) -> bool:
-    return node.keeps_up and node.hrs.height >= height - 1

@@ -242,7 +242,11 @@ class OpenKey:
         )
         self._directory = directory = ports.recent.directory
         self._arbiter = NodeArbiter(
-            lambda: directory.ids(self.chain_id).values(), self.outlook, signatures, environment.clock
+            lambda: directory.ids(self.chain_id).values(),
+            self._seconds_served,
+            self.outlook,
+            signatures,
+            environment.clock,
         )
         self.signer: Final[Signer] = Signer(
             self.key_id,
@@ -444,6 +448,12 @@ class OpenKey:
         return {
             member: self._directory.with_our_addresses(self.chain_id, member, views) for member, views in seen.items()
         }
+
+    def _seconds_served(self, node_id: str | None) -> float | None:
+        """Return the age of the oldest connection on which a replica serves this node, or None if there is none."""
+        ids = self._directory.ids(self.chain_id)
+        views = (view for seen in self.nodes.values() for view in seen if ids.get(view.address) == node_id)
+        return max((view.seconds for view in views if view.state == "served"), default=None)
 
     @property
     def has_several_nodes(self) -> bool:

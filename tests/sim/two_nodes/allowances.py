@@ -9,6 +9,8 @@ _FAST_BLOCK_SECONDS = 0.5
 """The block time at which a wait for the spare can outlast a block."""
 _LAGS = frozenset({faults.lagging_most_of_a_block, faults.lagging_several_blocks})
 """The faults in which the spare goes on requesting every precommit, but too late."""
+_STAY_CONNECTED = _LAGS | {faults.hung, faults.isolated}
+"""The faults in which the spare stops voting in time, but does not disconnect."""
 _NIL_PRECOMMIT = frozenset({Mishap.LATE_PROPOSAL, Mishap.LATE_BLOCK})
 """The mishaps at which a height ends with the healthy node's nil precommit."""
 
@@ -43,7 +45,7 @@ def _is_wait_for_lost_spare(loss, fault, conditions, trial):
     Until that wait runs out, a spare that has just failed looks the same as one that is about to vote for the block. A
     prevote's wait is longer than a fast block, so it can cost the next height as well.
     """
-    if not _is_precommit_on_fast_chain(loss, conditions):
+    if fault not in _STAY_CONNECTED or not _is_precommit_on_fast_chain(loss, conditions):
         return False
     # A lag begins to show at the fault height or at the next one.
     dropouts = {conditions.fault_height, conditions.fault_height + 1} if fault in _LAGS else trial.dropouts

@@ -211,7 +211,7 @@ class SignerHarness:
             self.signatures,
             self.clock.later,
             ALONE,
-            arbiter=NodeArbiter(tuple, FixedOutlook(), self.signatures, lambda: 0.0),
+            arbiter=NodeArbiter(tuple, lambda _: None, FixedOutlook(), self.signatures, lambda: 0.0),
             clock=lambda: 0.0,
             on_repeat=lambda _: None,
             on_forwarded=lambda _: None,

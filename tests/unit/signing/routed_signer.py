@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from collections import defaultdict
 from dataclasses import dataclass, field
 
 from cmkms.core.votes.signbytes import extension_sign_bytes
@@ -62,8 +64,11 @@ class RoutedSigner:
         self.signatures = Signatures()
         self.barred = True
         self.node_ids = set()
+        self.seconds_served = defaultdict(lambda: math.inf)
         self.chain = FixedOutlook()
-        self.arbiter = NodeArbiter(lambda: self.node_ids, self.chain, self.signatures, lambda: self.clock.now)
+        self.arbiter = NodeArbiter(
+            lambda: self.node_ids, self.seconds_served.__getitem__, self.chain, self.signatures, lambda: self.clock.now
+        )
         self.upgraded = {"node-1", "node-2"}
         routing = Routing(self.routes, self._link, verify, lambda *_: self.barred, lambda peer: peer in self.upgraded)
         self.signing_key = UnsharedKey(self.key)

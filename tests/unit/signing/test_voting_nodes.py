@@ -128,6 +128,24 @@ def test_node_that_has_stalled_after_its_prevote_is_not_awaited(leader, lead, ex
     assert result(leader.ask(precommit(11, block=NIL), "first")) == expected
 
 
+@pytest.mark.parametrize(
+    ("seconds_served", "expected"),
+    [(None, "signed"), (7, "signed"), (8, "waiting")],
+    ids=["disconnected", "restarted", "same connection"],
+)
+def test_node_is_awaited_only_on_the_connection_of_its_last_request(leader, seconds_served, expected):
+    leader.clock.advance(9)
+    leader.seconds_served["second"] = seconds_served
+    assert result(leader.ask(precommit(11, block=NIL), "first")) == expected
+
+
+def test_wait_ends_when_the_other_node_disconnects(leader):
+    asked = leader.ask(prevote(11, block=NIL), "first")
+    leader.seconds_served["second"] = None
+    leader.clock.advance(TICK)
+    assert result(asked) == "signed"
+
+
 def test_late_copy_of_a_request_does_not_make_its_node_late(leader):
     leader.ask(prevote(), "first")
     assert result(leader.ask(prevote(11, block=NIL), "second")) == "waiting"
