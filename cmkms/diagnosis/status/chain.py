@@ -13,7 +13,7 @@ from cmkms.common.reports import SignEvent, Stage
 from cmkms.core.guard.status import GuardPhase
 from cmkms.diagnosis.status.health import evaluate_chain, render_health
 from cmkms.diagnosis.status.inclusion import Observations, evaluate_inclusion, unchecked
-from cmkms.diagnosis.status.nodes import lock_problem, node_statuses, without_lost_races
+from cmkms.diagnosis.status.nodes import last_votes, lock_problem, node_statuses, without_lost_races
 from cmkms.diagnosis.status.obstacles import ChainView, Obstacles, find_obstacles
 from cmkms.diagnosis.status.patterns import do_others_miss_too, persistent_refusal, typical_timeline
 from cmkms.diagnosis.status.peers import explain_absence
@@ -218,14 +218,12 @@ class ChainStatuses:
     def _observations(self, key: OpenKey, view: ChainView, report: OnChain | None) -> Observations:
         blocks = self._recent.blocks[key.chain_id]
         requests = self._recent.requests.of(key.chain_id)
-        votes = [request.event for request in requests if request.event.kind != "proposal"]
-        latest_by_node = {vote.who: vote for vote in votes}
         tip = report.height if report else None
         return Observations(
             blocks,
             report,
             standstills=[standstill for standstill in key.rpc.standstills.values() if standstill.tip == tip],
-            last_votes=tuple(latest_by_node.values()),
+            last_votes=last_votes(requests),
             own_node_count=len(key.config.validator_addrs) + len(key.config.rpc),
             max_age=Pace(blocks.block_seconds, len(self._recent.blocks)).max_age,
             signed_at=_signing_times(key, requests),

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
+from operator import attrgetter
+from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.common.reports import LinkReport, NodeSeen
+from cmkms.common.reports import LinkReport, NodeSeen, SignEvent
 from cmkms.monitoring.chain_status import ChainStatus, ValidatorNode
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.nodes.link import NodeLink
 from cmkms.problems import Problem
 from cmkms.problems.inclusion import NodeUnidentified, PowerTooHigh, PowerUnknown
 from cmkms.problems.network import RelayRejects
+
+_REORDERED_SECONDS: Final = 2.0
+"""How far apart two requests of one node can be and still be recorded in the wrong order."""
 
 Seen = Mapping[str, tuple[NodeSeen, ...]]
 """Each replica's view of the nodes."""
@@ -72,6 +77,18 @@ def with_old_membership(status: ChainStatus, problem: Problem | None) -> ChainSt
     if problem is None:
         return status
     return replace(status, warnings={problem.code: problem.diagnosis, **status.warnings})
+
+
+def last_votes(requests: Sequence[CompletedRequest]) -> list[SignEvent]:
+    """Return each node's latest request for a vote.
+
+    That need not be the last one on record, because a relay's copies and the peers' reports arrive out of order.
+    """
+    votes = [request for request in requests if request.event.kind != "proposal"]
+    last_recorded_at = {vote.event.who: vote.when for vote in votes}
+    recent = (vote.event for vote in votes if vote.when >= last_recorded_at[vote.event.who] - _REORDERED_SECONDS)
+    highest_by_node = {event.who: event for event in sorted(recent, key=attrgetter("hrs"))}
+    return [*highest_by_node.values()]
 
 
 def without_lost_races(requests: Sequence[CompletedRequest], seen: Seen) -> Sequence[CompletedRequest]:

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.common.reports import LinkReport, NodeSeen, SignEvent
-from cmkms.diagnosis.status.nodes import lock_problem, node_statuses, without_lost_races
+from cmkms.diagnosis.status.nodes import last_votes, lock_problem, node_statuses, without_lost_races
 from cmkms.diagnosis.status.spare_nodes import relay_problems, spare_node_problems
 from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.monitoring.node_votes import Absence, Weakness
@@ -127,6 +127,15 @@ def test_lost_race_matters_only_once_the_winner_is_gone(winner, kept):
     requests = [CompletedRequest(0.0, "a", event, 0.0) for event in events]
     seen = {"a": (NodeSeen("c-1", "first", winner, 60), NodeSeen("c-1", "spare", "served", 60))}
     assert without_lost_races(requests, seen) == requests[:kept]
+
+
+@pytest.mark.parametrize(("seconds", "height"), [(2.0, 5), (2.1, 4)], ids=["late copy", "restored node"])
+def test_lower_request_is_a_nodes_last_only_if_it_comes_well_after_a_higher_one(seconds, height):
+    requests = [
+        CompletedRequest(when, "a", SignEvent("c-1", "prevote", asked, 0, 2, b"", "first", "signed"), 0.0)
+        for when, asked in ((0.0, 5), (seconds, 4))
+    ]
+    assert [vote.height for vote in last_votes(requests)] == [height]
 
 
 def test_node_shows_its_height_and_round_trip():
