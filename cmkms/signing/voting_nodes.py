@@ -32,6 +32,9 @@ MAX_WAIT_SECONDS: Final = 2.0
 """Upper bound on a prevote's wait, which grows with the block time and the round. It is below every timeout."""
 HEAD_START_SECONDS: Final = 0.3
 """How long a better request stays ahead. Peers keep the first extension that they get, and gossip every 0.1 s."""
+_SILENT_BLOCKS: Final = 2
+_MIN_SILENT_SECONDS: Final = 2.0
+"""A precommit does not wait for a node that has yet to prevote, and has been silent for longer than both of these."""
 _AGE_ERROR_SECONDS: Final = 2.0
 """How much older a connection can be than it is reported to be. Replicas report whole seconds, once a second."""
 
@@ -133,7 +136,7 @@ class VotingNodes:
             if other.hrs == hrs:
                 if other.strength > strength and self._clock() < other.asked_at + HEAD_START_SECONDS:
                     return True
-            elif other.hrs < hrs and other.could_do_better(strength) and self._is_voting(node_id, hrs.height):
+            elif other.hrs < hrs and other.could_do_better(strength) and self._is_voting(node_id, hrs):
                 awaited.append(other)
         if waited < (self._precommit_wait if hrs.step is Step.PRECOMMIT else self._prevote_wait(hrs.round)):
             return bool(awaited)
@@ -141,13 +144,19 @@ class VotingNodes:
             other.keeps_up = False
         return False
 
-    def _is_voting(self, node_id: str | None, height: int) -> bool:
+    def _is_voting(self, node_id: str | None, hrs: HRS) -> bool:
+        """Return True if a node can be expected to ask for the vote at `hrs`."""
         node = self._nodes[node_id]
-        if not node.keeps_up or node.hrs.height < height - 1:
+        if not node.keeps_up or node.hrs.height < hrs.height - 1:
+            return False
+        # A node that halts for an upgrade stays connected. By the time of a precommit, it is known by its silence.
+        silent_seconds = self._clock() - node.asked_at
+        is_overdue = silent_seconds > max(_SILENT_BLOCKS * self._block_seconds(), _MIN_SILENT_SECONDS)
+        if hrs.step is Step.PRECOMMIT and node.hrs.height < hrs.height and is_overdue:
             return False
         # A restarted node reconnects long before it votes again, so its earlier requests prove nothing.
         seconds_served = self._seconds_served(node_id)
-        return seconds_served is not None and self._clock() - node.asked_at <= seconds_served + _AGE_ERROR_SECONDS
+        return seconds_served is not None and silent_seconds <= seconds_served + _AGE_ERROR_SECONDS
 
     def _prevote_wait(self, round_: int) -> float:
         """Return how long a nil prevote waits. Like Tendermint's timeouts, this grows until a proposal is in time."""

@@ -136,6 +136,16 @@ def test_node_that_has_stalled_after_its_prevote_is_not_awaited(leader, lead, ex
 def test_node_is_awaited_only_on_the_connection_of_its_last_request(leader, seconds_served, expected):
     leader.clock.advance(9)
     leader.seconds_served["second"] = seconds_served
+    assert result(leader.ask(prevote(11, block=NIL), "first")) == expected
+
+
+@pytest.mark.parametrize(
+    ("has_prevoted", "seconds", "expected"), [(False, 2.9, "waiting"), (False, 3.1, "signed"), (True, 60, "waiting")]
+)
+def test_precommit_does_not_wait_for_a_node_that_halted_two_blocks_ago(leader, has_prevoted, seconds, expected):
+    if has_prevoted:
+        leader.ask(prevote(11), "second")
+    leader.clock.advance(seconds)
     assert result(leader.ask(precommit(11, block=NIL), "first")) == expected
 
 
