@@ -95,8 +95,10 @@ class ChainStatuses:
         task = None
         if obstacles.obstacle is None and not is_on_standby:
             task = operator_task(key, view, recent.requests.abandoned(key.chain_id), self._clock())
-        absences = self._absences(key)
-        nodes = self._nodes(key, view, absences)
+        up_to_date = recent.requests.voting_nodes(key.chain_id)
+        absences = self._absences(key, up_to_date)
+        outdone = {address for address, absence in absences.items() if absence.weakness}
+        nodes = self._nodes(key, view, voting=up_to_date - outdone)
         problems = [task] if task else []
         problems += spare_node_problems(view.nodes, nodes, absences, _silent_spare(obstacles))
         problems += relay_problems(view.nodes, nodes)
@@ -179,23 +181,21 @@ class ChainStatuses:
         self._can_sign_since[key] = health.can_sign, since
         return replace(health, since=rfc3339(since))
 
-    def _absences(self, key: OpenKey) -> dict[str, Absence]:
+    def _absences(self, key: OpenKey, up_to_date: Collection[str]) -> dict[str, Absence]:
         recent = self._recent
         votes = recent.nodes.votes[key.chain_id]
-        current = recent.requests.voting_nodes(key.chain_id)
         return {
-            address: votes.absence_of(address, self._clock(), has_current_vote=address in current)
+            address: votes.absence_of(address, self._clock(), has_current_vote=address in up_to_date)
             for address in recent.directory.nodes(key.chain_id)
         }
 
-    def _nodes(self, key: OpenKey, view: ChainView, absences: Mapping[str, Absence]) -> tuple[ValidatorNode, ...]:
+    def _nodes(self, key: OpenKey, view: ChainView, voting: Collection[str]) -> tuple[ValidatorNode, ...]:
         recent = self._recent
-        outdone = {address for address, absence in absences.items() if absence.weakness}
         return node_statuses(
             view.nodes,
             recent.nodes.links[key.chain_id],
             recent.nodes.heights[key.chain_id],
-            recent.requests.voting_nodes(key.chain_id) - outdone,
+            voting,
             recent.directory.ids(key.chain_id),
         )
 
