@@ -5,8 +5,9 @@
 #   install -d -o 65532 -g 65532 -m 0700 homes
 #   docker run --rm -v "$PWD/homes:/homes" cmkms cluster init --out /homes \
 #       --replica node-0=node-0:9430 --replica node-1=node-1:9430 --replica node-2=node-2:9430 \
-#       --raft-addr :9430 --http-addr :8080 --chain-id testnet-1 --validator-addr tcp://validator:26659 \
-#       --rpc http://validator:26657
+#       --raft-addr :9430 --http-addr :8080 --chain-id testnet-1 --validator-addr tcp://10.226.59.10:26659 \
+#       --rpc http://10.226.59.10:26657
+#   # the steps that this prints are for hosts with systemd, so follow these instead.
 #   # copy the same priv_validator_key.json into priv/ in every home (owner 65532, mode 0600).
 #   # stop any other signer that serves the node, because the replicas would compete with it, then:
 #   docker compose -f configs/compose.yaml --project-directory . up -d
@@ -17,10 +18,17 @@
 # guard does not know what has been signed since. The home must be on a local disk: the guard refuses to run on a container's
 # own file system or on a network volume.
 #
-# Attach the node to the `signing` network as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659". Keep everything
-# except the replicas off that network, because CometBFT does not authenticate its signer. The replicas look up what the key has
-# signed at --rpc, so the node's RPC port must listen on that network too. Outside an evaluation, list two sentries instead,
-# and connect the node through the relay (docs/INSTALL.md).
+# Once the replicas are up, attach the node's container to the `signing` network at the address that is reserved for it:
+#
+#   docker network connect --ip 10.226.59.10 cmkms_signing validator
+#
+# Do not dial the node by its name. Once its container has stopped, the replicas could sign for whichever node gets its last
+# address (see "DNS" in docs/REFERENCE.md).
+#
+# Set the node's priv_validator_laddr to "tcp://0.0.0.0:26659". Keep everything except the replicas off that network, because
+# CometBFT does not authenticate its signer. The replicas look up what the key has signed at --rpc, so the node's RPC port must
+# listen on that network too. Outside an evaluation, list two sentries instead, and connect the node through the relay
+# (docs/INSTALL.md).
 
 name: cmkms
 
@@ -59,7 +67,10 @@ networks:
   # For peer traffic only.
   peers:
     internal: true
-  signing: {}
+  # Docker assigns addresses only from ip_range, so no other container can inherit the node's address.
+  signing:
+    ipam:
+      config: [{subnet: 10.226.59.0/24, gateway: 10.226.59.1, ip_range: 10.226.59.128/25}]
 
 # On three hosts, run one of these services on each, with `network_mode: host` instead of `networks` and `ports`. Generate the
 # homes with the hosts' own addresses (--replica node-0=10.0.0.10:9430 ...), and copy only its own home to each host.

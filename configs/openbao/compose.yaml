@@ -13,8 +13,10 @@
 # The web UI is at http://127.0.0.1:8200. Choose the Username method, log in as `operator` with the PASSWORD from .env, and
 # open the secret/ engine. The store cannot be unsealed without .env.
 #
-# Attach the node to the `signing` network as `validator`, with priv_validator_laddr = "tcp://0.0.0.0:26659". If another
-# signer serves the node at that address, stop it first, because the replicas would compete with it.
+# Set the node's priv_validator_laddr to "tcp://0.0.0.0:26659". If another signer serves the node, stop it, because the replicas
+# would compete with it. Then attach the node's container to the `signing` network at the address that is reserved for it:
+#
+#   docker network connect --ip 10.226.60.10 cmkms-openbao_signing validator
 
 name: cmkms-openbao
 
@@ -66,4 +68,7 @@ networks:
   peers: {internal: true}
   # For the web UI, because ports on an internal network cannot be published.
   page: {}
-  signing: {}
+  # Docker assigns addresses only from ip_range, so no other container can inherit the node's address.
+  signing:
+    ipam:
+      config: [{subnet: 10.226.60.0/24, gateway: 10.226.60.1, ip_range: 10.226.60.128/25}]

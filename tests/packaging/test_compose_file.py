@@ -2,8 +2,10 @@
 
 import re
 import shlex
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.support.command_tree import complaint
@@ -31,6 +33,22 @@ def test_init_command_is_valid_and_matches_the_services():
     assert complaint(words) == ""
     nodes = [word for word in words if "=" in word]
     assert nodes == [f"{name}={name}:9430" for name in REPLICAS]
+
+
+@pytest.mark.parametrize(
+    ("compose_file", "settings_file"),
+    [("compose.yaml", "compose.yaml"), ("openbao/compose.yaml", "openbao/config.toml")],
+)
+def test_node_is_dialed_at_an_address_that_no_other_container_can_get(compose_file, settings_file):
+    text = (REPOSITORY / "configs" / compose_file).read_text()
+    project = yaml.safe_load(text)
+    [address] = re.findall(rf"docker network connect --ip (\S+) {project['name']}_signing ", instructions(text))
+    settings = (REPOSITORY / "configs" / settings_file).read_text()
+    assert re.findall(r'(?:validator.addr|rpc)[ ="]+\w+://([^:]+):', settings) == [address, address]
+    [pool] = project["networks"]["signing"]["ipam"]["config"]
+    assert ip_address(address) in ip_network(pool["subnet"])
+    assert ip_address(address) not in ip_network(pool["ip_range"])
+    assert address != pool["gateway"]
 
 
 def test_wait_command_is_valid():

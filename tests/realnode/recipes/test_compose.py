@@ -10,7 +10,7 @@ import yaml
 
 from tests.realnode.deployed_node import BLOCK_SECONDS, CHAIN, DeployedNode, wait_for_tolerance
 from tests.support.machines import on
-from tests.support.packaging.compose import Engine, Network
+from tests.support.packaging.compose import Engine
 from tests.support.packaging.containers import why_no_containers
 from tests.support.packaging.recipes import Shell, instructions
 from tests.support.timeouts import within
@@ -24,22 +24,25 @@ REPLICAS = yaml.safe_load(TEXT)["services"]
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(bool(why_no_containers()), reason=why_no_containers())
 def test_instructions_take_over_from_the_local_key_of_a_sole_validator(tmp_path, image):
-    *create_homes, start, activate = re.findall(r"(?m)^(?:docker|install) .*", instructions(TEXT))
+    *create_homes, start, activate, connect = re.findall(r"(?m)^(?:docker|install) .*", instructions(TEXT))
+    address = re.search(r"--ip (\S+)", connect)[1]
     for name in ("configs", "Dockerfile"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
     with ExitStack() as cleanup:
         engine = Engine(tmp_path / "docker", {"cmkms": image}, {}, cleanup)
         shell = Shell(tmp_path, "docker", engine.docker, cleanup)
-        network, address = engine.attach("validator", Network("cmkms_signing"))
+        network = engine.add_host("validator")
+        network.run(f"ip address add {address} dev lo")  # The node runs before the replicas' network exists.
         cleanup.enter_context(on(network.pid))
         node = DeployedNode(tmp_path / "validator", address, keeps_its_key=True)
         cleanup.callback(node.close)
         node.start()
         node.wait_for_height(2, BLOCK_SECONDS)
         node.stop()
+        network.run(f"ip address delete {address}/32 dev lo")
         node.use_remote_signer()
         copy_keys = [f"install -o 65532 -m 0600 {node.key_file} homes/{name}/priv/" for name in REPLICAS]
-        shell.run("\n".join([*create_homes, *copy_keys, start]))
+        shell.run("\n".join([*create_homes, *copy_keys, start, connect]))
         node.start_until_it_has_a_signer()
         shell.run(activate, typed=f"{CHAIN}\ny\n")
 

@@ -123,6 +123,7 @@ class Service(_Strict):
 class Subnet(_Strict):
     subnet: str
     gateway: str
+    ip_range: str | None = None
 
 
 class Ipam(_Strict):
@@ -179,6 +180,8 @@ class Engine:
         self._bridges: dict[str, Subnet] = {}
         self._instances: dict[str, _Instance] = {}
         self._numbers = count(100)
+        self._hosts: dict[str, Namespace] = {}
+        self._networks: dict[str, Network] = {}
         self._cleanup = cleanup
         (directory / "shm").mkdir(parents=True)
         (directory / "shm").chmod(0o1777)
@@ -202,6 +205,8 @@ class Engine:
                 return self._run(Project("docker", {}), service, "")
             case ["exec", name, *command] if name in self._instances:
                 return self._instances[name].container.execute(command)
+            case ["network", "connect", "--ip", address, network, name] if name in self._hosts:
+                self._connect(self._hosts[name], self._networks[network], Attachment(address))
             # The images are built once for all tests, and every host has them.
             case ["build", "-t", image, context] if image in self._images:
                 assert context == "-" or (call.directory / context / "Dockerfile").exists()
@@ -211,12 +216,10 @@ class Engine:
                 raise NotEmulatedError(f"docker {call.words}")
         return SUCCESS
 
-    def attach(self, name: str, network: Network) -> tuple[Namespace, str]:
-        """Add a host named `name` to a network, and return its namespace and address."""
-        namespace = Namespace(self._cleanup)
-        self._dns = {**self._dns, name: self._connect(namespace, network, Attachment())}
-        self._update_dns()
-        return namespace, self._dns[name]
+    def add_host(self, name: str) -> Namespace:
+        """Return the namespace of a container that the test runs itself, and that `docker network connect` knows."""
+        self._hosts[name] = Namespace(self._cleanup)
+        return self._hosts[name]
 
     def _compose(self, project: Project, words: list[str], typed: str) -> Result:
         ids = {name: f"{project.name}-{name}-1" for name in project.services}
@@ -304,12 +307,13 @@ class Engine:
         prefix = f"172.18.{len(self._bridges)}"
         wanted = network.ipam.config[0] if network.ipam else Subnet(f"{prefix}.0/24", f"{prefix}.1")
         subnet = self._bridges.setdefault(network.name, wanted)
+        self._networks[network.name] = network
         # Linux limits the length of an interface name.
         pool = IPv4Network(subnet.subnet)
         bridge = network.name[:15]
         if is_new:
             self.network.add_bridge(bridge, f"{subnet.gateway}/{pool.prefixlen}")
-        address = attachment.ipv4_address or str(pool[next(self._numbers)])
+        address = attachment.ipv4_address or str(IPv4Network(subnet.ip_range or pool)[next(self._numbers)])
         namespace.attach(self.network, bridge, f"{address}/{pool.prefixlen}", attachment.mac_address)
         if not network.internal:
             namespace.run(f"ip route replace default via {subnet.gateway}")
