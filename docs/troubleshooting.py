@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from cmkms.problems.actions import Platform
 from cmkms.problems.manual import Entry, Section, sections
 
 NOTICE = "<!-- Generated from cmkms/problems/manual.toml by `make docs`. -->"
@@ -10,7 +11,7 @@ NOTICE = "<!-- Generated from cmkms/problems/manual.toml by `make docs`. -->"
 def pages() -> dict[Path, str]:
     """Return the content of each page."""
     parts: dict[Path, list[str]] = {}
-    for section in sections():
+    for section in sections(Platform.HOST):
         parts.setdefault(Path(__file__).parent / section.page, []).append(_section(section))
     return {path: "\n\n".join([*texts, NOTICE]) + "\n" for path, texts in parts.items()}
 

@@ -31,6 +31,7 @@ from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.config.shortening import shorten_lines
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError, needs_operator
+from cmkms.problems.actions import Action
 
 _COMMANDS: Final = {
     "cluster": ("commands.cluster.cluster.app", "Create, activate and manage a cluster of replicas."),
@@ -74,15 +75,15 @@ _DASH: Final = re.compile("^[\u2010-\u2015\u2212]{1,2}(?=[a-z][a-z-]+(?:=|$))")
 _SWITCH: Final = re.compile(r"^(--)(allow-unsafe(?:-disk)?)=(?:(true|t|1)|false|f|0)$", re.IGNORECASE)
 """Matches the `--flag=true` syntax that the Go CometKMS accepts for these boolean flags."""
 
-_FOREIGN_COMMANDS: Final = {
+_FOREIGN_COMMANDS: Final[dict[tuple[str, ...], tuple[str, str | Action]]] = {
     ("softsign", "keygen"): ("tmkms", "cmkms key generate"),
     ("softsign",): ("tmkms", "cmkms import priv_validator_key.json --chain-id CHAIN --out DIR"),
     ("yubihsm",): ("tmkms", "cmkms key move --to pkcs11:LABEL"),
     ("init", "-n"): ("tmkms", "cmkms init --chain-id CHAIN --validator-addr tcp://NODE:26659"),
     ("start", "-c"): ("tmkms", "cmkms import tmkms.toml --out DIR, then cmkms start --home DIR/node-0"),
-    ("stop",): ("systemd", "sudo systemctl stop cmkms"),
-    ("restart",): ("systemd", "sudo systemctl restart cmkms"),
-    ("logs",): ("systemd", "journalctl -u cmkms"),
+    ("stop",): ("systemd", Action.STOP),
+    ("restart",): ("systemd", Action.RESTART),
+    ("logs",): ("systemd", Action.READ_LOG),
     ("member", "add"): ("etcdctl", "cmkms cluster add LINE"),
     ("member", "remove"): ("etcdctl", "cmkms cluster remove ID"),
     ("member",): ("etcdctl", "cmkms status"),
@@ -238,9 +239,8 @@ def _reject_foreign_command(words: list[str]) -> None:
     """Raise OperatorError, with the cmkms equivalent, if the words are another tool's command."""
     for foreign_words, (program, equivalent) in _FOREIGN_COMMANDS.items():
         if words[0] == foreign_words[0] and set(foreign_words) <= set(words):
-            raise OperatorError(
-                f"'{' '.join(foreign_words)}' is a command from {program}; use this instead: {equivalent}"
-            )
+            instead = equivalent.render_line() if isinstance(equivalent, Action) else equivalent
+            raise OperatorError(f"'{' '.join(foreign_words)}' is a command from {program}; use this instead: {instead}")
 
 
 def _normalize_arguments(command: Any, words: list[str]) -> list[str]:

@@ -19,6 +19,7 @@ from cmkms.config.value_sources import Flags, adopt_settings, find_home
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
 from cmkms.core.sandbox_hints import explain_limit
+from cmkms.problems.actions import as_root, current_platform, user_prefix
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetSettings
 
@@ -68,7 +69,7 @@ def _set_command_prefix(home_option: str | None, home: Home, directory: Director
     if directory.kind in _REPLICA_KINDS:
         owner = home.path.stat().st_uid
         if owner != os.geteuid() and shutil.which("sudo"):
-            CommandPrefix.before = f"sudo -u {shlex.quote(user_name(owner))} "
+            CommandPrefix.before = user_prefix(user_name(owner), current_platform())
 
 
 def last_log_line(command: str, options: Mapping[str, Any], error: CmkmsError) -> str:
@@ -92,7 +93,7 @@ def _remedy(directory: DirectoryInfo) -> str:
             is_entry_unreadable = directory.unreadable_path not in {None, directory.path}
             if is_entry_unreadable and directory.path.stat().st_uid == os.geteuid():
                 # This usually means that the home was copied as root.
-                return f". Run `sudo chown -R {shlex.quote(user_name(os.geteuid()))} {quoted_path}`"
+                return f". Run {as_root(f'chown -R {shlex.quote(user_name(os.geteuid()))} {quoted_path}')}"
             return f". Run {as_user(directory.owner)}"
         case DirectoryKind.HOMES:
             return f". Choose one: --home {shlex.quote(str(directory.path / directory.homes[0]))}"

@@ -38,7 +38,7 @@ from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.summaries import name_some
-from cmkms.problems.container import adapt_advice
+from cmkms.problems.actions import Action, Platform, user_prefix
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.stored_members import stored_members
 from cmkms.signing.shares.epoch import Epoch, split_key
@@ -247,9 +247,11 @@ def _explain_unfinished(paths: list[Path]) -> Generator[None]:
 # ----------------------------------------------------------------------------------------------------------- next steps
 
 
-def command_for_home(quoted_home: str, command: str) -> str:
-    is_service = quoted_home == SERVICE_HOME
-    return adapt_advice(f"sudo -u cmkms cmkms {command}") if is_service else f"cmkms {command} --home {quoted_home}"
+def command_for_home(quoted_home: str, command: str, platform: Platform = Platform.HOST) -> str:
+    """Return a command line for a home. The default `platform` suits a home that will be copied to another host."""
+    if quoted_home == SERVICE_HOME:
+        return f"{user_prefix('cmkms', platform)}cmkms {command}"
+    return f"cmkms {command} --home {quoted_home}"
 
 
 def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activation: Callable[[str], str]) -> None:
@@ -271,8 +273,8 @@ def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activa
     for home, replica in zip(homes, plan.replicas, strict=True):
         host = f"[{replica.addr.host}]" if ":" in replica.addr.host else replica.addr.host
         copy.append(f"rsync -a --chmod=D700,F600 {home}/ root@{host}:{SERVICE_HOME}/")
-    # The user name matches the systemd unit.
-    run = f"sudo chown -R cmkms:cmkms {SERVICE_HOME} && sudo systemctl enable --now cmkms"
+    # The user name matches the systemd unit. These steps are for other hosts, even if this process is in a container.
+    run = f"sudo chown -R cmkms:cmkms {SERVICE_HOME} && {Action.ENABLE.command}"
     key = "all shares of the key" if plan.threshold else "the key"
     secret = key if any(chain.key for chain in plan.chains) else "the replicas' identity keys"
     destroy = (

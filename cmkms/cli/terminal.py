@@ -66,15 +66,9 @@ def printable(text: object) -> str:
 
     Escaping is necessary because names that come from files and nodes can contain anything.
     """
-    completed = _adapted(_COMMAND.sub(_with_prefix, str(text)))
+    completed = _COMMAND.sub(_with_prefix, str(text))
     escaped = "".join(char if char.isprintable() or char == "\n" else ascii(char)[1:-1] for char in completed)
     return shorten_lines(escaped)
-
-
-def _adapted(text: str) -> str:
-    from cmkms.problems.container import adapt_advice  # noqa: PLC0415 - keeps `--help` fast
-
-    return adapt_advice(text)
 
 
 def _with_prefix(match: re.Match[str]) -> str:
@@ -99,7 +93,7 @@ def print_findings(findings: Iterable[Finding], output: OutputFormat) -> None:
             word, color = _FINDING_LABELS[finding.kind]
             typer.echo(f"{typer.style(f'{word:8}', fg=color)}{printable(finding.about)}: {printable(finding.text)}")
     if output == "json":
-        print_json([asdict(finding) | {"text": _adapted(shorten(finding.text))} for finding in collected])
+        print_json([asdict(finding) | {"text": shorten(finding.text)} for finding in collected])
     if any(finding.kind == "bad" for finding in collected):
         raise typer.Exit(EXIT_FAILED)
 
@@ -108,7 +102,7 @@ def print_steps(steps: Iterable[str]) -> None:
     """Print a numbered list of next steps. Each step is a description followed by lines of commands."""
     typer.echo("\nNext:")
     for number, step in enumerate(steps, 1):
-        typer.echo(f"  {number}. " + _adapted(step).replace("\n", "\n     "))
+        typer.echo(f"  {number}. " + step.replace("\n", "\n     "))
 
 
 def confirm(question: str, *, yes: bool) -> None:

@@ -1,4 +1,4 @@
-"""systemd integration: notifications (sd_notify(3)), journal priorities, and the command that starts a replica."""
+"""systemd integration: notifications (sd_notify(3)), journal priorities, and how to start a replica."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
+from cmkms.problems.actions import Action, Platform, current_platform
+
 _UNIT: Final = "cmkms.service"
 _UNIT_DIRS: Final = (
     "/etc/systemd/system",
@@ -20,7 +22,7 @@ _UNIT_DIRS: Final = (
     "/usr/lib/systemd/system",
 )
 _HOME: Final = Path("/var/lib/cmkms")
-"""The home directory that our systemd unit uses."""
+"""The home directory that our systemd unit and container image use."""
 _PINGS_PER_TIMEOUT: Final = 4
 _PRIORITIES: Final = {"debug": "<7>", "info": "<6>", "warning": "<4>", "error": "<3>", "critical": "<2>"}
 """The prefixes from which journald takes a line's priority (sd-daemon(3)). It files any other line as `info`."""
@@ -57,11 +59,12 @@ class CriticalStream(io.TextIOWrapper):
         return len(text)
 
 
-def start_command(home: Path) -> str:
-    """Return the command that starts the replica for `home` on this host."""
-    if home == _HOME and any(Path(folder, _UNIT).exists() for folder in _UNIT_DIRS):
-        return "sudo systemctl start cmkms"
-    return f"cmkms start --home {quote(str(home))}"
+def how_to_start(home: Path) -> str:
+    """Return the clause that says how to start the replica for `home`."""
+    is_managed = current_platform() is not Platform.HOST or any(Path(folder, _UNIT).exists() for folder in _UNIT_DIRS)
+    if home == _HOME and is_managed:
+        return Action.START.render()
+    return f"run `cmkms start --home {quote(str(home))}`"
 
 
 def extend_startup() -> None:

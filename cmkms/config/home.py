@@ -35,6 +35,7 @@ from cmkms.core.files import (
     why_unreadable,
 )
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.problems.actions import Action, as_other_user, as_root
 
 IF_EXISTING: Final = "If this host already has a {}, mount its disk or correct --home"
 """The first advice for a missing home. Creating another would abandon the identity and state in the real one."""
@@ -336,19 +337,20 @@ def _remedy_for_mount(path: Path, status: os.stat_result) -> str:
 
 def _remedy_for_owner(path: Path, status: os.stat_result) -> str:
     """Return advice for a file or directory that belongs to another user."""
+    user = shlex.quote(user_name(os.geteuid()))
     if os.geteuid() != 0 and path.parent.stat().st_uid == os.geteuid():
         # This usually means that the file was copied into the home as root.
-        return f"run: sudo chown {shlex.quote(user_name(os.geteuid()))} {_shell_quoted(path)}"
+        return f"run {as_root(f'chown {user} {_shell_quoted(path)}')}"
     if os.geteuid() != 0 and not is_in_home(path):
         # The file's owner could read it, but could not then open the service's home.
-        return f"use a copy of the file: sudo install -o {shlex.quote(user_name(os.geteuid()))} -m 600 FILE /run/"
+        return f"use a copy of the file: run {as_root(f'install -o {user} -m 600 FILE /run/')}"
     return f"run {as_user(status.st_uid)}"
 
 
 def as_user(uid: int) -> str:
     """Return the current command line, rewritten to run as the user who owns a home."""
     arguments = shlex.join(redact(word) for word in sys.argv[1:])
-    return f"`sudo -u {shlex.quote(user_name(uid))} cmkms {arguments}`"
+    return as_other_user(user_name(uid), f"cmkms {arguments}")
 
 
 def check_private_dir(path: Path) -> None:
@@ -409,7 +411,7 @@ class HomeLock:
             other = os.pread(self._descriptor, _MAX_HOLDER_BYTES, 0).decode(errors="replace").strip()
             raise HomeLockedError(
                 f"{path.parent.parent} is in use by {other or 'another process'}; stop it first, because two signers "
-                "that share a home would double-sign"
+                f"that share a home would double-sign{Action.HOW_TO_STOP.render()}"
             ) from error
         except OSError as error:
             raise DiskError(

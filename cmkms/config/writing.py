@@ -24,6 +24,7 @@ from cmkms.config.syntax import parse_listen_addr
 from cmkms.config.value_sources import Flags, Given, Reader, raise_problems, show_toml, split_list, toml_string
 from cmkms.core.errors import ConfigError, DiskError, OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, write_durably
+from cmkms.problems.actions import Action
 
 DEFAULT_ID: Final = "node-0"
 
@@ -333,9 +334,10 @@ def write_setting(file: Path, edited: str, before: str, then: str = "") -> None:
     except DiskError as error:
         # Kubernetes and Compose mount the file read-only.
         lines = "\n".join(line for line in edited.splitlines() if line not in before.splitlines())
+        how_to_apply = Action.APPLY_CONFIG.render() or ", and restart this replica"
         raise OperatorError(
-            f"{error}. Everything else is done. Add these lines to the file's source, such as the ConfigMap, and "
-            f"restart this replica:\n{lines}{then}"
+            f"{error}. Everything else is done. Add these lines to the file's source, such as the ConfigMap"
+            f"{how_to_apply}:\n{lines}{then}"
         ) from None
 
 

@@ -195,7 +195,7 @@ def why_denied(error: OSError, path: Path | None = None) -> str:
     if is_in_home(denied_path):
         remedy = (
             "Everything in the home directory must be owned by the user that cmkms runs as: run the command as that "
-            "user, or run `sudo chown -R USER HOME`"
+            "user, or run `chown -R USER HOME` as root"
         )
     else:
         remedy = "That user needs access to both the file and its directory; use a directory and a file that it owns"

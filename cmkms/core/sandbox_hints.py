@@ -19,7 +19,9 @@ _SETTING_BY_HIDDEN_DIRECTORY: Final = {
 """Directories that our systemd units hide from the service, mapped to the setting responsible."""
 _CONTAINER_MARKERS: Final = (Path("/.dockerenv"), Path("/run/.containerenv"))
 """Files that Docker and Podman create inside a container."""
-_READ_ONLY_DISK: Final = "disk is read-only, usually after an I/O error: check `sudo dmesg`, then repair or replace it"
+_READ_ONLY_DISK: Final = (
+    "disk is read-only, usually after an I/O error: check `dmesg` as root on the host, then repair or replace the disk"
+)
 
 
 def is_service() -> bool:

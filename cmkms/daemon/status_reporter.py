@@ -28,7 +28,6 @@ from cmkms.monitoring.chain_status import ChainStatus, OwnGuardStatus, PubKey
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus, ProblemStatus
 from cmkms.problems import Problem, problem_of, text_of
-from cmkms.problems.container import adapt_remedy
 from cmkms.problems.host import ChainUnlisted, SettingsNotApplied, Unreachable
 from cmkms.problems.membership import Starting
 from cmkms.replica.assembly import Assembly
@@ -87,7 +86,7 @@ class StatusReporter:
             maintenance=self._history.maintained_until,
             troubles=tuple(map(str, problems)),
             problems=tuple(
-                ProblemStatus(problem.code, adapt_remedy(problem.remedy), problem.diagnosis, problem.instruction)
+                ProblemStatus(problem.code, problem.remedy, problem.diagnosis, problem.instruction)
                 for problem in problems
             ),
         )

@@ -14,7 +14,6 @@ from cmkms.monitoring.chain_status import ChainStatus, Inclusion
 from cmkms.monitoring.miss_causes import CAUSES, MissCause, code_of
 from cmkms.monitoring.status import NodeStatus, ProblemStatus
 from cmkms.problems import Problem, Verbatim
-from cmkms.problems.container import adapt_advice
 from cmkms.problems.guards import KeyTaken
 from cmkms.problems.host import DiskSlow, ReplicaPaused
 from cmkms.problems.inclusion import ChainUnseen
@@ -51,7 +50,7 @@ class Concern(NamedTuple):
     @property
     def advice(self) -> str:
         """What to do, as a sentence."""
-        text = adapt_advice(self.instruction or remedy_for(self.code) or remedy_for(Verbatim.code))
+        text = self.instruction or remedy_for(self.code) or remedy_for(Verbatim.code)
         return f"{text[0].upper()}{text[1:].removesuffix('.')}."
 
 

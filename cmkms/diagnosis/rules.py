@@ -25,7 +25,7 @@ from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.miss_causes import MissCause, code_of
 from cmkms.problems import Verbatim
 from cmkms.problems.guards import KeyTaken, SentriesSilent
-from cmkms.problems.host import NoiseIdentityMissing, RestartNeeded
+from cmkms.problems.host import NoiseIdentityMissing, RestartNeeded, TurnedAway
 from cmkms.problems.inclusion import (
     AwaitsVote,
     BlockStuck,
@@ -45,7 +45,6 @@ from cmkms.problems.signing import (
     NotListed,
     QuorumAwaitsBlock,
     Removed,
-    TurnedAway,
 )
 
 _AWAITS_SENTRY: Final = frozenset({SentriesSilent.code, code_of(MissCause.VERIFICATION)})

@@ -12,13 +12,13 @@ from cmkms.monitoring.chain_health import ReplicaHealth
 from cmkms.monitoring.miss_causes import CAUSE_OF, MissCause, code_of, describe
 from cmkms.monitoring.summaries import merge_subjects
 from cmkms.problems import Remedy
+from cmkms.problems.actions import Action
 from cmkms.problems.manual import remedy_for
 
 LINK_DOWN: Final = "link-down"
 
 _DOCTOR: Final = Remedy(("cmkms", "doctor"))
 _KEY_CHECK: Final = Remedy(("cmkms", "key", "check"), first="restore access to the key")
-_START: Final = Remedy(("sudo", "systemctl", "start", "cmkms"))
 _STOPPED_GUARDS: Final = frozenset({MissCause.NO_QUORUM, MissCause.DISK, MissCause.VERIFICATION})
 """Causes of a miss for which the current obstacle gives the specifics."""
 
@@ -131,18 +131,17 @@ def repair_first(facts: Facts, members: Sequence[ReplicaHealth]) -> str:
     remedy = _repair(first)
     # A problem's own remedy may change the whole cluster, so it must not run on several replicas at once.
     targets = [first] if first.remedy else [member for member in members if _repair(member) == remedy]
-    where = remedy.replica or " and ".join(member.replica for member in targets)
-    instruction = replace(remedy, replica=where).render(facts.status.id)
-    if remedy == _START:
-        instruction += ". If it is running already, check the network"
-    return instruction
+    names = " and ".join(member.replica for member in targets)
+    if isinstance(remedy, Action):
+        return f"{remedy.render()} on {names}. If it is running already, check the network"
+    return replace(remedy, replica=remedy.replica or names).render(facts.status.id)
 
 
-def _repair(member: ReplicaHealth) -> Remedy:
+def _repair(member: ReplicaHealth) -> Remedy | Action:
     if member.remedy:
         return member.remedy
     if member.is_offline:
-        return _START
+        return Action.START
     return _DOCTOR if member.guard or member.node else _KEY_CHECK
 
 

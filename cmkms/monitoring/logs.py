@@ -21,7 +21,6 @@ from typing import Any, Final
 from cmkms.common.systemd import is_journal, with_priority
 from cmkms.config.shortening import shorten
 from cmkms.monitoring.compat import event_fields
-from cmkms.problems.container import adapt_advice
 
 _STDERR_FD: Final = 2
 
@@ -166,7 +165,7 @@ def _redact(name: str, value: Any) -> Any:
         return "[redacted]"
     match value:
         case str():
-            return adapt_advice(shorten(value))
+            return shorten(value)
         case int() | float() | None:
             return value
         case bytes() | bytearray() | memoryview():

@@ -15,7 +15,7 @@ from cmkms.core.files import user_name
 from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_in_container, is_service
 from cmkms.nodes.stale_socket import is_stale
 from cmkms.problems import Problem
-from cmkms.problems.container import adapt_advice
+from cmkms.problems.actions import Platform, current_platform
 
 
 class ConnectionProblemKind(Enum):
@@ -59,8 +59,8 @@ _WHAT_TO_CHECK: Final = {
     "unix": "Check that the node is running with this priv_validator_laddr",
     "relay": (
         "The relay listens only while the node does. Check that the node is running with "
-        "priv_validator_laddr set, and that the relay is running: `systemctl status cmkms-relay`. Its log also shows "
-        "whether a stale socket keeps the node from starting"
+        "priv_validator_laddr set, and that the relay is running, for example with `systemctl status cmkms-relay`. Its "
+        "log also shows whether a stale socket keeps the node from starting"
     ),
     "tcp": "Check that the node is running with priv_validator_laddr set, or that its relay is running if it has one",
 }
@@ -71,7 +71,7 @@ _NO_ROUTE: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETD
 
 def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProblem:
     """Explain why dialing `address` failed."""
-    advice = adapt_advice(_WHAT_TO_CHECK[_listener_kind(address)])
+    advice = _WHAT_TO_CHECK[_listener_kind(address)]
     if isinstance(error, TimeoutError):
         return ConnectionProblem(
             ConnectionProblemKind.TIMEOUT,
@@ -80,9 +80,8 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
     if isinstance(error, ConnectionRefusedError):
         return _refused(address, advice)
     if isinstance(error, FileNotFoundError):
-        return ConnectionProblem(
-            ConnectionProblemKind.ABSENT, "no such socket", f". {advice}{hint_if_hidden(address.path or '')}"
-        )
+        sandbox_hint = hint_if_hidden(address.path or "") if current_platform() is Platform.HOST else ""
+        return ConnectionProblem(ConnectionProblemKind.ABSENT, "no such socket", f". {advice}{sandbox_hint}")
     if isinstance(error, PermissionError):
         return _permission_denied(error, address)
     if isinstance(error, ConnectionResetError):

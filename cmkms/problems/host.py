@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pathlib import PurePath
 
-from cmkms.problems.problem import Problem
+from cmkms.problems.actions import Action, Platform, current_platform, is_mounted_read_only
+from cmkms.problems.problem import Problem, Remedy
 
 # ---------------------------------------------------------------------------------------------------------- the process
 
@@ -67,9 +68,29 @@ class JobFailed(Problem, frozen=True):
 class RestartNeeded(Problem, frozen=True):
     code = "restart-needed"
     message = "config.toml has a change that requires a restart"
-    advice = "{first}, then run {run} on one replica at a time"
-    command = "sudo systemctl restart cmkms"
+    advice = "{first}, then {restart} on one replica at a time"
+    command = Action.RESTART.command
     first = "make sure that `cmkms config check` passes"
+
+    @property
+    def restart(self) -> str:
+        return Action.RESTART.render()
+
+    @property
+    def remedy(self) -> Remedy | None:
+        return super().remedy if current_platform() is Platform.HOST else None
+
+
+class TurnedAway(Problem, frozen=True):
+    code = "turned-away"
+    message = "this host has been replaced or removed: it is being rejected by {peers}"
+    advice = "If that was intended, {disable}, so that it cannot restart"
+
+    peers: tuple[str, ...]
+
+    @property
+    def disable(self) -> str:
+        return Action.DISABLE.render()
 
 
 class ConfigUnreadable(Problem, frozen=True):
@@ -171,12 +192,20 @@ class NoiseIdentityMissing(Problem, frozen=True):
 class WholeKeyLeftOver(Problem, frozen=True):
     code = "whole-key-left"
     message = (
-        "{path} contains the whole key, although the cluster uses key shares. Keep one copy offline, then run {run}"
+        "{path} contains the whole key, although the cluster uses key shares. Keep one copy offline, then {delete}"
     )
     command = "shred -u {path}"
     first = "keep one copy offline"
 
     path: PurePath
+
+    @property
+    def delete(self) -> str:
+        return f"run {self.run}" if self.remedy else Action.REMOVE_MOUNTED_KEY.render()
+
+    @property
+    def remedy(self) -> Remedy | None:
+        return None if is_mounted_read_only(self.path) else super().remedy
 
 
 class UnsafeDisk(Problem, frozen=True):
@@ -235,8 +264,12 @@ class ClockUnsynchronized(Problem, frozen=True):
     code = "clock"
     message = (
         "not synchronized. After a restore or a migration, a clock that is behind can cause a double-sign "
-        "(`clock-behind` in docs/SAFETY.md). Install chrony"
+        "(`clock-behind` in docs/SAFETY.md). Install chrony{on_host}"
     )
+
+    @property
+    def on_host(self) -> str:
+        return Action.ON_HOST.render()
 
 
 class PythonUnoptimized(Problem, frozen=True):

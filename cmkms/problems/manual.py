@@ -13,7 +13,9 @@ from string import Formatter
 from typing import Final
 
 from msgspec import Struct, convert, field
+from msgspec.structs import replace
 
+from cmkms.problems.actions import Action, Platform, current_platform
 from cmkms.problems.problem import Problem
 
 ANY_TEXT: Final = "\N{HORIZONTAL ELLIPSIS}"
@@ -30,7 +32,7 @@ class Entry(Struct, frozen=True, forbid_unknown_fields=True):
         code: The entry's stable name, which is also its anchor.
         symptoms: The visible symptoms, with message fragments in backticks.
         explanation: The meaning of the symptoms.
-        remedy: The general fix. A `Problem` may supply a more specific command.
+        remedy: The general fix. A `Problem` may supply a more specific command. In the file, it can name actions.
         aliases: Other names for the entry, such as related alerts.
         keywords: Everyday words and phrases, in lowercase, for which this entry is the best answer.
         incident: The anchor of the section in `docs/INCIDENTS.md` that covers the entry, if any.
@@ -63,19 +65,40 @@ class Section(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @cache
-def sections() -> tuple[Section, ...]:
+def sections(platform: Platform) -> tuple[Section, ...]:
+    """Return the manual, with its remedies worded for `platform`."""
     with Path(__file__).with_suffix(".toml").open("rb") as file:
-        return convert(tomllib.load(file)["section"], tuple[Section, ...])
+        written = convert(tomllib.load(file)["section"], tuple[Section, ...])
+    return tuple(
+        replace(section, entries=tuple(_worded_for(platform, entry) for entry in section.entries))
+        for section in written
+    )
+
+
+def _worded_for(platform: Platform, entry: Entry) -> Entry:
+    """Fill in the actions that an entry's remedy names, in the syntax that the top of `manual.toml` describes."""
+    parts = []
+    for literal, name, service, _ in Formatter().parse(entry.remedy):
+        parts.append(literal)
+        if name:
+            text = Action[name.upper()].render(platform, service or "")
+            parts.append(text[0].upper() + text[1:] if name[0].isupper() else text)
+    return replace(entry, remedy="".join(parts))
 
 
 def entries() -> Iterator[Entry]:
-    return (entry for section in sections() for entry in section.entries)
+    return (entry for section in sections(current_platform()) for entry in section.entries)
+
+
+def remedy_for(code: str) -> str:
+    """Return a code's general remedy as plain text, which is empty if this release does not know the code."""
+    return _plain_remedies(current_platform()).get(code, "")
 
 
 @cache
-def remedy_for(code: str) -> str:
-    """Return a code's general remedy as plain text, which is empty if this release does not know the code."""
-    return next((plain(entry.remedy) for entry in entries() if code in entry.names), "")
+def _plain_remedies(platform: Platform) -> dict[str, str]:
+    rows = (entry for section in sections(platform) for entry in section.entries)
+    return {name: plain(entry.remedy) for entry in rows for name in entry.names}
 
 
 def plain(markdown: str) -> str:

@@ -134,7 +134,7 @@ class ReplicasTooFar(Problem, frozen=True):
 class RelayRejects(Problem, frozen=True):
     code = "relay-unknown-replica"
     message = 'the relay rejects this replica, because its `replica` setting does not list "{entry}"'
-    advice = "Add that entry to the relay's config.toml, in place of any other with the same ID"
+    advice = "Add that entry to that setting, in place of any other with the same ID"
 
     entry: str
 

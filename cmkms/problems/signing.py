@@ -158,15 +158,6 @@ class NotListed(Problem, frozen=True):
     peers: tuple[str, ...]
 
 
-class TurnedAway(Problem, frozen=True):
-    code = "turned-away"
-    message = "this host has been replaced or removed: it is being rejected by {peers}"
-    advice = "If that was intended, stop it permanently with {run}"
-    command = "sudo systemctl disable --now cmkms"
-
-    peers: tuple[str, ...]
-
-
 class Removed(Problem, frozen=True):
     code = "removed"
     message = "{replica} was removed from {chains} and no longer signs for it"

@@ -1,101 +1,124 @@
-"""Inside a container, no message advises a command that only a host has."""
+"""Inside a container, no advice about this process names a command that only a host has."""
 
-import json
 import re
+import runpy
+from pathlib import Path
 
 import pytest
 
 from cmkms.cli.commands.status import explain
-from cmkms.cli.terminal import print_steps, printable
-from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core import sandbox_hints
-from cmkms.diagnosis.verdict import summary
-from cmkms.nodes.connection_errors import from_os_error
-from cmkms.problems import container
-from cmkms.problems.container import adapt_advice, adapt_json, adapt_remedy
+from cmkms.problems import actions
+from cmkms.problems.actions import Action, Platform, current_platform
 from cmkms.problems.host import RestartNeeded
-from cmkms.problems.manual import entries, problem_types
+from cmkms.problems.manual import entries, problem_types, remedy_for, sections
+from tests.support.gallery import screen
+from tests.support.markdown import repository
+from tests.support.platforms import CONTAINERS, run_on
 from tests.support.problems import sample
-from tests.support.sources import messages, sources, text_of
+from tests.support.sources import messages
 from tests.support.states import STATES, Cluster
 
-HOST_COMMAND = re.compile(r".*(?:systemctl|journalctl|sudo ).*")
-EXEMPT = {
-    "sudo -u … ",  # only the start of a command
-    "run `sudo systemctl edit …` and add this under [Service]: …",  # shown only under systemd
+HOST_COMMAND = re.compile(r"\b(?:systemctl|journalctl|sudo)\b")
+ABOUT_ANOTHER_HOST = re.compile(r"for example with `[^`]* (?:tmkms|cmkms-relay)[^`]*`")
+"""Matches an example for another signer or the relay, which may run on a host wherever the replicas run."""
+SPELLED_OUT = {
+    "sudo chown -R cmkms:cmkms … && …",  # This sets up a home that was copied to another host.
+    "run `sudo systemctl edit …` and add this under [Service]: …",  # The core shows this only under systemd.
 }
 
 
-@pytest.fixture(autouse=True)
-def _in_container(monkeypatch, tmp_path):
-    monkeypatch.setattr(container, "_SYSTEMD", tmp_path / "systemd")
-    monkeypatch.setattr(sandbox_hints, "_CONTAINER_MARKERS", (tmp_path / "engine",))
-    for name in ("INVOCATION_ID", "KUBERNETES_SERVICE_HOST"):
-        monkeypatch.delenv(name, raising=False)
-    monkeypatch.setenv("container", "oci")
+def host_commands(texts):
+    unwrapped = (" ".join(text.split()) for text in texts)
+    return [text for text in unwrapped if HOST_COMMAND.search(ABOUT_ANOTHER_HOST.sub("", text))]
 
 
-def host_commands(*texts):
-    return [line for text in texts for line in text.splitlines() if HOST_COMMAND.match(line)]
+@pytest.fixture(params=CONTAINERS, ids=lambda platform: platform.name)
+def container(request, monkeypatch):
+    run_on(request.param, monkeypatch)
+    return request.param
 
 
 @pytest.mark.parametrize(
-    ("variables", "files", "has_systemd"),
+    ("variables", "files", "platform"),
     [
-        pytest.param({}, [], True, id="host"),
-        pytest.param({}, ["engine"], False, id="Docker or Podman"),
-        pytest.param({"KUBERNETES_SERVICE_HOST": "127.0.0.1"}, [], False, id="Kubernetes"),
-        pytest.param({"container": "oci"}, [], False, id="containerd"),
-        pytest.param({"container": "podman"}, ["engine", "systemd"], True, id="system container"),
-        pytest.param({"INVOCATION_ID": "1"}, ["engine"], True, id="service"),
+        pytest.param({}, [], Platform.HOST, id="host"),
+        pytest.param({}, ["engine"], Platform.CONTAINER, id="Docker or Podman"),
+        pytest.param({"KUBERNETES_SERVICE_HOST": "127.0.0.1"}, [], Platform.KUBERNETES, id="Kubernetes"),
+        pytest.param({"container": "oci"}, [], Platform.CONTAINER, id="containerd"),
+        pytest.param({"container": "podman"}, ["engine", "systemd"], Platform.HOST, id="system container"),
+        pytest.param({"INVOCATION_ID": "1"}, ["engine"], Platform.HOST, id="service"),
     ],
 )
-def test_advice_depends_on_where_the_process_runs(monkeypatch, tmp_path, variables, files, has_systemd):
-    monkeypatch.delenv("container")
+def test_platform_is_detected(monkeypatch, tmp_path, variables, files, platform):
+    monkeypatch.setattr(actions, "_SYSTEMD", tmp_path / "systemd")
+    monkeypatch.setattr(sandbox_hints, "_CONTAINER_MARKERS", (tmp_path / "engine",))
+    for name in ("container", "INVOCATION_ID", "KUBERNETES_SERVICE_HOST"):
+        monkeypatch.delenv(name, raising=False)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     for name in files:
         (tmp_path / name).touch()
-    action = "run `sudo systemctl restart cmkms`" if has_systemd else "restart the cmkms container"
+    assert current_platform() is platform
+
+
+@pytest.mark.parametrize(
+    ("platform", "action"),
+    [
+        (Platform.HOST, "run `sudo systemctl restart cmkms`"),
+        (Platform.CONTAINER, "restart the cmkms container"),
+        (Platform.KUBERNETES, "restart the cmkms pod"),
+    ],
+)
+def test_restart_is_worded_for_the_platform_and_has_a_command_only_on_a_host(monkeypatch, platform, action):
+    run_on(platform, monkeypatch)
     problem = RestartNeeded()
-    assert printable(problem).endswith(f", then {action} on one replica at a time")
-    assert adapt_remedy(problem.remedy) == (problem.remedy if has_systemd else None)
+    assert problem.instruction.endswith(f", then {action} on one replica at a time")
+    assert (problem.remedy is not None) == (platform is Platform.HOST)
 
 
-def test_every_message_in_the_source_is_reworded_once():
-    rules = {text_of(node) for path, nodes in sources() if path.match("problems/container.py") for node in nodes}
-    adapted = [*map(adapt_advice, set(messages()) - rules)]
-    assert set(host_commands(*adapted)) == EXEMPT
-    assert [text for text in adapted if adapt_advice(text) != text] == []
+def test_only_the_actions_spell_out_a_host_command():
+    assert set(host_commands(messages(Path("cmkms/problems/actions.py")))) == SPELLED_OUT
 
 
-def test_no_problem_has_a_host_command():
-    problems = [*map(sample, problem_types())]
-    assert host_commands(*map(printable, problems), *(repr(adapt_remedy(one.remedy)) for one in problems)) == []
+def test_no_action_has_a_host_command(container):
+    assert host_commands(action.render() for action in Action) == []
 
 
-def test_no_explanation_has_a_host_command(capsys):
+def test_no_problem_has_a_host_command(container):
+    assert host_commands(f"{problem} {problem.remedy}" for problem in map(sample, problem_types())) == []
+
+
+def test_no_explanation_has_a_host_command(container, capsys):
     for entry in entries():
         explain([entry.code])
-    assert host_commands(capsys.readouterr().out) == []
+    assert host_commands(capsys.readouterr().out.splitlines()) == []
 
 
-def test_no_status_has_a_host_command():
+def test_no_status_has_a_host_command(container):
     statuses = [apply(Cluster()).status() for states in STATES.values() for apply in states.values()]
-    assert host_commands(*(summary(status).advice for status in statuses)) == []
+    assert host_commands(map(screen, statuses)) == []
 
 
-def test_refusing_relay_is_explained_without_systemd():
-    relay = ValidatorAddress(Scheme.TCP, "validator", 26658, node_id="0" * 40)
-    assert "that the relay is running. Its log" in from_os_error(ConnectionRefusedError(), relay).detail
+def test_advice_to_stop_another_signer_still_disables_it(container):
+    assert "`sudo systemctl disable --now tmkms` on its host" in remedy_for("another-signer")
 
 
-def test_terminal_rewords_errors_and_steps(capsys):
-    assert printable("run `sudo -u kms cmkms version`") == "run `cmkms version` as user kms"
-    print_steps(["sudo systemctl enable --now cmkms"])
-    assert "1. start the cmkms container" in capsys.readouterr().out
+def test_introductions_are_the_same_on_every_platform(container):
+    assert [section.intro for section in sections(container)] == [section.intro for section in sections(Platform.HOST)]
 
 
-def test_rewording_does_not_cross_the_strings_of_a_json_document():
-    strings = ['a "quote" with `systemctl unclosed', "`", "run `sudo systemctl stop cmkms`"]
-    assert json.loads(adapt_json(json.dumps(strings))) == [*strings[:2], "stop the cmkms container"]
+def test_pages_are_generated_for_a_host(container):
+    pages = runpy.run_path(str(repository() / "docs/troubleshooting.py"))["pages"]()
+    assert [path.name for path, text in pages.items() if path.read_text() != text] == []
+
+
+def test_remedy_that_edits_a_replicas_settings_says_how_to_apply_them_in_a_pod(monkeypatch):
+    run_on(Platform.KUBERNETES, monkeypatch)
+    edits = [
+        entry
+        for entry in entries()
+        if re.search(r"(?<!node's )(?<!relay's )(?<!reloads its )`config\.toml`", entry.remedy)
+    ]
+    unapplied = {entry.code for entry in edits if Action.APPLY_CONFIG.render() not in entry.remedy}
+    assert unapplied == {"config-not-applied"}  # That problem follows a reload, which never happens in a pod.

@@ -27,7 +27,7 @@ FORMATTERS = {
     "cmkms/monitoring/on_chain.py: describe_age",
     "cmkms/monitoring/on_chain.py: describe_missed",
     "cmkms/diagnosis/views/tables.py: _age",
-    "cmkms/problems/manual.py: remedy_for",
+    "cmkms/problems/actions.py: user_prefix",
     "cmkms/problems/problem.py: instruction",
     "cmkms/problems/problem.py: text_of",
     "cmkms/replica/peers/leader_placement.py: handover",
@@ -56,8 +56,8 @@ FOREIGN_TEXT = {
 """Modules that must recognize the messages of a library or an earlier release."""
 FIXED_SYNTAX = {"cmkms/keys/encrypted_file.py"}
 """Modules that match multi-word text that is not a message, such as a file header."""
-DISPLAY = {"cmkms/cli/terminal.py", "cmkms/problems/container.py"}
-"""Modules that fit the commands in a message to where it is shown, by adding `--home` or rewording them."""
+DISPLAY = {"cmkms/cli/terminal.py"}
+"""Modules that complete the commands in a message for where it is shown, by adding the user and `--home`."""
 OPTIONAL_STRATEGIES = {
     "cmkms/cli/commands/secrets/key_servers.py: attest",
     "cmkms/common/binary.py: check",

@@ -42,9 +42,9 @@ def texts():
 
 
 @cache
-def messages():
-    """Return all multiword strings, except docstrings and former event names."""
-    nodes = [node for path, found in sources() if path != RELEASED_EVENTS for node in found]
+def messages(*skipped):
+    """Return all multiword strings, except docstrings, former event names and those in the `skipped` files."""
+    nodes = [node for path, found in sources() if path not in {RELEASED_EVENTS, *skipped} for node in found]
     others = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
     others |= {id(part) for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
     found = [text for node in nodes if id(node) not in others and " " in (text := text_of(node) or "").strip()]

@@ -37,6 +37,7 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.types import ED25519, WholeKey
 from cmkms.monitoring.chain_status import ChainStatus
+from cmkms.problems.actions import Action, Platform, current_platform
 from cmkms.replica.control.requests import (
     Reload,
 )
@@ -69,6 +70,9 @@ def add(
     Run this on every host. No restart is needed, and other chains are not interrupted. If this host has signed for the
     chain before, it resumes where it left off. Otherwise, run `cmkms cluster activate` once, after adding the chain on
     all hosts.
+
+    If config.toml is mounted read-only, as on Kubernetes, the command only stores the key and prints the settings. Once
+    you have run it on every replica, add them to the file's source, and restart the replicas one at a time.
 
     A running replica dials the node at once. If another signer still serves the node at that address, stop it first, or
     pass the address of a relay.
@@ -104,11 +108,8 @@ def add(
     new_nodes = [str(addr) for addr in addresses if config is None or not config.chains_at(addr)]
     if new_nodes:
         _warn_of_displacement(chain, new_nodes)
-    _write_config(
-        replica_home,
-        content,
-        f"Add the following to config.toml. The replica will load it without a restart:\n\n{lines}",
-    )
+    how_to_apply = _how_to_apply(on_host=". The replica will load it without a restart")
+    _write_config(replica_home, content, f"Add the following to config.toml{how_to_apply}:\n\n{lines}")
     if rpc and len(rpc) > 1:
         typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload_and_report(home, chain, should_serve=True)
@@ -184,9 +185,8 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
         load_running_config(Flags(home=str(replica_home.path)), os.environ, content)  # Raises if the edit is invalid.
     confirm(f"Stop signing for {chain} on this host?", yes=yes)
     if content is not None:
-        _write_config(
-            replica_home, content, f"Remove the settings for {chain} from config.toml, then run this command again"
-        )
+        how_to_apply = _how_to_apply(on_host=", then run this command again")
+        _write_config(replica_home, content, f"Remove the settings for {chain} from config.toml{how_to_apply}")
     _reload_and_report(home, chain, should_serve=False)
     if shares := redundant_share_files(config, chain_named(chain)):
         typer.echo("Another chain has the same key, and this chain's shares of it are no longer renewed.")
@@ -285,6 +285,13 @@ def _read_config(home: Home) -> str:
             f"{home.config_file}, restart the replica without those flags or variables, and try again"
         )
     return read_config_text(home.config_file)
+
+
+def _how_to_apply(*, on_host: str) -> str:
+    """Return the end of a sentence that asks for a manual edit of config.toml, which this command could not write."""
+    if current_platform() is Platform.CONTAINER:
+        return f", then {Action.RESTART.render()}, which may not see an edit to a mounted file"
+    return Action.APPLY_CONFIG.render() or on_host
 
 
 def _write_config(home: Home, content: str, manual_steps: str) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import shlex
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -26,6 +27,7 @@ from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, read_conf
 from cmkms.config.writing import DEFAULT_ID, check_flags, render_sample, with_standalone_peer, write_config
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
+from cmkms.problems.actions import Action, current_platform
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker
 
@@ -161,7 +163,8 @@ def _next_steps(home: Home, flags: Flags, join_command: str, *, in_shares: bool)
         steps.append(f"""\
 Set peer in that file to every replica's "id=host:port", using the same list in every home.
 For a standalone replica: peer = ["{sole}"]""")
-    start = "sudo systemctl enable --now cmkms" if where == SERVICE_HOME else command_for_home(where, "start")
+    command = partial(command_for_home, where, platform=current_platform())
+    start = Action.ENABLE.render_line() if where == SERVICE_HOME else command("start")
     caution = displacement_warning(split_list(flags.validator_addr))
     if in_shares:
         return [
@@ -170,7 +173,7 @@ For a standalone replica: peer = ["{sole}"]""")
             start,
             f"Run this on as many members as the signing threshold requires:\n{join_command}",
         ]
-    activation = cutover_step(f"{command_for_home(where, f'cluster activate {chain}')} {FROM_STATE}")
+    activation = cutover_step(f"{command(f'cluster activate {chain}')} {FROM_STATE}")
     if len(flags.peer) > 1:
         activation = (
             f"To join a cluster that already signs for this chain, run this on one of its members:\n{join_command}\n"
@@ -178,7 +181,7 @@ For a standalone replica: peer = ["{sole}"]""")
         )
     copy_key = (
         f"Copy the node's priv_validator_key.json to {home.default_key_file} (mode 0600), using the same key in every "
-        f"home.\nFor a new validator, generate a key in one home only: {command_for_home(where, 'key generate')}"
+        f"home.\nFor a new validator, generate a key in one home only: {command('key generate')}"
     )
-    check_and_start = f"{command_for_home(where, 'config check')}\n{start}"
+    check_and_start = f"{command('config check')}\n{start}"
     return [*steps, copy_key, *caution, check_and_start, activation]

@@ -46,6 +46,7 @@ from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.privval.noise import peer_id
+from cmkms.problems.actions import Action, is_mounted_read_only
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.key_deletion import delete_key, is_key_file_in_use, spare_copies
 from cmkms.replica.home.key_lifecycle import key_states, stored_heights, stored_key_in_use
@@ -267,7 +268,9 @@ def _move(
     else:
         _require_key_at_target(stores, owner, source, target)
 
-    next_step = "\nThen run the same command again to delete the old copy"
+    is_source_mounted = source.path is not None and is_mounted_read_only(source.path)
+    unmount = f"The old copy is mounted read-only. Once nothing else uses it, {Action.REMOVE_MOUNTED_KEY.render()}"
+    next_step = f"\n{unmount}" if is_source_mounted else "\nThen run the same command again to delete the old copy"
     if key_config.is_rotated:
         file = config.home.rotated_keys_file
         update_rotated_key(config.home, key_config.id, key=target.written(home_dir))
@@ -287,7 +290,8 @@ def _move(
         lines.append("The key cannot be exported from this store, so keep an offline backup of it.")
         lines.append("Anyone whom the store allows to sign bypasses the guards, so allow only the replicas.")
     if _is_left_behind(config, source, target):
-        lines.append(f"{source.place} still holds the key. Delete it once nothing else uses it.")
+        removal = f"{unmount}." if is_source_mounted else "Delete it once nothing else uses it."
+        lines.append(f"{source.place} still holds the key. {removal}")
     return lines
 
 

@@ -27,6 +27,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.diagnosis.status.rotation import danger_of
 from cmkms.keys.types import address_of
+from cmkms.problems.actions import Action
 from cmkms.replica.control.errors import NotRunningError
 from cmkms.replica.control.requests import (
     Reload,
@@ -154,7 +155,8 @@ def _delete(options: _Options, key_id: KeyId, pub_key: bytes) -> None:
     for file in files:
         typer.echo(f"Deleted {file}")
     if not files:
-        typer.echo("This key is not in any local file. If it is in a key store, delete it there.")
+        typer.echo("This key is not in any file in the home. If it is in a key store or another file, delete it there.")
+        typer.echo(f"If that file is mounted read-only, {Action.REMOVE_MOUNTED_KEY.render()}.")
 
 
 def _chains_served_with(home: str | None, address: str) -> list[str]:

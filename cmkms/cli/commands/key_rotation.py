@@ -30,6 +30,7 @@ from cmkms.monitoring.on_chain import OnChain
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, ValidatorReader
+from cmkms.problems.actions import Action
 from cmkms.replica.control.replies import (
     RotationPlan,
 )
@@ -114,7 +115,7 @@ def _check_chain(plan: RotationPlan) -> None:
     if not up_to_date:
         raise UnavailableError(
             f"no endpoint in `rpc` is up to date, so the replicas would not see the key change: {problems}. Fix one, "
-            "or add another to config.toml on every host"
+            f"or add another to config.toml on every host{Action.APPLY_CONFIG.render()}"
         )
     newest = max(up_to_date, key=lambda report: report.height)
     if newest.is_jailed:

@@ -23,7 +23,6 @@ from cmkms.monitoring.history import read_history
 from cmkms.monitoring.status import NodeStatus, status_json
 from cmkms.monitoring.summaries import name_some
 from cmkms.monitoring.times import to_second
-from cmkms.problems.container import adapt_advice
 from cmkms.problems.manual import plain, search
 
 EXIT_DANGER: Final = 3
@@ -159,6 +158,6 @@ def explain(
         )
     for entry in matches[:_MAX_EXPLANATIONS]:
         typer.secho(f"{plain(entry.symptoms)} ({entry.code})", bold=True)
-        typer.echo(f"  {plain(entry.explanation)}\n  What to do: {adapt_advice(plain(entry.remedy)) or 'nothing'}")
+        typer.echo(f"  {plain(entry.explanation)}\n  What to do: {plain(entry.remedy) or 'nothing'}")
         if entry.incident:
             typer.echo(f"  See docs/INCIDENTS.md#{entry.incident}")

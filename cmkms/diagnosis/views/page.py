@@ -23,7 +23,7 @@ from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
-from cmkms.problems.container import adapt_advice
+from cmkms.problems.actions import current_platform
 from cmkms.problems.manual import sections
 
 _DASH: Final = "\u2013"
@@ -49,7 +49,8 @@ class Page:
     def __init__(self, recent: RecentActivity, history: History) -> None:
         self._recent = recent
         self._history = history
-        sections()  # Warm the cache, because an upgrade may remove this package's files while the replica is running.
+        # Warm the cache, because an upgrade may remove this package's files while the replica is running.
+        sections(current_platform())
         self._template, self.headers = load_template(Path(__file__).with_name("page.html"))
 
     def render(self, status: NodeStatus) -> str:
@@ -64,7 +65,7 @@ class Page:
             time=now[11:19],
             verdict=verdict,
             title=f"{verdict.outcome} {verdict.count}".strip(),
-            brief=lambda text: without_node_ids(adapt_advice(text)),
+            brief=without_node_ids,
             lasts="" if (since := unix(verdict.since)) is None else duration(max(0.0, time() - since)),
             maintenance=to_minute(status.maintenance),
             replicas=[self._replica(row, pages.get(row.id, "")) for row in replica_rows(status)],

@@ -20,7 +20,6 @@ from cmkms.monitoring.http.app import serve_pages
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import NodeStatus, status_json
-from cmkms.problems.container import adapt_advice, adapt_json
 
 
 def create_app(
@@ -41,16 +40,14 @@ def create_app(
         # restart.
         status = status_of(request)
         reasons = restart_obstacles(status) if "all" in request.query_params else obstacles(status)
-        return PlainTextResponse("\n".join(map(adapt_advice, reasons)) or "ok", 503 if reasons else 200)
+        return PlainTextResponse("\n".join(reasons) or "ok", 503 if reasons else 200)
 
     return serve_pages(
         address,
         {
             "/": lambda request: HTMLResponse(page.render(status_of(request)), headers=page.headers),
             "/readyz": readyz,
-            "/status": lambda request: Response(
-                adapt_json(status_json(status_of(request))), media_type="application/json"
-            ),
+            "/status": lambda request: Response(status_json(status_of(request)), media_type="application/json"),
             "/metrics": lambda _: Response(
                 metrics.expose(status_gauges(snapshot())), media_type=CONTENT_TYPE_PLAIN_0_0_4
             ),

@@ -5,7 +5,6 @@ from __future__ import annotations
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.monitoring.history import MAINTENANCE_SECONDS
 from cmkms.monitoring.status import status_json
-from cmkms.problems.container import adapt_json
 from cmkms.replica.commands.context import Context
 from cmkms.replica.control.replies import (
     Done,
@@ -27,7 +26,7 @@ from cmkms.replica.control.requests import (
 
 
 def get_status(context: Context, _request: GetStatus) -> StatusReply:
-    return StatusReply(adapt_json(status_json(context.process.status())))
+    return StatusReply(status_json(context.process.status()))
 
 
 def get_settings(context: Context, _request: GetSettings) -> SettingsReply:

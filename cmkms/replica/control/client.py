@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from cmkms.common.systemd import start_command
+from cmkms.common.systemd import how_to_start
 from cmkms.config.home import as_user
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control.codec import decode_reply, encode_request
@@ -73,8 +73,8 @@ def call(path: Path, request: Request[_Reply]) -> _Reply:
             reply = _exchange(path, request)  # The replica hung up without reading, as in a restart.
     except (FileNotFoundError, ConnectionRefusedError):
         raise NotRunningError(
-            f"no replica is running in this home directory, or its release is too old (cannot connect to {path}); run "
-            f"`{start_command(path.parent.parent)}`, or pass the correct --home"
+            f"no replica is running in this home directory, or its release is too old (cannot connect to {path}); "
+            f"{how_to_start(path.parent.parent)}, or pass the correct --home"
         ) from None
     except PermissionError:
         raise OperatorError(

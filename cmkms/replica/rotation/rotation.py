@@ -27,6 +27,7 @@ from cmkms.keys.file import generate_key
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.monitoring.health import absences, why_unable
 from cmkms.problems import Problem, Verbatim, all_of
+from cmkms.problems.actions import Action
 from cmkms.problems.keys import (
     AwaitingKeyReports,
     GeneratingKey,
@@ -382,7 +383,7 @@ def _check_signing_key(current: OpenKey) -> None:
     if not current.config.rpc:
         raise OperatorError(
             f"chain {chain} has no `rpc` setting, which the replicas need to find out which key is voting; add a "
-            "node's RPC endpoint to config.toml on every host"
+            f"node's RPC endpoint to config.toml on every host{Action.APPLY_CONFIG.render()}"
         )
 
 

@@ -42,6 +42,7 @@ from cmkms.monitoring.logs import Log, configure_logging
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.unhandled import begin_job, end_jobs, log_unraisable, loop_exception_handler
 from cmkms.problems import Problem, Verbatim
+from cmkms.problems.actions import current_platform, user_prefix
 from cmkms.problems.key_server import (
     Degraded,
     DeveloperKeyChanged,
@@ -299,9 +300,10 @@ class Server:
 
     def _log_unapproved_developer(self, app: str, listed_key: bytes) -> None:
         """Tell the operator how to resolve a change of developer. `listed_key` is empty if the file lists none."""
-        command = ["sudo", "-u", user_name(os.geteuid()), "cmkms", "kms-server", "accept-developer"]
+        command = ["cmkms", "kms-server", "accept-developer"]
         command += ["--config", str(self._options.config), "--chain-id", str(self.chain_id)]
         command += ["--home", str(self._home.path), "--", app]
+        line = user_prefix(user_name(os.geteuid()), current_platform()) + join(command)
         if listed_key:
             remedy = "sign the new key with the old one, using cmkms kms-client hand-over"
         else:
@@ -309,7 +311,7 @@ class Server:
         self._log.error(
             "the configuration file names a different developer; ignoring that developer's releases",
             app=app,
-            what_to_do=f"{remedy}; or, at the developer's request, run this on every host: {join(command)}",
+            what_to_do=f"{remedy}; or, at the developer's request, run this on every host: {line}",
         )
 
     def _reload_file(self) -> None:

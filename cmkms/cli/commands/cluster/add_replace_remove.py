@@ -29,6 +29,7 @@ from cmkms.config.syntax import parse_peer, parse_replica_id
 from cmkms.config.value_sources import SERVICE_HOME
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.problems.actions import current_platform
 from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
 from cmkms.replica.control.replies import (
     MachinesReply,
@@ -102,7 +103,8 @@ def _show_share_command(replica: ReplicaClient, new_replicas: Collection[str], d
             f"{', '.join(new_replicas)} will accept a share only if the public key was entered on that host. If it was "
             "not, run this there:"
         )
-        typer.echo(f"  {command_for_home(SERVICE_HOME, f'init --shares --chain-id {quote(chain)} --public-key {key}')}")
+        command = f"init --shares --chain-id {quote(chain)} --public-key {key}"
+        typer.echo(f"  {command_for_home(SERVICE_HOME, command, current_platform())}")
 
 
 def renew_guard(

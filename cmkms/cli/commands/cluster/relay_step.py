@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 import typer
 
 from cmkms.cli.replica_client import ask_status
+from cmkms.problems.actions import Action
 
 
 def has_relay(home: str | None, chain_id: str | None = None) -> bool:
@@ -26,7 +27,7 @@ def print_relay_step(
     if not added and not removed:
         return
     relays = "each relay" if chain_id is None else f"each relay for {chain_id}"
-    typer.echo(f"Update the `replica` setting in the config.toml of {relays}:")
+    typer.echo(f"Update the `replica` setting in the config.toml of {relays}{Action.IN_RELAY_MANIFEST.render()}:")
     for name, fingerprint in sorted(added.items()):
         entry = f'"{name}#{fingerprint}"' if fingerprint else f"the line that `cmkms identity show` prints on {name}"
         typer.echo(f"  Add {entry}, in place of any other entry for {name}.")

@@ -15,8 +15,10 @@ from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.open_chains import client_for_open_chain, saved_config
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import confirm, printable
+from cmkms.config.key_reference import KeyReference
 from cmkms.core.errors import OperatorError
 from cmkms.monitoring.status import NodeStatus
+from cmkms.problems.actions import Action, is_mounted_read_only
 from cmkms.replica.control.replies import (
     SharesReply,
 )
@@ -141,7 +143,12 @@ def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:
     if (config := saved_config(home)) is None:  # The settings were passed as flags to `cmkms start`.
         return ["shred -u priv_validator_key.json"]
     references = [settings.key for settings in config.chains if settings.id in key_ids]
-    return [
-        f"shred -u {quote(str(reference.path))}" if reference.path else f"delete {reference.place}"
-        for reference in references
-    ]
+    return [*map(_removal_step, references)]
+
+
+def _removal_step(reference: KeyReference) -> str:
+    if reference.path is None:
+        return f"delete {reference.place}"
+    if is_mounted_read_only(reference.path):
+        return f"{reference.path} is mounted read-only, so {Action.REMOVE_MOUNTED_KEY.render()}"
+    return f"shred -u {quote(str(reference.path))}"

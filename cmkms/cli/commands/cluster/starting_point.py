@@ -30,6 +30,7 @@ from cmkms.core.guard.initial_watermark import (
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, Step, end_of
 from cmkms.keys.state_file import initial_watermark
 from cmkms.problems import Problem, Verbatim
+from cmkms.problems.actions import Action
 from cmkms.problems.commands import (
     NodeNotStarted,
     NodeRequestsNothing,
@@ -138,7 +139,7 @@ def _highest_known_state(history: KeyHistory, source: Sequence[str]) -> tuple[In
 
 def _describe_missing_rpc(history: KeyHistory) -> str:
     if not history.has_rpc:
-        return "set `rpc` to a node's RPC endpoint in every config.toml"
+        return f"set `rpc` to a node's RPC endpoint in every config.toml{Action.APPLY_CONFIG.render()}"
     return "; ".join(history.rpc_problems) or "no endpoint in `rpc` has responded yet; try again in a few seconds"
 
 
