@@ -31,7 +31,6 @@ from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.config.shortening import shorten_lines
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError, needs_operator
-from cmkms.problems.actions import Action
 
 _COMMANDS: Final = {
     "cluster": ("commands.cluster.cluster.app", "Create, activate and manage a cluster of replicas."),
@@ -75,15 +74,12 @@ _DASH: Final = re.compile("^[\u2010-\u2015\u2212]{1,2}(?=[a-z][a-z-]+(?:=|$))")
 _SWITCH: Final = re.compile(r"^(--)(allow-unsafe(?:-disk)?)=(?:(true|t|1)|false|f|0)$", re.IGNORECASE)
 """Matches the `--flag=true` syntax that the Go CometKMS accepts for these boolean flags."""
 
-_FOREIGN_COMMANDS: Final[dict[tuple[str, ...], tuple[str, str | Action]]] = {
+_FOREIGN_COMMANDS: Final = {
     ("softsign", "keygen"): ("tmkms", "cmkms key generate"),
     ("softsign",): ("tmkms", "cmkms import priv_validator_key.json --chain-id CHAIN --out DIR"),
     ("yubihsm",): ("tmkms", "cmkms key move --to pkcs11:LABEL"),
     ("init", "-n"): ("tmkms", "cmkms init --chain-id CHAIN --validator-addr tcp://NODE:26659"),
     ("start", "-c"): ("tmkms", "cmkms import tmkms.toml --out DIR, then cmkms start --home DIR/node-0"),
-    ("stop",): ("systemd", Action.STOP),
-    ("restart",): ("systemd", Action.RESTART),
-    ("logs",): ("systemd", Action.READ_LOG),
     ("member", "add"): ("etcdctl", "cmkms cluster add LINE"),
     ("member", "remove"): ("etcdctl", "cmkms cluster remove ID"),
     ("member",): ("etcdctl", "cmkms status"),
@@ -237,10 +233,15 @@ def _resolve_alias(words: list[str]) -> list[str]:
 
 def _reject_foreign_command(words: list[str]) -> None:
     """Raise OperatorError, with the cmkms equivalent, if the words are another tool's command."""
+    from cmkms.problems.actions import Action  # noqa: PLC0415 - `--help` does not need it
+
+    if action := {"stop": Action.STOP, "restart": Action.RESTART, "logs": Action.READ_LOG}.get(words[0]):
+        raise OperatorError(f"'{words[0]}' is a command from systemd; use this instead: {action.render_line()}")
     for foreign_words, (program, equivalent) in _FOREIGN_COMMANDS.items():
         if words[0] == foreign_words[0] and set(foreign_words) <= set(words):
-            instead = equivalent.render_line() if isinstance(equivalent, Action) else equivalent
-            raise OperatorError(f"'{' '.join(foreign_words)}' is a command from {program}; use this instead: {instead}")
+            raise OperatorError(
+                f"'{' '.join(foreign_words)}' is a command from {program}; use this instead: {equivalent}"
+            )
 
 
 def _normalize_arguments(command: Any, words: list[str]) -> list[str]:
