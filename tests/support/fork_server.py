@@ -272,6 +272,6 @@ if __name__ == "__main__":
     with suppress(ImportError, AttributeError):
         page = import_module("cmkms.diagnosis.views.page")
         page.load_template(Path(page.__file__).with_name("page.html"))  # so each replica need not compile it
-        import_module("cmkms.problems.manual").sections()
+        next(import_module("cmkms.problems.manual").entries())
     gc.freeze()
     _serve(socket.socket(fileno=int(sys.argv[1])))
