@@ -99,6 +99,11 @@ class Action(Enum):
     )
     """Follows advice to change a replica's settings. A running pod never sees an edit to its config.toml."""
     IN_RELAY_MANIFEST = _Wording(host="", kubernetes=" (`relay.toml` in your manifests, if the relay is a sidecar)")
+    IF_VOLUME_IS_NEW = _Wording(
+        host="",
+        kubernetes='. If this pod has lost its volume, follow "Recovering from a lost volume" in '
+        "configs/kubernetes/README.md instead",
+    )
     HOW_TO_STOP = _Wording(
         host="", kubernetes='. In a pod, follow "Commands that need a stopped replica" in configs/kubernetes/README.md'
     )

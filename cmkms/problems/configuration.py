@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import PurePath
 
+from cmkms.problems.actions import Action
 from cmkms.problems.problem import Problem
 
 
@@ -86,13 +87,17 @@ class IdentityOfOtherReplica(_ConfigWarning, frozen=True):
 class WrongOwnFingerprint(_ConfigWarning, frozen=True):
     message = (
         "peer lists the fingerprint {listed} for {replica}, but this home's identity key has {actual}. Set "
-        "{replica}={address}#{actual} in every replica's peer list, or restore the identity key"
+        "{replica}={address}#{actual} in every replica's peer list, or restore the identity key{if_volume_is_new}"
     )
 
     replica: str
     address: str
     listed: str
     actual: str
+
+    @property
+    def if_volume_is_new(self) -> str:
+        return Action.IF_VOLUME_IS_NEW.render()
 
 
 class StateFileMissing(_ConfigWarning, frozen=True):

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Annotated
 
@@ -16,18 +18,22 @@ from msgspec.structs import replace
 from cmkms.cli.home_setup import FROM_STATE, command_for_home, cutover_step, displacement_warning, make_home
 from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import flag, parse_given, takes_settings
+from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import print_steps
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import fingerprint_problem, load_unfinished
-from cmkms.config.model import Peer
+from cmkms.config.model import ChainConfig, Peer
 from cmkms.config.settings import ALLOW_UNSAFE_DISK
 from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text, split_list
 from cmkms.config.writing import DEFAULT_ID, check_flags, render_sample, with_standalone_peer, write_config
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
+from cmkms.core.votes.names import KeyId
 from cmkms.problems.actions import Action, current_platform
+from cmkms.replica.control.errors import NotRunningError
+from cmkms.replica.control.requests import Reopen
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker
 
@@ -105,7 +111,8 @@ def _set_public_key(home: Home, name: str, key: bytes) -> None:
     markers = {key_id: read_key_marker(home, key_id) for key_id in (named, *(live.id for live in configured))}
     in_shares = {key_id: marker for key_id, marker in markers.items() if marker is not None}
     if not in_shares:
-        raise OperatorError(f"{home.path} is not expecting a key share for chain {named}. Nothing was changed")
+        _expect_share(home, named, configured, key)
+        return
     # Prefer a marker that already has this public key, so that the command can be repeated.
     matching = [key_id for key_id, marker in in_shares.items() if marker.key == key]
     key_id = matching[0] if matching else next(iter(in_shares))
@@ -114,6 +121,23 @@ def _set_public_key(home: Home, name: str, key: bytes) -> None:
         raise OperatorError(f"{home.path} has a share of a different key, {marker.key.hex()}. Nothing was changed")
     write_key_marker(home, key_id, replace(marker, key=key))
     typer.echo(f"This replica will accept a share only of the key {key.hex()}")
+
+
+def _expect_share(home: Home, key_id: KeyId, configured: Sequence[ChainConfig], key: bytes) -> None:
+    """Prepare a home that was created without --shares, or for another chain, to join with a share of `key`."""
+    if not configured:
+        raise OperatorError(f"chain {key_id} is not in {home.config_file}; add it there first. Nothing was changed")
+    # A member would stop using its whole key, and have no share to use instead.
+    if not all(is_missing(home.activation_marker(live.id)) for live in configured):
+        raise OperatorError(
+            f"{home.path} is not expecting a key share for chain {key_id}, because it is a member with a whole key. To "
+            "split that key, run `cmkms cluster change --shares`. Nothing was changed"
+        )
+    write_key_marker(home, configured[-1].id, KeyMarker(key))
+    typer.echo(f"This replica will accept a share only of the key {key.hex()}")
+    # A running replica decides between a whole key and shares only when it opens the key.
+    with suppress(NotRunningError):
+        ReplicaClient(str(home.path)).call(Reopen())
 
 
 def _add_missing_files(home: Home, *, has_options: bool) -> None:

@@ -37,6 +37,7 @@ from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.stores.store import SILENT, KeyLog
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.nodes.replacement import NodeReplacement
+from cmkms.problems.actions import Action
 from cmkms.signing.shares.epoch import whole_key
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 
@@ -277,7 +278,15 @@ def _explain_missing_file(config: NodeConfig, key_config: ChainConfig) -> str:
             f"{quote(key_config.id)}`"
         )
     hint = hint_if_hidden(str(key_config.key.path)) if is_service() else ""
-    return (
+    message = (
         f"{key_config.key.path}: no such file; put the key for chain {key_config.id} there (mode 0600), or correct "
         f"the path in the configuration{hint}"
+    )
+    if len(config.peers) == 1 or not is_missing(config.home.activation_marker(key_config.id)):
+        return message
+    # A new home cannot know that the cluster has split its key, and must not be given the whole one again.
+    quoted_home = quote(str(config.home.path))
+    return (
+        f"{message}. If the cluster's key is in shares, do not copy it, but run `cmkms init --home {quoted_home} "
+        f"--shares --chain-id {quote(key_config.id)} --public-key KEY`{Action.IF_VOLUME_IS_NEW.render()}"
     )

@@ -1,6 +1,7 @@
 """Threshold signing with real processes: DKG, splitting an existing key, and resharing on a live chain."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -109,6 +110,27 @@ async def test_lost_host_is_replaced_with_one_command_on_two_replicas(operator):
         assert "are a, b, c" in said
     machines["a"].kill()
     await operator.the_chain_goes_on()
+
+
+async def test_running_replacement_with_the_whole_key_joins_with_the_printed_command(tmp_path, node, oracle):
+    with Machines(tmp_path, CHAIN, node.address) as machines:
+        operator = Operator(machines, node)
+        await operator.found("a", "b", "c")
+        split = ("change", CHAIN, "--shares")
+        await asyncio.gather(*(operator.run(name, *split) for name in ("a", "b", "c")))
+        machines["c"].kill()
+        await asyncio.to_thread(machines.make, "new", replica_id="c")
+        new = machines["new"]
+        new.write_peer([machines[name].line for name in ("a", "b", "new")])
+        machines.start("new")
+        await eventually(lambda: "cmkms is up" in machines.logs().partition("--- new")[2], machines.logs, READY)
+        key = json.loads(await asyncio.to_thread(machines["a"].run, "key", "show", "--json"))["public_key"]
+        await asyncio.to_thread(new.run, "init", "--shares", "--chain-id", CHAIN, "--public-key", key)
+        await asyncio.gather(*(operator.run(name, "add", new.line) for name in ("a", "b")))
+        machines["a"].kill()
+        await operator.the_chain_goes_on()
+        await operator.stop()
+    assert oracle.violations == []
 
 
 def test_new_host_accepts_threshold_before_it_is_added(operator):

@@ -106,6 +106,15 @@ def test_second_process_is_not_advised_for_a_containers_home(monkeypatch):
     assert how_to_start(Path("/other")) == "run `cmkms start --home /other`"
 
 
+@pytest.mark.parametrize("platform", Platform)
+def test_new_member_without_a_key_is_not_simply_told_to_copy_it(operator, monkeypatch, platform):
+    operator.init("--peer", "node-0=127.0.0.1:9430", "--peer", "node-1=127.0.0.2:9430")
+    run_on(platform, monkeypatch)
+    refusal = operator.at_home("config", "check").refused
+    assert f"--shares --chain-id {CHAIN} --public-key KEY" in refusal
+    assert ("Recovering from a lost volume" in refusal) is (platform is Platform.KUBERNETES)
+
+
 def test_stop_in_a_pod_points_to_the_recipe(operator, monkeypatch):
     run_on(Platform.KUBERNETES, monkeypatch)
     assert "Commands that need a stopped replica" in operator.run("stop").refused

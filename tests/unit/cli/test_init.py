@@ -145,10 +145,23 @@ class TestKeyShares:
         other = Ed25519Key(bytes(32)).pub_key.hex()
         assert "has a share of a different key" in operator.at_home(*again, "--shares", "--public-key", other).err
 
-    def test_malformed_or_unexpected_public_key_is_refused(self, operator):
+    def test_malformed_public_key_is_refused(self, operator):
         assert "expected the 64 hex digits" in operator.init("--shares", "--public-key", "ab").err
+
+    def test_home_that_was_created_without_shares_can_still_join_with_one(self, operator):
         operator.init()
-        assert "is not expecting a key share" in operator.at_home("init", "--chain-id", CHAIN, *self.WORDS).err
+        assert "chain typo-1 is not in" in operator.at_home("init", "--chain-id", "typo-1", *self.WORDS).refused
+        for _ in range(2):
+            assert operator.at_home("init", "--chain-id", CHAIN, *self.WORDS).code == 0
+        assert [marker.name for marker in operator.home.rglob("*.shares")] == [f"{CHAIN}.shares"]
+        assert read_key_marker(Home(operator.home), CHAIN).key == KEY.pub_key
+
+    def test_member_keeps_its_whole_key(self, ready):
+        marker = Home(ready.home).activation_marker(CHAIN)
+        marker.parent.mkdir(mode=0o700, exist_ok=True)
+        marker.touch()
+        assert "a member with a whole key" in ready.at_home("init", "--chain-id", CHAIN, *self.WORDS).refused
+        assert read_key_marker(Home(ready.home), CHAIN) is None
 
 
 def test_files_in_the_working_directory_are_ignored(operator, tmp_path, monkeypatch):
