@@ -25,7 +25,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_running_config
-from cmkms.config.model import ValidatorAddress
+from cmkms.config.model import NodeConfig, ValidatorAddress
 from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
@@ -71,8 +71,8 @@ def add(
     chain before, it resumes where it left off. Otherwise, run `cmkms cluster activate` once, after adding the chain on
     all hosts.
 
-    If config.toml is mounted read-only, as on Kubernetes, the command only stores the key and prints the settings. Once
-    you have run it on every replica, add them to the file's source, and restart the replicas one at a time.
+    If config.toml is mounted read-only, the command only stores the key in the home and prints the settings. Once you
+    have run it on every replica, add them to the file's source, and restart the replicas one at a time.
 
     A running replica dials the node at once. If another signer still serves the node at that address, stop it first, or
     pass the address of a relay.
@@ -109,7 +109,8 @@ def add(
     if new_nodes:
         _warn_of_displacement(chain, new_nodes)
     how_to_apply = _how_to_apply(on_host=". The replica will load it without a restart")
-    _write_config(replica_home, content, f"Add the following to config.toml{how_to_apply}:\n\n{lines}")
+    manual_steps = f"Run this command on every replica, and add the following to config.toml{how_to_apply}"
+    _write_config(replica_home, content, f"{manual_steps}:\n\n{lines}")
     if rpc and len(rpc) > 1:
         typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload_and_report(home, chain, should_serve=True)
@@ -184,13 +185,25 @@ def remove(chain: Chain, home: HomeDir = None, yes: Yes = False) -> None:
     else:
         load_running_config(Flags(home=str(replica_home.path)), os.environ, content)  # Raises if the edit is invalid.
     confirm(f"Stop signing for {chain} on this host?", yes=yes)
+    shares_advice = _describe_redundant_shares(config, chain)
     if content is not None:
         how_to_apply = _how_to_apply(on_host=", then run this command again")
-        _write_config(replica_home, content, f"Remove the settings for {chain} from config.toml{how_to_apply}")
+        manual_steps = [f"Remove the settings for {chain} from config.toml{how_to_apply}", *shares_advice]
+        _write_config(replica_home, content, "\n".join(manual_steps))
     _reload_and_report(home, chain, should_serve=False)
-    if shares := redundant_share_files(config, chain_named(chain)):
-        typer.echo("Another chain has the same key, and this chain's shares of it are no longer renewed.")
-        typer.echo(f"If you will never resume {chain}, delete them: shred -u {shlex.join(map(str, shares))}")
+    for line in shares_advice:
+        typer.echo(line)
+
+
+def _describe_redundant_shares(config: NodeConfig, chain: str) -> list[str]:
+    """Return the advice to erase a removed chain's shares, if they could be used to rebuild another chain's key."""
+    shares = redundant_share_files(config, chain_named(chain))
+    if not shares:
+        return []
+    return [
+        "Another chain has the same key, and a removed chain's shares of it are no longer renewed.",
+        f"If you will never resume {chain}, delete them once it is removed: shred -u {shlex.join(map(str, shares))}",
+    ]
 
 
 def _without_first_listed(content: str, names: list[str]) -> str | None:
