@@ -4,25 +4,12 @@
 # A mistake that has been applied breaks every pod that restarts afterward, even days later. The temporary pod is derived from
 # the new StatefulSet, so it has the image, secrets and environment that a replica will have. It signs nothing, and mounts a
 # replica's home read-only, because a configuration is valid only for a given identity, membership and guard.
-set -euo pipefail
-cd "$(dirname "$0")"
+#
+# Usage: apply.sh [POD], where POD is the replica whose home to use.
+. "$(dirname "$0")/common.sh"
 
-TIMEOUT_SECONDS=300
-
-kube() { kubectl -n validators "$@"; }
 remove_check() { kube delete pod,configmap,secret -l app.kubernetes.io/name=cmkms-check >/dev/null; }
 relay_config_map() { kube create configmap cmkms-relay --from-file=config.toml=relay.toml --dry-run=client -o yaml; }
-
-# Prefer a replica that runs, because a broken one may have lost its volume or its Kubernetes node.
-choose_replica() {
-    for n in 0 1 2; do
-        if kube exec cmkms-$n -c cmkms --request-timeout=10s -- true 2>/dev/null; then
-            echo cmkms-$n
-            return
-        fi
-    done
-    echo cmkms-0
-}
 
 # Print a kustomization that reduces site.yaml to the temporary pod, the ConfigMaps and the Secrets.
 check_kustomization() {
@@ -56,6 +43,7 @@ patches:
         restartPolicy: Never
         initContainers:
           - {name: init, \$patch: delete}
+          - {name: stopped, \$patch: delete}
         containers:
           - name: cmkms
             command:
@@ -85,7 +73,7 @@ EOF
 # Print the temporary pod's output, or why it did not start, and return whether it succeeded.
 await_check() {
     local state
-    while [ $SECONDS -lt $TIMEOUT_SECONDS ]; do
+    while [ $SECONDS -lt "$TIMEOUT_SECONDS" ]; do
         state=$(kube get pod cmkms-check -o 'jsonpath={.status.phase} {.status.containerStatuses[*].state.waiting.reason}')
         case $state in
         Succeeded*) kube logs cmkms-check; return 0 ;;
@@ -108,8 +96,9 @@ if [ -e relay.toml ]; then
 fi
 kubectl apply -f "$scratch/site.yaml" --dry-run=server >/dev/null
 
-replica=$(choose_replica)
-node=$(kube get pod "$replica" -o 'jsonpath={.spec.nodeName}')
+# Prefer a replica that runs, because a broken one may have lost its volume or its Kubernetes node.
+replica=${1:-$(running_replica || echo cmkms-0)}
+node=$(field "pod/$replica" '{.spec.nodeName}')
 check_kustomization "$replica" "$node" >"$scratch/kustomization.yaml"
 kubectl kustomize "$scratch" >"$scratch/check.yaml"
 # New names keep the copies apart from what is deployed. This takes a second pass, because kustomize does not update the
@@ -117,8 +106,5 @@ kubectl kustomize "$scratch" >"$scratch/check.yaml"
 printf 'resources: [check.yaml]\nnameSuffix: -check\n' >"$scratch/kustomization.yaml"
 remove_check
 kubectl create -k "$scratch" >/dev/null
-if ! await_check; then
-    echo "The check failed, so nothing was applied. Correct the problem above, and run $0 again." >&2
-    exit 1
-fi
+await_check || fail "The check failed, so nothing was applied. Correct the problem above, and run $0 again."
 kubectl apply -f "$scratch/site.yaml"

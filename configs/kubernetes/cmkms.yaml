@@ -1,9 +1,4 @@
-apiVersion: v1
-kind: Namespace
-metadata:
-  name: validators
-  labels: {pod-security.kubernetes.io/enforce: restricted}
----
+# The replicas. They meet the restricted Pod Security Standard, but the namespace is the nodes', so its rules are not set here.
 apiVersion: v1
 kind: Service
 metadata: {name: cmkms, labels: {app.kubernetes.io/name: cmkms}}
@@ -76,7 +71,7 @@ spec:
   replicas: 3
   # No pod is ready until all are running, so with OrderedReady the second pod would wait forever for the first.
   podManagementPolicy: Parallel
-  # Do not restart pods automatically; README.md has the commands. RollingUpdate would delete an outdated pod even
+  # Do not restart pods automatically; restart.sh does it safely. RollingUpdate would delete an outdated pod even
   # while another is down (updateStatefulSet in Kubernetes' pkg/controller/statefulset/stateful_set_control.go).
   updateStrategy: {type: OnDelete}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
@@ -116,23 +111,39 @@ spec:
           args: [init, --home, /volume/home]
           env: &env
             - {name: CMKMS_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: STOPPED_REPLICA, valueFrom: {configMapKeyRef: {name: cmkms-stopped, key: replica, optional: true}}}
           securityContext: &locked
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: home, mountPath: /volume}
-      containers:
-        - name: cmkms
+        # A StatefulSet cannot stop just one pod. Instead, offline.sh and readmit.sh name a replica in the ConfigMap cmkms-stopped,
+        # and its next pod waits here while they run commands in its home.
+        - name: stopped
           image: cmkms
+          command:
+            - sh
+            - -c
+            - |
+              [ "$STOPPED_REPLICA" = "$CMKMS_ID" ] || exit 0
+              echo "$CMKMS_ID is stopped. To start it, delete the ConfigMap cmkms-stopped, and then this pod."
+              trap 'exit 1' TERM
+              sleep infinity & wait
           env: *env
           securityContext: *locked
-          volumeMounts:
+          volumeMounts: &mounts
             - {name: home, mountPath: /var/lib/cmkms, subPath: home}
             - {name: config, mountPath: /var/lib/cmkms/config.toml, subPath: config.toml, readOnly: true}
             - {name: key, mountPath: /run/secrets/cmkms, readOnly: true}
             # This survives a container restart, so the guard need not be verified against the chain. Deleting the pod counts as a reboot.
             - {name: memory, mountPath: /dev/shm}
+      containers:
+        - name: cmkms
+          image: cmkms
+          env: *env
+          securityContext: *locked
+          volumeMounts: *mounts
           ports:
             - {name: peers, containerPort: 9430}
             - {name: http, containerPort: 8080}

@@ -1,33 +1,38 @@
 #!/usr/bin/env bash
-# Generate what the relay needs: an identity in the Secret cmkms-relay, and a relay.toml that admits the running replicas.
-# Neither is replaced if it exists, because the replicas pin the identity and you may have edited the file.
-set -euo pipefail
-cd "$(dirname "$0")"
+# Generate what the relays need: an identity for each of two nodes, and a relay.toml that admits the running replicas.
+# Nothing is replaced if it exists, because the replicas pin the identities and you may have edited the file.
+#
+# Usage: init-relay.sh [CHAIN]
+. "$(dirname "$0")/common.sh"
 
-kube() { kubectl -n validators "$@"; }
-on_replica() { kube exec "cmkms-$1" -c cmkms -- "${@:2}"; }
-
-secret=$(kube get secret cmkms-relay --ignore-not-found -o name)
-if [ -z "$secret" ]; then
-    # /dev/shm keeps the key off the replica's disk.
-    identity=$(on_replica 0 sh -ec '
+# Print a relay's ID, and then its identity, which is generated if the input is empty. /dev/shm keeps it off the replica's disk.
+complete_identity() {
+    kube exec -i cmkms-0 -c cmkms -- sh -ec '
         trap "rm -rf /dev/shm/relay" EXIT
-        cmkms relay --home /dev/shm/relay --identity key.json --show-id >/dev/null
-        cat /dev/shm/relay/key.json')
-    echo "$identity" | kube create secret generic cmkms-relay --from-file=identity.json=/dev/stdin
-fi
+        umask 077
+        mkdir /dev/shm/relay
+        cat >/dev/shm/relay/key.json
+        [ -s /dev/shm/relay/key.json ] || rm /dev/shm/relay/key.json
+        cmkms relay --home /dev/shm/relay --identity key.json --show-id
+        cat /dev/shm/relay/key.json'
+}
+
+for node in "${NODES[@]}"; do
+    secret=$(relay_secret "$node")
+    stored=$(kube get secret "$secret" --ignore-not-found -o 'go-template={{index .data "identity.json" | base64decode}}')
+    output=$(printf %s "$stored" | complete_identity)
+    [ -n "$stored" ] || tail -n +2 <<<"$output" | kube create secret generic "$secret" --from-file=identity.json=/dev/stdin
+    echo "The address of $node is tcp://$(head -n 1 <<<"$output")@$node:26659"
+done
 
 [ ! -e relay.toml ] || exit 0
 
-pub_key=$(on_replica 0 cmkms key show "$@" | awk -F '"' '/^pub_key / {key = $8} /^state +signing/ {print key}')
-if [ "$(wc -w <<<"$pub_key")" -ne 1 ]; then
-    echo "The replicas do not have exactly one signing key. Name the node's chain: $0 CHAIN" >&2
-    exit 1
-fi
+pub_key=$(in_replica cmkms-0 cmkms key show "$@" | awk -F '"' '/^pub_key / {key = $8} /^state +signing/ {print key}')
+[ "$(wc -w <<<"$pub_key")" -eq 1 ] || fail "The replicas do not have exactly one signing key. Name the node's chain: $0 CHAIN"
 entries=()
-for n in 0 1 2; do
-    fingerprint=$(on_replica $n cmkms identity show --json | grep -oE '[0-9a-f]{64}' | uniq)
-    entries+=("cmkms-$n#$fingerprint")
+for replica in "${REPLICAS[@]}"; do
+    line=$(peer_entry "$replica")
+    entries+=("$replica#${line#*#}")
 done
 
 cat >relay.toml <<EOF

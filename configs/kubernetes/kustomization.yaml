@@ -1,4 +1,4 @@
-# Three replicas on three nodes of a Kubernetes cluster. README.md has the commands for setup, upgrades and recovery.
+# Three replicas on three nodes of a Kubernetes cluster. README.md has the procedures for setup, upgrades and recovery.
 #
 # If you use Velero, exclude the volumes from backups, because an old guard does not know what has been signed since:
 #

@@ -1,4 +1,4 @@
-# A patch that adds two relays to the validator's pod; README.md has the command. One serves the node, and the other takes over
+# A patch that adds two relays to a node's pod; add-relay.sh applies it. One serves the node, and the other takes over
 # when it stops. With a single relay, the node would miss blocks for as long as the kubelet delays a restart: 10 s, 20 s and so on.
 spec:
   template:

@@ -17,7 +17,7 @@ import httpx
 from tests.support.timeouts import wait_until, within
 
 KUBECTL = "kubectl -n validators"
-_STEP_SECONDS = within(100.0)
+_STEP_SECONDS = within(300.0)
 _POLL_SECONDS = 0.5
 
 

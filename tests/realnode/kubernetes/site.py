@@ -1,32 +1,30 @@
-"""An operator's copy of configs/kubernetes, and the commands in its README."""
+"""An operator's copy of configs/kubernetes."""
 
 from __future__ import annotations
 
+import base64
+import json
 import re
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.realnode.kubernetes.cluster import KUBECTL, Cluster
-from tests.realnode.kubernetes.network import NODE_PODS, Network
-from tests.support.markdown import repository
-from tests.support.packaging.recipes import code_blocks
+from tests.realnode.kubernetes.network import Network
+from tests.support.packaging import kubernetes_readme as readme
+from tests.support.timeouts import wait_until, within
 
-RECIPE = repository() / "configs" / "kubernetes"
 REPLICAS = ("cmkms-0", "cmkms-1", "cmkms-2")
 RELAYS = ("relay-1", "relay-2")
 _RELAY_HTTP_PORTS = (9441, 9442)
 
-_README = RECIPE / "README.md"
-START, PREPARE_RELAY, ADD_SIDECARS, ACTIVATE, PIN_RELAY = code_blocks(_README, "Setup")
-(POLICY,) = code_blocks(_README, "Protecting the signer port")
-(APPLY,) = code_blocks(_README, "Applying a change")
-RESTART_IN_TURN, RESTART_TOGETHER = code_blocks(_README, "Restarting and upgrading")
-(UPGRADE_RELAYS,) = code_blocks(_README, "Upgrading the relays")
-(REPAIR,) = code_blocks(_README, "Repairing a broken pod")
-DRAIN, UNCORDON = code_blocks(_README, "Draining a Kubernetes node")
-DISCARD_VOLUME, READMIT = code_blocks(_README, "Recovering from a lost volume")
-REPLACE_SERVICES, RENAME_PEERS = code_blocks(_README, "Upgrading from older manifests")
+# The budgets, in blocks of about a second.
+POD_RESTART_BLOCKS = 20
+"""Enough for the kubelet to replace a pod, but not for a 30 s DNS cache to expire."""
+CUTOVER_BLOCKS = POD_RESTART_BLOCKS + 15
+"""A restart of the node, followed by the activation."""
+MEMBERSHIP_CHANGE_BLOCKS = 2
+"""The cost that the manual states for replacing a replica, and for splitting the key."""
 
 
 class Site:
@@ -38,8 +36,9 @@ class Site:
         shutil.copy(network.key_file, cluster.directory)
 
     def copy_recipe(self, *keep: str) -> None:
-        shutil.copytree(RECIPE, self.cluster.directory, ignore=shutil.ignore_patterns(*keep), dirs_exist_ok=True)
-        self.edit("validator.yaml", r"\Z", f"---\n{POLICY}")
+        directory = self.cluster.directory
+        shutil.copytree(readme.RECIPE, directory, ignore=shutil.ignore_patterns(*keep), dirs_exist_ok=True)
+        self.edit("validator.yaml", r"\Z", f"---\n{readme.POLICY}")
         self.name_image("test")
 
     def name_image(self, tag: str) -> None:
@@ -67,37 +66,88 @@ class Site:
 
         self.cluster.wait_until(lambda: all(map(has_started, REPLICAS)), "the replicas start")
 
-    def wait_for_node(self) -> None:
-        self.cluster.wait_until(lambda: self.cluster.is_ready("validator-0"), "the node starts")
+    def set_up(self) -> None:
+        self.copy_recipe()
+        self.cluster.run(readme.CHECK_NAMES)
+        self.cluster.run(readme.START)
+        self.wait_for_replicas()
+        self.add_relays()
+        self.cluster.run(readme.ACTIVATE, typed="y\n")
+        self.cluster.run(readme.PIN_RELAY)
+        self.wait_for_recovery()
 
     def add_relays(self) -> None:
-        self.cluster.run(PREPARE_RELAY)
-        self.network.use_remote_signer("unix:///run/cometbft/privval.sock")
-        self.cluster.run(ADD_SIDECARS)
-        self.wait_for_node()
+        self.cluster.run(readme.PREPARE_RELAY)
+        self.network.use_remote_signer("validator")
+        self.cluster.run(readme.ADD_SIDECARS)
+        self.network.wait_until_ready("validator")
 
-    def pod_ids(self) -> list[str]:
-        return [self.cluster.get(f"pods/{pod}")["metadata"]["uid"] for pod in REPLICAS]
+    def add_second_node(self) -> None:
+        self.network.add_second_node()
+        self.cluster.run(readme.DIAL_SECOND_NODE)
+        self.network.use_remote_signer("validator-2")
+        self.cluster.run(readme.ADD_SECOND_SIDECARS)
+        self.wait_for_recovery()
+
+    def pod_ids(self, pods: tuple[str, ...] = REPLICAS) -> list[str]:
+        return [self.cluster.get(f"pods/{pod}")["metadata"]["uid"] for pod in pods]
 
     def restart_in_turn(self) -> None:
         before = self.pod_ids()
-        self.cluster.run(RESTART_IN_TURN)
-        assert set(before).isdisjoint(self.pod_ids()), "the loop stopped early"
+        self.cluster.run(readme.RESTART_IN_TURN)
+        assert set(before).isdisjoint(self.pod_ids()), "a replica has not restarted"
 
-    def cmkms(self, pod: str, arguments: str) -> str:
-        return self.cluster.run(f"{KUBECTL} exec {pod} -c cmkms -- cmkms {arguments}")
+    def discard_volume(self, pod: str) -> None:
+        self.cluster.run(readme.DISCARD_VOLUME.replace("cmkms-2", pod))
+
+    def readmit(self, pod: str) -> None:
+        self.cluster.run(readme.READMIT.replace("cmkms-2", pod))
+        # The relay reloads its settings every two seconds, and the replica then has to dial it again.
+        wait_until(lambda: self.replicas_at_relay() == set(REPLICAS), within(15.0), "the relay admits it")
+
+    def remove_first_chain(self) -> None:
+        self.edit("config.toml", r"(?s)\[\[chain]].*", "")
+        self.edit("config.toml", '"testnet-1"', '"testnet-2"')
+        self.cluster.run(readme.REMOVE_CHAIN)
+
+    def cmkms(self, pod: str, arguments: str, *, succeeds: bool = True) -> str:
+        return self.cluster.run(f"{KUBECTL} exec {pod} -c cmkms -- cmkms {arguments}", succeeds=succeeds)
+
+    def chain_status(self, pod: str = "cmkms-0") -> dict:
+        """Return the status of the chain that the nodes run."""
+        (chain,) = self.cluster.get(f"pods/{pod}:8080/proxy/status?chain={self.network.chain_id}")["chains"]
+        return chain
 
     def wait_for_recovery(self) -> None:
-        self.cluster.wait_until(lambda: all(map(self.cluster.is_ready, REPLICAS + NODE_PODS)), "every pod is ready")
+        """Wait until the votes are in the blocks, and the status says that no replica or node is missing."""
+
+        def is_whole() -> bool:
+            if not all(map(self.cluster.is_ready, (*REPLICAS, *self.network.pods))):
+                return False
+            chain = self.chain_status()
+            voting = [node for node in chain["nodes"] if node["is_voting"]]
+            return chain["spare"] == 1 and len(voting) == len(self.network.validators)
+
+        self.cluster.wait_until(is_whole, "every pod is ready, and every node votes")
         self.network.wait_for_votes()
+
+    def secrets_with(self, key_file: str) -> list[str]:
+        """Return the Secrets that contain the private key from a key file with this text."""
+        private_key = json.loads(key_file)["priv_key"]["value"].encode()
+        return [
+            secret["metadata"]["name"]
+            for secret in self.cluster.get("secrets")["items"]
+            if any(private_key in base64.b64decode(value) for value in secret.get("data", {}).values())
+        ]
 
     def relay_restarts(self) -> list[int]:
         containers = self.cluster.containers("validator-0")
         return [containers[relay]["restartCount"] for relay in RELAYS]
 
     def replicas_at_relay(self) -> set[str]:
-        """Return the replicas that are connected to either relay."""
-        statuses = (self.cluster.get(f"pods/validator-0:{port}/proxy/status") for port in _RELAY_HTTP_PORTS)
+        """Return the replicas that are connected to either of the first node's relays."""
+        pod = self.network.pods[0]
+        statuses = (self.cluster.get(f"pods/{pod}:{port}/proxy/status") for port in _RELAY_HTTP_PORTS)
         return {replica["id"] for status in statuses for replica in status["replicas"] if replica["connected"]}
 
     def restart_container(self, name: str) -> None:
@@ -110,4 +160,4 @@ class Site:
         # The shell dies with its container, possibly before it has exited.
         self.cluster.run(f"{KUBECTL} exec validator-0 -c {name} -- sh -c 'kill 1' || [ $? = 137 ]")
         self.cluster.wait_until(lambda: restarts() > before, f"{name} restarts")
-        self.wait_for_node()
+        self.network.wait_until_ready("validator")

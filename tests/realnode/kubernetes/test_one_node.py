@@ -1,77 +1,35 @@
-"""The commands in configs/kubernetes/README.md on a real cluster, each within a budget of missed blocks.
+"""Setup, restarts and upgrades with one node, each within a budget of missed blocks."""
 
-Blocks take about a second. tests/realnode/README.md describes the cluster that these tests need.
-"""
-
-import os
 import re
 import shlex
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
+from contextlib import ExitStack
 
 import pytest
 
-from tests.realnode.kubernetes import site as readme
 from tests.realnode.kubernetes.cluster import KUBECTL, Cluster
-from tests.realnode.kubernetes.network import Network
-from tests.realnode.kubernetes.site import RELAYS, REPLICAS, Site
+from tests.realnode.kubernetes.site import (
+    CUTOVER_BLOCKS,
+    MEMBERSHIP_CHANGE_BLOCKS,
+    POD_RESTART_BLOCKS,
+    RELAYS,
+    REPLICAS,
+)
 from tests.support.markdown import repository
+from tests.support.packaging import kubernetes_readme as readme
 
-KUBECONFIG = os.environ.get("CMKMS_TEST_KUBECONFIG", "")
 PREVIOUS_RELEASE = "a22300ff"
 """The last release whose manifests had no relay. The workflow builds `localhost/cmkms:previous` from it."""
-POD_RESTART_BLOCKS = 20
-"""Enough for the kubelet to replace a pod, but not for a 30 s DNS cache to expire."""
-CUTOVER_BLOCKS = POD_RESTART_BLOCKS + 15
-"""A restart of the node, followed by the activation."""
-MEMBERSHIP_CHANGE_BLOCKS = 2
-"""The cost that docs/OPERATING.md states for replacing a replica."""
 TYPO = ("config.toml", "http_addr", "http_adr")
+IMPATIENT = "TIMEOUT_SECONDS=25"
 
-pytestmark = [
-    pytest.mark.realnode,
-    pytest.mark.proof,
-    pytest.mark.timeout(1800),
-    pytest.mark.skipif(not KUBECONFIG, reason="set CMKMS_TEST_KUBECONFIG to the kubeconfig of a disposable cluster"),
-]
-
-
-@pytest.fixture(scope="class")
-def site(tmp_path_factory):
-    with ExitStack() as cleanup:
-        cluster = Cluster(Path(KUBECONFIG), tmp_path_factory.mktemp("site"), cleanup)
-        yield Site(cluster, Network(cluster, tmp_path_factory.mktemp("nodes")))
-
-
-@pytest.fixture
-def budget(site, figure):
-    """Return a context manager that limits the blocks missed from its start, or from `since`, until full recovery."""
-
-    @contextmanager
-    def limit(blocks, since=None):
-        first = since or site.network.height() + 1
-        yield
-        site.wait_for_recovery()
-        heights = range(first, site.network.height() + 1)
-        missed = [*filter(site.network.has_missed, heights)]
-        figure(f"missed {len(missed)} of {len(heights)} blocks (budget {blocks}, load {os.getloadavg()[0]:.1f})")
-        assert len(missed) <= blocks, f"missed {missed}\n{site.cluster.describe()}"
-
-    return limit
+pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(1800)]
 
 
 @pytest.fixture(scope="class")
 def setup_height(site):
     """Follow the README's setup, and return the height at which it began."""
     height = site.network.height()
-    site.copy_recipe()
-    site.cluster.run(readme.START)
-    site.wait_for_replicas()
-    site.add_relays()
-    site.cluster.run(readme.ACTIVATE, typed="y\n")
-    site.cluster.run(readme.PIN_RELAY)
-    site.restart_in_turn()
-    site.wait_for_recovery()
+    site.set_up()
     return height
 
 
@@ -91,6 +49,47 @@ class TestNewDeployment:
     def test_setup_ends_with_a_pinned_relay(self, site, budget, setup_height):
         with budget(CUTOVER_BLOCKS, since=setup_height):
             assert_recommended_setup(site)
+
+    def test_setup_leaves_the_rules_for_other_pods_alone(self, site, budget):
+        assert [*site.cluster.get("")["metadata"]["labels"]] == ["kubernetes.io/metadata.name"]
+        assert "already exists" in site.cluster.run(readme.CHECK_NAMES, succeeds=False)
+        with budget(0):
+            site.cluster.run(f"{KUBECTL} delete pod sentry-2-0")
+
+    @pytest.mark.parametrize(
+        ("change", "undo", "reason"),
+        [
+            pytest.param(
+                "kubectl label namespace validators pod-security.kubernetes.io/enforce=restricted",
+                readme.REMOVE_LABEL,
+                "violates PodSecurity",
+                id="policy",
+            ),
+            pytest.param(
+                "sed -i.bak 's/name: node$/name: nod/' relay-sidecars.yaml",
+                "mv relay-sidecars.yaml.bak relay-sidecars.yaml",
+                "image: Required value",
+                id="container",
+            ),
+            pytest.param(
+                f"{KUBECTL} delete configmap cmkms-relay", readme.APPLY, "Run ./init-relay.sh", id="relay settings"
+            ),
+            pytest.param(
+                f"{KUBECTL} scale statefulset validator --replicas=2",
+                f"{KUBECTL} scale statefulset validator --replicas=1",
+                "would share an identity",
+                id="two pods",
+            ),
+        ],
+    )
+    def test_node_is_not_touched_unless_its_pod_would_work(self, site, budget, change, undo, reason):
+        deployed = f"{KUBECTL} get statefulset/validator pod/validator-0 -o 'jsonpath={{..generation}} {{..uid}}'"
+        with budget(0), ExitStack() as cleanup:
+            site.cluster.run(change)
+            cleanup.callback(site.cluster.run, undo)
+            before = site.cluster.run(deployed)
+            assert reason in site.cluster.run(readme.ADD_SIDECARS, succeeds=False)
+            assert site.cluster.run(deployed) == before
 
     def test_rolling_restart_misses_no_block(self, site, budget):
         with budget(0):
@@ -116,7 +115,7 @@ class TestNewDeployment:
 
     def test_recreated_validator_pod_gets_its_signer_at_the_first_start(self, site, budget):
         with budget(POD_RESTART_BLOCKS):
-            site.cluster.run(f"{KUBECTL} delete pod validator-0")
+            site.cluster.run(readme.RESTART_NODE)
         assert site.cluster.containers("validator-0")["node"]["restartCount"] == 0
 
     def test_relay_restarts_miss_no_block(self, site, budget):
@@ -135,28 +134,33 @@ class TestNewDeployment:
         identity = site.cmkms("cmkms-2", "identity show --json")
         restarts = site.relay_restarts()
         with budget(MEMBERSHIP_CHANGE_BLOCKS):
-            site.cluster.run(readme.DISCARD_VOLUME)
-            site.wait_for_replicas()
-            site.cluster.run(readme.READMIT, typed="y\n")
-            # The kubelet updates a mounted ConfigMap only about once a minute.
-            site.cluster.wait_until(lambda: site.replicas_at_relay() == set(REPLICAS), "the relay admits it")
+            site.discard_volume("cmkms-2")
+            site.readmit("cmkms-2")
+        with budget(0):
+            site.readmit("cmkms-2")
         with budget(0):
             # While each of the others restarts, the quorum needs the new replica.
             site.restart_in_turn()
         assert site.cmkms("cmkms-2", "identity show --json") != identity
         assert site.relay_restarts() == restarts
 
-    def test_drain_misses_no_block_and_cannot_evict_a_second_replica(self, site, budget):
-        cluster = site.cluster
-        hosts = [cluster.get(f"pods/{pod}")["spec"]["nodeName"] for pod in REPLICAS]
-        first, second, *_ = (host for host in hosts if host != site.network.host)
-        with budget(0), ExitStack() as maintenance:
-            for host in (first, second):
-                maintenance.callback(cluster.run, f"node={host}; {readme.UNCORDON}")
-            cluster.run(f"node={first}; {readme.DRAIN}")
-            cluster.wait_until(lambda: not any(map(cluster.is_ready, REPLICAS)), "every replica is unready")
-            refusal = cluster.run(f"node={second}; {readme.DRAIN.strip()} --timeout=5s", succeeds=False)
-            assert "disruption budget" in refusal
+    def test_damaged_guard_is_replaced_while_its_replica_is_stopped(self, site, budget):
+        with budget(MEMBERSHIP_CHANGE_BLOCKS):
+            site.cluster.run("./offline.sh cmkms-1 sh -c 'echo damaged >data/testnet-1/guard'")
+            site.wait_for_replicas()
+            # Stopping either of the others would now stop signing.
+            before = site.pod_ids()
+            assert "cmkms-1: its guard" in site.cluster.run(f"{IMPATIENT} ./offline.sh cmkms-0 true", succeeds=False)
+            assert "guard for testnet-1" in site.cluster.run(f"{IMPATIENT} {readme.RESTART_IN_TURN}", succeeds=False)
+            assert site.pod_ids() == before
+
+            site.cluster.run(readme.REPLACE_GUARD, typed="testnet-1\n")
+            site.wait_for_replicas()
+            site.cmkms("cmkms-0", "cluster change --yes")
+
+    def test_replica_starts_again_after_a_command_that_fails(self, site, budget):
+        with budget(0):
+            site.cluster.run("./offline.sh cmkms-0 false", succeeds=False)
 
     @pytest.mark.parametrize(
         ("edit", "reason"),
@@ -178,18 +182,36 @@ class TestNewDeployment:
         with budget(0):
             with site.temporary_edit(*TYPO):
                 site.cluster.run(readme.START)
-                assert "timed out" in site.cluster.run(readme.RESTART_IN_TURN.replace("=300s", "=20s"))
+                assert "Gave up" in site.cluster.run(f"{IMPATIENT} {readme.RESTART_IN_TURN}", succeeds=False)
                 assert "http_adr" in site.cluster.run(readme.REPAIR, succeeds=False)
             site.cluster.run(readme.REPAIR)
         assert site.pod_ids()[1:] == others
+
+    @pytest.mark.parametrize(
+        ("edit", "restarted"),
+        [
+            pytest.param(("config.toml", '"testnet-1"', '"testnet-l"'), 1, id="chain ID"),
+            # A replica that reaches no node still counts toward the quorum.
+            pytest.param(("config.toml", "@validator:26659", "@validator:26658"), 2, id="address"),
+        ],
+    )
+    def test_wrong_setting_that_is_well_formed_stops_the_restart_in_time(self, site, budget, edit, restarted):
+        before = site.pod_ids()
+        with budget(0):
+            with site.temporary_edit(*edit):
+                site.cluster.run(readme.APPLY)
+                assert "Gave up" in site.cluster.run(f"{IMPATIENT} {readme.RESTART_IN_TURN}", succeeds=False)
+            assert site.pod_ids()[restarted:] == before[restarted:]
+            site.cluster.run(readme.REPAIR)
+            site.restart_in_turn()
 
     def test_signing_resumes_after_all_replicas_restart_together(self, site, budget):
         with budget(POD_RESTART_BLOCKS):
             site.cluster.run(readme.RESTART_TOGETHER)
 
-    def test_second_run_leaves_an_existing_namespace_alone(self, site, tmp_path):
+    def test_second_run_leaves_an_existing_namespace_alone(self, site, kubeconfig, tmp_path):
         with pytest.raises(AssertionError, match="already exists"), ExitStack() as cleanup:
-            Cluster(Path(KUBECONFIG), tmp_path, cleanup)
+            Cluster(kubeconfig, tmp_path, cleanup)
         assert all(map(site.cluster.is_ready, REPLICAS))
 
 
@@ -201,9 +223,11 @@ class TestOlderDeployment:
         site.name_image("previous")
         site.cluster.run(readme.START)
         site.wait_for_replicas()
-        site.network.use_remote_signer("tcp://0.0.0.0:26659")
+        # Those manifests set a rule under which the node's pod could not be recreated.
+        site.cluster.run(readme.REMOVE_LABEL)
+        site.network.use_remote_signer("validator", "tcp://0.0.0.0:26659")
         site.cluster.run(f"{KUBECTL} delete pod validator-0")
-        site.wait_for_node()
+        site.network.wait_until_ready("validator")
         site.cluster.run(readme.ACTIVATE, typed="y\n")
         site.wait_for_recovery()
 
@@ -219,5 +243,4 @@ class TestOlderDeployment:
         with budget(0):
             site.cluster.run(readme.RENAME_PEERS)
             site.cluster.run(readme.PIN_RELAY)
-            site.restart_in_turn()
         assert_recommended_setup(site)

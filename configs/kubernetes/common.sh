@@ -1,0 +1,172 @@
+# shellcheck shell=bash
+# What the scripts in this directory share. Each of them sources this file.
+set -euo pipefail
+cd "$(dirname "$0")"
+
+REPLICAS=(cmkms-0 cmkms-1 cmkms-2)
+TIMEOUT_SECONDS=${TIMEOUT_SECONDS:-300}
+
+kube() { kubectl -n validators "$@"; }
+field() { kube get "$1" -o "jsonpath=$2"; }
+in_replica() { kube exec "$1" -c cmkms -- "${@:2}"; }
+in_stopped_replica() { kube exec "$1" -c stopped -- "${@:2}"; }
+replica_image() { field statefulset/cmkms '{.spec.template.spec.containers[0].image}'; }
+
+fail() {
+    echo "$*" >&2
+    exit 1
+}
+
+# wait_until WHAT COMMAND...: repeat a command until it succeeds, and show its output if it is slow to.
+wait_until() {
+    local what=$1 began=$SECONDS explained='' reason
+    echo "Waiting until $what."
+    until reason=$("${@:2}" 2>&1); do
+        ((SECONDS - began < TIMEOUT_SECONDS)) || fail "Gave up waiting until $what: $reason"
+        if ((SECONDS - began >= 20)) && [ -z "$explained" ]; then
+            echo "Still waiting: $reason"
+            explained=yes
+        fi
+        sleep 1
+    done
+}
+
+# ------------------------------------------------------------------------------------------------------------------ replicas
+
+# query POD QUESTION [ARGUMENT...]: print a replica's answer to one of the questions in questions.py.
+query() { kube exec -i "$1" -c cmkms -- python3 - "${@:2}" <questions.py; }
+
+# ask "POD..." QUESTION [ARGUMENT...]: succeed if each of these replicas says yes, or else print why not.
+ask() {
+    local pod answer
+    for pod in $1; do
+        answer=$(query "$pod" "${@:2}" 2>&1) || true
+        if [ "${answer##*$'\n'}" != yes ]; then
+            echo "$pod reports: $answer"
+            return 1
+        fi
+    done
+}
+
+# wait_for_replicas [CHAIN...]: wait until any one replica may be stopped, as far as all other chains are concerned.
+# All three are asked, because those that have yet to restart notice if a restarted one has lost a chain.
+wait_for_replicas() {
+    wait_until "the cluster can do without any one replica" ask "${REPLICAS[*]}" may-restart "$@"
+}
+
+# peer_entry POD [CONTAINER]: print a replica's `ID=HOST:PORT#FINGERPRINT`.
+peer_entry() { kube exec "$1" -c "${2:-cmkms}" -- cmkms identity show --json | grep -oE "$1=[^\"]+"; }
+
+running_replica() {
+    local pod
+    for pod in "${REPLICAS[@]}"; do
+        if kube exec "$pod" -c cmkms --request-timeout=10s -- true 2>/dev/null; then
+            echo "$pod"
+            return
+        fi
+    done
+    return 1
+}
+
+# Set `replica` to the named replica, and `others` to the other two.
+select_replica() {
+    local pod
+    replica=$1
+    others=()
+    for pod in "${REPLICAS[@]}"; do
+        [ "$pod" = "$replica" ] || others+=("$pod")
+    done
+    [ ${#others[@]} -eq 2 ] || fail "$replica is not a replica. Name one of: ${REPLICAS[*]}"
+}
+
+# Recreate the selected replica's pod so that it waits in the container `stopped`. It is started again when the script exits.
+stop_replica() {
+    wait_until "the cluster can do without $replica" ask "${others[*]}" can-do-without "$replica"
+    # The ConfigMap is also a lock, so that two scripts cannot stop two replicas. One that was killed has left it behind.
+    [ "$(kube get configmap cmkms-stopped --ignore-not-found -o 'jsonpath={.data.replica}')" = "$replica" ] ||
+        kube create configmap cmkms-stopped --from-literal="replica=$replica" >/dev/null ||
+        fail "Only one replica can be stopped at a time. The ConfigMap cmkms-stopped names the one that is."
+    trap start_replica EXIT
+    kube delete pod "$replica" --ignore-not-found
+    wait_until "$replica's home is available" in_stopped_replica "$replica" true
+}
+
+start_replica() {
+    trap - EXIT
+    kube delete configmap cmkms-stopped --ignore-not-found >/dev/null
+    kube delete pod "$replica" --ignore-not-found
+}
+
+# in_each "POD..." COMMAND...: run a command in these replicas concurrently, because each may wait for the others' approval.
+in_each() {
+    local pod job jobs='' status=0
+    for pod in $1; do
+        in_replica "$pod" "${@:2}" 2>&1 | sed "s/^/$pod: /" &
+        jobs+=" $!"
+    done
+    for job in $jobs; do
+        wait "$job" || status=1
+    done
+    return $status
+}
+
+# --------------------------------------------------------------------------------------------------------------------- nodes
+
+# The scripts know a node by the name of its Service, as config.toml does.
+NODES=(validator validator-2)
+
+relay_secret() { [ "$1" = "${NODES[0]}" ] && echo cmkms-relay || echo cmkms-relay-2; }
+
+# Print the pods behind a node's Service, or nothing if there is no such Service.
+pods_of() {
+    local selector
+    # shellcheck disable=SC2016 # These are the template's variables.
+    selector=$(kube get service "$1" --ignore-not-found -o 'go-template={{range $k, $v := .spec.selector}}{{$k}}={{$v}},{{end}}') ||
+        return 1
+    [ -z "$selector" ] || kube get pod -l "${selector%,}" -o name
+}
+
+# Set `node` to the named node, `pod` and `workload` to its pod and StatefulSet, and `other_node` to the other node's name.
+select_node() {
+    node=$1
+    case $node in
+    "${NODES[0]}") other_node=${NODES[1]} ;;
+    "${NODES[1]}") other_node=${NODES[0]} ;;
+    *) fail "$node is not a node's Service. Name one of: ${NODES[*]}" ;;
+    esac
+    pod=$(pods_of "$node")
+    [ "$(wc -w <<<"$pod")" -eq 1 ] || fail "The Service $node must exist and select exactly one pod, but it selects: ${pod:-none}"
+    workload=$(field "$pod" '{.metadata.ownerReferences[?(@.kind=="StatefulSet")].name}')
+    [ -n "$workload" ] || fail "$pod does not belong to a StatefulSet."
+    workload=statefulset/$workload
+    [ "$(field "$workload" '{.spec.replicas}')" -eq 1 ] ||
+        fail "$workload must have exactly one pod, or their relays would share an identity. Give each node its own StatefulSet."
+}
+
+# Have the server check the pod that the selected node's StatefulSet would create after a patch. Checking only the StatefulSet
+# would not do, because the Pod Security Standards, quotas and most admission policies reject nothing but pods.
+validate_pod() {
+    local pod_metadata='{"name": "cmkms-validation", "labels": %s, "annotations": %s}'
+    local template labels annotations spec claim volumes=''
+    template=$(kube patch "$workload" --patch "$1" --dry-run=server -o \
+        'jsonpath={.spec.template.metadata.labels}{"\n"}{.spec.template.metadata.annotations}{"\n"}{.spec.template.spec}') || return 1
+    { read -r labels && read -r annotations && read -r spec; } <<<"$template"
+    for claim in $(field "$workload" '{.spec.volumeClaimTemplates[*].metadata.name}'); do
+        volumes+="{name: $claim, persistentVolumeClaim: {claimName: $claim-${pod#pod/}}}, "
+    done
+    printf '{"apiVersion": "v1", "kind": "Pod", "metadata": '"$pod_metadata"', "spec": %s}' "$labels" "${annotations:-null}" "$spec" |
+        kubectl patch --local -f - --patch "spec: {volumes: [$volumes]}" -o json |
+        kube create -f - --dry-run=server >/dev/null
+}
+
+# Restart the selected node's pod, after applying a patch to its StatefulSet.
+restart_node() {
+    local patch=$1 revision asked
+    validate_pod "$patch" || fail "Kubernetes would refuse to recreate $pod, so nothing was changed."
+    asked=$(running_replica) || fail "No replica is running, and the node cannot start without one. Nothing was changed."
+    wait_until "$node may be stopped" ask "$asked" node-may-stop "$node"
+    revision=$(field "$pod" '{.metadata.labels.controller-revision-hash}')
+    kube patch "$workload" --patch "$patch"
+    # With RollingUpdate, the patch may have replaced the pod already, and the new one has another revision.
+    kube delete pod -l "statefulset.kubernetes.io/pod-name=${pod#pod/},controller-revision-hash=$revision"
+}
