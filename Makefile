@@ -99,7 +99,7 @@ test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (re
 	$(PYTEST) -m "" tests/realnode/ansible
 
 .PHONY: test-kubernetes
-test-kubernetes: $(DEV) ## run the Kubernetes recipe on the disposable cluster in CMKMS_TEST_KUBECONFIG (requires Go; 20 minutes)
+test-kubernetes: $(DEV) ## run the Kubernetes recipe on the disposable cluster in CMKMS_TEST_KUBECONFIG (requires Go; 50 minutes)
 	$(PYTEST) -m "" -p tests.support.fail_on_skip tests/realnode/kubernetes
 
 .PHONY: chains
