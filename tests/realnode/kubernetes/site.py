@@ -25,6 +25,8 @@ CUTOVER_BLOCKS = POD_RESTART_BLOCKS + 15
 """A restart of the node, followed by the activation."""
 MEMBERSHIP_CHANGE_BLOCKS = 2
 """The cost that the manual states for replacing a replica, and for splitting the key."""
+LATE_SENTRY_BLOCKS = 1
+"""The cost that it states if a sentry is still starting when a halt ends. Here, the start of a sentry ends the halt."""
 
 
 class Site:

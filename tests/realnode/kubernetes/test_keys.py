@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.realnode.kubernetes.cluster import KUBECTL
-from tests.realnode.kubernetes.site import CUTOVER_BLOCKS, MEMBERSHIP_CHANGE_BLOCKS, REPLICAS
+from tests.realnode.kubernetes.site import CUTOVER_BLOCKS, LATE_SENTRY_BLOCKS, MEMBERSHIP_CHANGE_BLOCKS, REPLICAS
 from tests.support.packaging import kubernetes_readme as readme
 
 KEY_FILE = "priv_validator_key.json"
@@ -118,7 +118,7 @@ class TestLifeOfAKey:
             site.readmit("cmkms-2")
 
     def test_hard_fork_leaves_no_share_of_the_old_chain(self, site, budget):
-        with budget(0, since=1):
+        with budget(LATE_SENTRY_BLOCKS, since=1):
             site.network.replace_genesis("testnet-2")
             site.network.resume()
         with budget(0):

@@ -5,12 +5,10 @@ from contextlib import ExitStack
 import pytest
 
 from tests.realnode.kubernetes.cluster import KUBECTL
-from tests.realnode.kubernetes.site import RELAYS, REPLICAS
+from tests.realnode.kubernetes.site import LATE_SENTRY_BLOCKS, RELAYS, REPLICAS
 from tests.support.packaging import kubernetes_readme as readme
 
 NODES = ("validator", "validator-2")
-LATE_SENTRY_BLOCKS = 1
-"""What docs/CHAINS.md allows if a sentry is still starting when a halt ends, as the one that ends it here is."""
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(1800)]
 
@@ -127,14 +125,14 @@ class TestTwoNodes:
             site.network.resume()
 
     def test_testnet_reset(self, site, budget):
-        with budget(0, since=1):
+        with budget(LATE_SENTRY_BLOCKS, since=1):
             site.network.replace_genesis("testnet-1")
             reset = "cmkms cluster reset-watermark --to 0 testnet-1 --confirm testnet-1"
             site.cluster.run(f"printf '%s\\n' {' '.join(REPLICAS)} | xargs -P3 -I POD {KUBECTL} exec POD -- {reset}")
             site.network.resume()
 
     def test_hard_fork_that_is_prepared_during_the_halt(self, site, budget):
-        with budget(0, since=1):
+        with budget(LATE_SENTRY_BLOCKS, since=1):
             site.network.replace_genesis("testnet-2")
             for _ in range(2):
                 site.cluster.run(readme.ADD_CHAIN)
