@@ -8,7 +8,7 @@ _README = RECIPE / "README.md"
 
 CHECK_NAMES, START, PREPARE_RELAY, ADD_SIDECARS, ACTIVATE, PIN_RELAY = code_blocks(_README, "Setup")
 DIAL_SECOND_NODE, ADD_SECOND_SIDECARS, REMOVE_FIRST_NODE = code_blocks(_README, "A second node")
-RESTART_NODE, STOP_NODES = code_blocks(_README, "Restarting a node")
+RESTART_NODE, STOP_NODES = code_blocks(_README, "Stopping or restarting a node")
 (POLICY,) = code_blocks(_README, "Protecting the signer port")
 (APPLY,) = code_blocks(_README, "Applying a change")
 RESTART_IN_TURN, RESTART_TOGETHER = code_blocks(_README, "Restarting and upgrading")
