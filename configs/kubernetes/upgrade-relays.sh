@@ -11,6 +11,8 @@ for node in "${NODES[@]}"; do
             status=".status.initContainerStatuses[?(@.name==\"$relay\")]"
             restarts=$(field "$pod" "{$status.restartCount}")
             [ -n "$restarts" ] || fail "$pod has no container $relay."
+            # The other relay must be able to take over.
+            kube wait "$pod" --for=condition=Ready --timeout="${TIMEOUT_SECONDS}s"
             changed=$(kube set image "$pod" "$relay=$image")
             [ -z "$changed" ] || kube wait "$pod" --for="jsonpath={$status.restartCount}=$((restarts + 1))" --timeout="${TIMEOUT_SECONDS}s"
             kube wait "$pod" --for="jsonpath={$status.ready}=true" --timeout="${TIMEOUT_SECONDS}s"
