@@ -163,6 +163,8 @@ class PendingVote:
             for member, stored in reported.items()
             if stored.hrs == self.hrs and not self.is_answered_by(stored.sign_bytes)
         }
+        if not conflicting:
+            return False
         other_responsive = reported.keys() - conflicting - set(missing)
         # If the other responsive guards are all past this HRS, asking them writes nothing. Their refusals may then be
         # enough to give the node a final answer.
@@ -170,8 +172,7 @@ class PendingVote:
         if can_refuse and all(reported[member].hrs > self.hrs for member in other_responsive):
             return False
         # Wait if this vote could still win, but only with the help of guards that are not responding.
-        is_contested = 0 < len(conflicting) <= max_missing
-        return is_contested and len(other_responsive) < quorum
+        return len(conflicting) <= max_missing and len(other_responsive) < quorum
 
     def winnable_variant(self, members: int, quorum: int) -> bytes | None:
         """Return a variant with another timestamp that some guards have accepted, if it can still reach a quorum."""

@@ -219,7 +219,8 @@ def relay_answer(data):
     """Check that a replica's reply is either dropped or passed on as a bounded response of the right type."""
     for asked in (PubKeyRequest(CHAIN), requests.prevote(), requests.precommit(), requests.proposal()):
         with suppress(PeerError):
-            answer = read_answer(asked, data, ValidatorKey("ed25519", bytes(32), lambda _bytes, _signature: True))
+            key = ValidatorKey("ed25519", bytes(32), bytes(20), verify=lambda _bytes, _signature: True)
+            answer = read_answer(asked, data, key)
             message = encode_refusal(asked, answer) if isinstance(answer, ReplicaRefusal) else answer
             assert len(message) <= len(data) + MAX_ANSWER_BYTES
             decode_response(KINDS[type(asked)], message)

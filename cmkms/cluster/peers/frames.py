@@ -20,18 +20,15 @@ def with_length(frame: bytes) -> bytes:
 class FrameReader:
     """Splits a byte stream into frames. `limit`, the maximum frame size in bytes, may change between frames."""
 
-    __slots__ = ("_offset", "_stream", "limit")
+    __slots__ = ("_offset", "_stream", "limit", "unread")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
+        self.unread = 0
+        """The number of bytes that have been fed but not returned yet."""
         self._stream: bytes | bytearray = b""
         self._offset = 0
         """The number of bytes of `_stream` that have already been consumed."""
-
-    @property
-    def unread(self) -> int:
-        """The number of bytes that have been fed but not returned yet."""
-        return len(self._stream) - self._offset
 
     def feed(self, data: bytes) -> None:
         """Append received bytes to the stream, and drop those that have been consumed."""
@@ -44,21 +41,22 @@ class FrameReader:
         else:
             self._stream = data
         self._offset = 0
+        self.unread += len(data)
 
     def next_frame(self) -> bytes | None:
         """Return the next frame, or None if it is still incomplete.
 
         Raises `PeerProtocolError` if a frame is empty or too large, after which the rest of the stream is unreadable.
         """
-        stream = self._stream
-        start = self._offset + _LENGTH.size
-        if start > len(stream):
+        if self.unread < _LENGTH.size:
             return None
-        (length,) = _LENGTH.unpack_from(stream, self._offset)
+        (length,) = _LENGTH.unpack_from(self._stream, self._offset)
         if not 0 < length <= self.limit:
             raise PeerProtocolError(f"invalid frame length of {length} bytes, expected 1 to {self.limit}")
-        end = start + length
-        if end > len(stream):
+        framed_size = _LENGTH.size + length
+        if self.unread < framed_size:
             return None
-        self._offset = end
-        return bytes(stream[start:end])
+        start = self._offset + _LENGTH.size
+        self._offset += framed_size
+        self.unread -= framed_size
+        return bytes(self._stream[start : self._offset])

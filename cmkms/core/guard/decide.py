@@ -18,6 +18,7 @@ This module performs no I/O and reads no clock. `guard.py` calls it and writes t
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
@@ -49,7 +50,8 @@ class RefusedBecause(Enum):
     CEILING = "too far ahead"
 
 
-class AcceptRequest(Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class AcceptRequest:
     """A leader's request that a guard accept `sign_bytes`, which are canonical and length-prefixed.
 
     The chain ID and HRS are parsed from these bytes, so a request cannot claim one height and sign another. The
@@ -59,17 +61,13 @@ class AcceptRequest(Struct, frozen=True):
     key_hash: bytes
     roster_id: RosterId
     sign_bytes: bytes
+    chain_id: str = field(init=False)
+    hrs: HRS = field(init=False)
 
     def __post_init__(self) -> None:
-        chain_and_hrs_of(self.sign_bytes)
-
-    @property
-    def chain_id(self) -> str:
-        return chain_and_hrs_of(self.sign_bytes)[0]
-
-    @property
-    def hrs(self) -> HRS:
-        return chain_and_hrs_of(self.sign_bytes)[1]
+        chain_id, hrs = chain_and_hrs_of(self.sign_bytes)
+        object.__setattr__(self, "chain_id", chain_id)  # A frozen dataclass rejects plain assignment.
+        object.__setattr__(self, "hrs", hrs)
 
 
 class Accepted(Struct, frozen=True):

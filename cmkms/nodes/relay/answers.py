@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import PeerError
 from cmkms.core.votes.signbytes import proposal_sign_bytes, vote_sign_bytes
-from cmkms.keys.types import address_of, signed_by, type_of
+from cmkms.keys.types import type_of
 from cmkms.nodes.reply import ERROR_CODE, OTHER_NODE_CODE, encode_answer
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
@@ -45,20 +45,19 @@ KINDS: Final = {
 
 
 class ValidatorKey(Struct, frozen=True):
-    """The validator's public key and its `verify(sign_bytes, signature)` function."""
+    """The validator's public key, its address and its `verify(sign_bytes, signature)` function."""
 
     type_name: str
     pub_key: bytes
+    address: bytes
     verify: Callable[[bytes, bytes], bool]
 
     @classmethod
     def of(cls, pub_key: bytes) -> ValidatorKey:
         """Create an instance from a raw public key. Raises `ValueError` if its type is unknown."""
-        return cls(type_of(pub_key).name, pub_key, partial(signed_by, pub_key))
-
-    @property
-    def address(self) -> bytes:
-        return bytes.fromhex(address_of(self.pub_key))
+        key_type = type_of(pub_key)
+        address = bytes.fromhex(key_type.address(pub_key))
+        return cls(key_type.name, pub_key, address, partial(key_type.verify, pub_key))
 
     @property
     def message(self) -> bytes:
@@ -115,10 +114,10 @@ def encode_refusal(request: Request, refusal: ReplicaRefusal) -> bytes:
 
 def _requested_and_signed(request: SignVoteRequest | SignProposalRequest, response: Response) -> tuple[bytes, Signed]:
     """Return the requested sign-bytes and those the replica claims to have signed. A vote's timestamp may differ."""
-    if isinstance(request, SignVoteRequest):
-        requested = vote_sign_bytes(request.chain_id, request.vote)
-        signed_bytes = vote_sign_bytes(request.chain_id, replace(request.vote, timestamp=response.timestamp))
+    if isinstance(request, SignProposalRequest):
+        requested = signed_bytes = proposal_sign_bytes(request.chain_id, request.proposal)
     else:
-        requested = proposal_sign_bytes(request.chain_id, request.proposal)
-        signed_bytes = requested
+        requested = signed_bytes = vote_sign_bytes(request.chain_id, request.vote)
+        if response.timestamp != request.vote.timestamp:
+            signed_bytes = vote_sign_bytes(request.chain_id, replace(request.vote, timestamp=response.timestamp))
     return requested, Signed(signed_bytes, response.signature, response.extension_signature, replayed=False)

@@ -11,7 +11,7 @@ from cmkms.nodes.relay.dispatcher import Dispatcher
 from cmkms.nodes.relay.relay import PING_SECONDS
 from cmkms.nodes.reply import encode_answer
 from cmkms.privval.errors import RequestKind
-from cmkms.privval.messages import PingRequest, decode_request, decode_response, encode_ping_response
+from cmkms.privval.messages import PingRequest, SignVoteRequest, decode_request, decode_response, encode_ping_response
 from cmkms.signing.pending_votes import PendingRequest
 from tests.sim.cluster.nodes import RECONNECT_SECONDS
 from tests.sim.cluster.tcp import Stream
@@ -19,6 +19,7 @@ from tests.support.votes import KEY, precommit, prevote
 
 RELAY = "relay"
 """The relay's name in `Links`."""
+_ADDRESS = bytes.fromhex(KEY.address)
 
 
 class _Connection:
@@ -86,15 +87,12 @@ class _Connection:
         process.later(RECONNECT_SECONDS + 2 * self._round_trip(), partial(self._node.connect, process))
 
 
-class RelayedNode:
-    """Votes on every height in order, as a real node does. A precommit counts if it is signed before the next block."""
+class SimulatedRelay:
+    """The relay's `Dispatcher`, connected to every running replica, of which the leader comes first."""
 
-    def __init__(self, cluster, pace):
+    def __init__(self, cluster):
         self.cluster = cluster
-        self._pace = pace
         events = cluster.events
-        self.height = 1
-        self._included = set()
         observer = SimpleNamespace(answered=_ignore, refused=_ignore, refusal_sent=_ignore)
         key = ValidatorKey.of(KEY.pub_key)
         listed = [name.encode() for name in cluster.hosts]
@@ -102,21 +100,38 @@ class RelayedNode:
         for process in sorted(cluster.running, key=lambda process: not process.holds):
             self.connect(process)
         self._keep_pinging()
-        events.later(pace, self._make_block)
-        self._vote(1)
 
     def connect(self, process):
         self.dispatcher.connected(_Connection(self, process))
+
+    def ask(self, request, respond):
+        """Send a node's request to the replicas. `respond` receives the encoded response."""
+        if isinstance(request, SignVoteRequest):
+            request = replace(request, validator=_ADDRESS)
+        self.cluster.judge.asked(RELAY, request)
+        self.dispatcher.ask(request, lambda answer: self.cluster.events.later(0.001, partial(respond, answer)))
+
+    def _keep_pinging(self):
+        self.dispatcher.ping()
+        self.cluster.events.later(PING_SECONDS, self._keep_pinging)
+
+
+class RelayedNode(SimulatedRelay):
+    """Votes on every height in order, as a real node does. A precommit counts if it is signed before the next block."""
+
+    def __init__(self, cluster, pace):
+        super().__init__(cluster)
+        self._pace = pace
+        self.height = 1
+        self._included = set()
+        cluster.events.later(pace, self._make_block)
+        self._vote(1)
 
     def missed(self, seconds):
         """Run the cluster, and return how many of the blocks in that time lack our precommit."""
         first = self.height
         self.cluster.run(seconds)
         return len({*range(first, self.height)} - self._included)
-
-    def _keep_pinging(self):
-        self.dispatcher.ping()
-        self.cluster.events.later(PING_SECONDS, self._keep_pinging)
 
     def _make_block(self):
         self.height += 1
@@ -131,12 +146,7 @@ class RelayedNode:
         if height > self.height:
             self.cluster.events.later(0.01, partial(self._vote, height))
         else:
-            self._ask(prevote(height), lambda _answer: self._ask(precommit(height), precommitted))
-
-    def _ask(self, request, respond):
-        request = replace(request, validator=bytes.fromhex(KEY.address))
-        self.cluster.judge.asked(RELAY, request)
-        self.dispatcher.ask(request, lambda answer: self.cluster.events.later(0.001, partial(respond, answer)))
+            self.ask(prevote(height), lambda _answer: self.ask(precommit(height), precommitted))
 
 
 def _ignore(*_):
