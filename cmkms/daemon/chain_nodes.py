@@ -34,6 +34,7 @@ from cmkms.problems import Problem, all_of, text_of
 from cmkms.problems.host import FormerNodesServed, NewNodeNotVoting, NoiseIdentityMissing
 from cmkms.replica.home.key_loading import noise_identity
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import is_left_out, rpc_problems, waiting_for
 from cmkms.replica.rotation.rotation import KeyRotation
 from cmkms.signing.answers import RejectedBecause
 
@@ -81,11 +82,11 @@ class _RequestRecorder:
         if event.result == "refused":
             self.refusals[event.label] += 1
             is_blocked = event.reason == RejectedBecause.SEALED.value
-            sentry_problem = all_of(self._key.rpc_problems) if is_blocked else None
+            sentry_problem = all_of(rpc_problems(self._key)) if is_blocked else None
             if sentry_problem:
                 event = replace(event, detail=f"{event.detail}. Failing sentry: {sentry_problem}")
         elif event.result == "gone":  # The node disconnected while its request was being held.
-            event = replace(event, reason="outage", detail=text_of(self._key.waiting_for))
+            event = replace(event, reason="outage", detail=text_of(waiting_for(self._key)))
         self._request_log.signed(event)
         self._recent.record_request(event)
 
@@ -164,7 +165,7 @@ class ChainNodes:
     @property
     def _is_left_out(self) -> bool:
         """Whether the cluster signs without this replica, which may soon lose its peers and stall the nodes."""
-        return self._chain_id in self._rotation.ineligible_chains or all(key.is_left_out for key in self.served)
+        return self._chain_id in self._rotation.ineligible_chains or all(is_left_out(key) for key in self.served)
 
     async def _maintain_links(self) -> None:
         while True:
@@ -265,7 +266,7 @@ class ChainNodes:
     @property
     def rpc_problems(self) -> list[Problem]:
         """The problems with the `rpc` endpoints, which all keys share."""
-        return list(dict.fromkeys(problem for key in self.served for problem in key.rpc_problems))
+        return list(dict.fromkeys(problem for key in self.served for problem in rpc_problems(key)))
 
     # --------------------------------------------------------------------------------------------------- replaced nodes
 
@@ -316,6 +317,6 @@ class ChainNodes:
 
     def _is_served_by_any_replica(self, links: Sequence[NodeLink]) -> bool:
         served_addresses = set[str]()
-        for nodes in self.served[0].nodes.values():
+        for nodes in self.served[0].nodes.by_replica.values():
             served_addresses.update(node.address for node in nodes if node.state == "served")
         return any(link.is_served or str(link.address) in served_addresses for link in links)

@@ -45,7 +45,6 @@ from cmkms.daemon.shared_links import SharedLinks
 from cmkms.daemon.startup import load_keys, remove_unfinished_writes, require_a_chain, starting
 from cmkms.daemon.status_reporter import StatusReporter
 from cmkms.daemon.system_ports import Schedule, boottime, system_ports
-from cmkms.diagnosis.doctor.home import check_home
 from cmkms.diagnosis.history_writer import HistoryWriter
 from cmkms.keys.stores.connections import CONNECTIONS
 from cmkms.monitoring.history import History
@@ -60,6 +59,8 @@ from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.control.server import ControlServer
 from cmkms.replica.home.guard_recovery import set_guard_aside
 from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.home.startup_checks import check_home
+from cmkms.replica.key.queries import can_sign
 
 if TYPE_CHECKING:
     from cmkms.monitoring.http.server import HttpServer
@@ -331,7 +332,7 @@ class _Daemon:
         return hosts
 
     def _can_sign(self) -> bool:
-        return all(key.can_sign for key in self._replica.keys.values())
+        return all(can_sign(key) for key in self._replica.keys.values())
 
     def _create_http(self) -> HttpServer:
         from cmkms.diagnosis.views.routes import create_app  # noqa: PLC0415 - see `Servers.serve_http`

@@ -125,7 +125,7 @@ class ChainWatch:
         activity = Activity(
             in_use.address,
             is_active=in_use.is_active,
-            is_served=in_use.is_served,
+            is_served=in_use.nodes.is_served,
             height=self._signed_height or 0,
             missed=missed,
             is_urgent=self._is_urgent(now),
@@ -176,11 +176,11 @@ class ChainWatch:
         stall = None
         self._is_node_idle = False
         self._is_node_long_idle = False
-        if has_seen_activity and not in_use.is_served:
+        if has_seen_activity and not in_use.nodes.is_served:
             stall = why_unserved(in_use, recent.writes.failed_disks, recent.nodes.links[chain_id].values())
             self._is_node_idle = stall is None  # It accepts connections, but sends nothing.
         if self._is_node_idle and not any(member.is_offline for member in in_use.availability.participants):
-            self._is_node_long_idle = node_served_elsewhere(in_use.nodes) is not None
+            self._is_node_long_idle = node_served_elsewhere(in_use.nodes.by_replica) is not None
         if stall is not None:
             # A new outage began at some point since the last check, so assume the middle.
             seconds = now - self._measured_at if self._was_unserved else _LINK_SECONDS / 2

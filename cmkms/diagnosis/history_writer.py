@@ -77,7 +77,7 @@ class HistoryWriter:
         history = self._history
         replica = self._replica
         self._follow_maintenance()
-        chains = [(key.on_chain.penalties, key.is_served) for key in replica.keys.values()]
+        chains = [(key.on_chain.penalties, key.nodes.is_served) for key in replica.keys.values()]
         state = replica.change_count, chains  # A cheap summary, which serves only to detect a change.
         if state != self._sampled_state or not history.is_written or now >= self._next_sample_at:
             status = self._status()

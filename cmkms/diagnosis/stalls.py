@@ -14,12 +14,13 @@ from cmkms.problems import text_of
 from cmkms.problems.guards import Silent
 from cmkms.problems.signing import QuorumAwaitsBlock
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import key_notice, rpc_problems, situation
 from cmkms.signing.pending_votes import PendingRequest
 
 
 def why_held(key: OpenKey, pending: PendingRequest, failed_disks: Container[str]) -> Stall:
     """Return why a request is still pending. `failed_disks` names the replicas on which a guard's write has failed."""
-    view = key.situation
+    view = situation(key)
     vote = pending.vote  # None unless this replica leads, and has asked the guards.
     if stopped := key.custody.problem or key.conflicting_cluster.blocking_conflict:
         return Stall(Stage.CUSTODY, stopped.diagnosis)
@@ -28,7 +29,7 @@ def why_held(key: OpenKey, pending: PendingRequest, failed_disks: Container[str]
     if key.guards.is_closed:
         return Stall(Stage.MEMBERSHIP, text_of(view.precondition))
     if pending.stage is Stage.KEY_STORE:
-        return Stall(Stage.KEY_STORE, text_of(key.key_notice))
+        return Stall(Stage.KEY_STORE, text_of(key_notice(key)))
     if vote is not None and (stall := _held_by_guards(key)):
         return stall
     if stall := _stall_of_cluster(view, failed_disks):
@@ -43,8 +44,8 @@ def why_unserved(key: OpenKey, failed_disks: Container[str], links: Collection[L
     """Return why no replica is serving a node, or None if the node accepts connections but sends nothing."""
     if not key.is_active or not key.custody.own.is_ours:
         return Stall(Stage.PROCESSING, "this cluster was not the key's signer, so the node may have used another")
-    view = key.situation
-    nodes = key.nodes
+    view = situation(key)
+    nodes = key.nodes.by_replica
     if view.is_quorum_offline:
         return _stall_of_cluster(view, failed_disks)  # The node may be connected to one of the others.
     if complaint := max((link.complaint for link in links), default=""):  # The node asked for another chain.
@@ -72,7 +73,7 @@ def _held_by_guards(key: OpenKey) -> Stall | None:
         return Stall(Stage.VERIFICATION, f"the guards were waiting for {', '.join(silent.nodes)}")
     first_reason = next(iter(holding.values()))
     guards = f"{', '.join(sorted(holding))} {first_reason}"
-    return Stall(Stage.VERIFICATION, "; ".join([guards, *map(str, key.rpc_problems)]))
+    return Stall(Stage.VERIFICATION, "; ".join([guards, *map(str, rpc_problems(key))]))
 
 
 def _stall_of_cluster(view: ClusterView, failed_disks: Container[str]) -> Stall | None:

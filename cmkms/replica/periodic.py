@@ -10,6 +10,7 @@ from cmkms.cluster.elections import Follower
 from cmkms.cluster.peers.session import Session
 from cmkms.cluster.timing import STANDARD_TTL_SECONDS, Timing
 from cmkms.core.votes.names import KeyId
+from cmkms.replica.key.queries import is_left_out
 from cmkms.replica.ports import Ports
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
 
@@ -100,7 +101,7 @@ class PeriodicWork:
 
     def _update_unjoined(self) -> None:
         """Have the node connections reevaluated when the set of keys that exclude this new replica changes."""
-        unjoined = {key_id for key_id, key in self._replica.keys.items() if not key.is_active and key.is_left_out}
+        unjoined = {key_id for key_id, key in self._replica.keys.items() if not key.is_active and is_left_out(key)}
         if unjoined != self._unjoined:
             self._unjoined = unjoined
             self._ports.nodes.membership_changed()

@@ -1,7 +1,7 @@
 """Diagnostics and preflight checks for problems that would keep a replica from signing.
 
-Each finding states a fact and a remedy. `cmkms start` and `cmkms config check` run only the checks in `home`, and
-`cmkms doctor` runs them all. No check modifies the replica's state.
+Each finding states a fact and a remedy. `cmkms config check` runs only the checks in `home`, and `cmkms doctor` runs
+them all. No check modifies the replica's state, and a running replica depends on none of them.
 """
 
 from __future__ import annotations

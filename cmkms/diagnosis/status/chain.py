@@ -44,6 +44,7 @@ from cmkms.problems.host import OnlyOwnNodes
 from cmkms.problems.inclusion import MissesShared, NodeProposalsLost, ProposalsLost, VotesSlow
 from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import is_guard_starting, key_notice, key_silent_since, rpc_problems, situation
 from cmkms.replica.membership.history import roster_status
 from cmkms.replica.ports import Environment
 
@@ -111,8 +112,9 @@ class ChainStatuses:
 
         signed = recent.requests.last_signed(key.chain_id)
         missed, counted = blocks.tally(on_chain)
-        lock_notice = lock_problem(nodes, is_key_needed=key.outlook.chain_needs_key) if key.has_several_nodes else None
-        rpc_problems = key.rpc_problems
+        lock_notice = lock_problem(nodes, is_key_needed=key.outlook.chain_needs_key) if key.nodes.has_several else None
+        endpoint_problems = rpc_problems(key)
+        silent_since = key_silent_since(key)
         return ChainStatus(
             chain_id=key.chain_id,
             address=key.address,
@@ -125,12 +127,12 @@ class ChainStatuses:
             misses=tuple(blocks.runs[-_SHOWN_RUNS:]),
             nil_heights=blocks.nil_heights,
             on_chain=on_chain,
-            rpc_problems=tuple(map(str, rpc_problems)),
-            rpc_failures=tuple(map(RpcFailure.of, rpc_problems)),
-            awaits_block=key.is_guard_starting and key.is_served,
+            rpc_problems=tuple(map(str, endpoint_problems)),
+            rpc_failures=tuple(map(RpcFailure.of, endpoint_problems)),
+            awaits_block=is_guard_starting(key) and key.nodes.is_served,
             restart_risks=restart_risks(key, nodes),
-            key_notice=text_of(key.key_notice),
-            key_silent_since="" if key.key_silent_since is None else rfc3339(key.key_silent_since),
+            key_notice=text_of(key_notice(key)),
+            key_silent_since="" if silent_since is None else rfc3339(silent_since),
             roster=None if key.roster is None else roster_status(key.roster, key.roster_change.proofs[-1:]),
             inclusion=inclusion,
             nodes=nodes,
@@ -145,8 +147,8 @@ class ChainStatuses:
         recent = self._recent
         chain_id = key.chain_id
         blocks = recent.blocks[chain_id]
-        nodes = key.nodes
-        cluster = key.situation
+        nodes = key.nodes.by_replica
+        cluster = situation(key)
         participants = tuple(explain_absence(member, recent) for member in cluster.participants)
         missing = blocks.missing(self._clock())
         if missing and do_others_miss_too(blocks, missing, on_chain):
@@ -168,13 +170,13 @@ class ChainStatuses:
             stall=recent.stall(chain_id),
             missing=missing,
             was_reset=blocks.was_reset,
-            has_several_nodes=key.has_several_nodes,
+            has_several_nodes=key.nodes.has_several,
         )
 
     def _with_since(self, key: OpenKey, health: ChainHealth) -> ChainHealth:
         """Record any change in `can_sign`, and add the time of the last one."""
         now = self._wall()
-        opened_at = now - (self._clock() - key.opened_at)
+        opened_at = now - key.seconds_open
         could_sign, since = self._can_sign_since.get(key, (False, opened_at))
         if health.can_sign != could_sign:
             since = now

@@ -33,7 +33,8 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     # If the node's connection is much newer than the request, the node has been restarted already. It may then take
     # minutes to reach the vote again.
     request_age = now - abandoned.when
-    connection_ages = [node.seconds for seen in key.nodes.values() for node in seen if node.state == "served"]
+    nodes = key.nodes.by_replica
+    connection_ages = [node.seconds for seen in nodes.values() for node in seen if node.state == "served"]
     is_same_node = any(age + ELSEWHERE_SECONDS >= request_age for age in connection_ages)
     relies_on_confirmation = any(guard.is_confirmed for guard in key.proof_forecast.unverified.values())
     if is_same_node and relies_on_confirmation and confirmed is not None:

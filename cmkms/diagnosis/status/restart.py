@@ -19,6 +19,7 @@ from cmkms.problems import Problem
 from cmkms.problems.restart import AwaitsFirstBlock, JustConnected, NeedsProof, NoReplicaToSpare, PeersNotConnected
 from cmkms.problems.signing import ReachesNoNode
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import is_guard_starting
 
 
 def restart_risks(key: OpenKey, nodes: Sequence[ValidatorNode], *, is_on_standby: bool = False) -> tuple[str, ...]:
@@ -40,7 +41,7 @@ def restart_risks(key: OpenKey, nodes: Sequence[ValidatorNode], *, is_on_standby
 
 def _has_running_node(key: OpenKey) -> bool:
     """Return True if a node is being served, or is listening and about to accept its next signer."""
-    return key.is_served or any(node.state == "waits" for seen in key.nodes.values() for node in seen)
+    return key.nodes.is_served or any(node.state == "waits" for seen in key.nodes.by_replica.values() for node in seen)
 
 
 def _missing_reports(key: OpenKey, members: Sequence[Participant]) -> Iterator[Problem]:
@@ -58,7 +59,7 @@ def _starting(key: OpenKey) -> list[str]:
     """Return the replicas whose guard has only just started, including this one."""
     others = key.guards.others
     starting = [other.member for other in others if key.key_id in other.starting_guards]
-    return sorted([*starting, others.me] if key.is_guard_starting else starting)
+    return sorted([*starting, others.me] if is_guard_starting(key) else starting)
 
 
 def _for_next_vote(
@@ -69,7 +70,7 @@ def _for_next_vote(
     idle = _idle_addresses(nodes)
     isolated = {
         member
-        for member, seen in key.nodes.items()
+        for member, seen in key.nodes.by_replica.items()
         if all(node.state == "away" or node.address in idle for node in seen)
     }
     for member in members:

@@ -22,6 +22,7 @@ from cmkms.replica.control.requests import (
     GetKeys,
 )
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import waiting_for
 from cmkms.replica.membership.activation import absent
 
 
@@ -63,7 +64,7 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
     outdated = [] if open_key.is_active else outdated_lists(replica)
     problems = context.process.node_problems(open_key.chain_id)
 
-    nodes = open_key.nodes
+    nodes = open_key.nodes.by_replica
     foreign_node = node_served_elsewhere(nodes, seconds=0)  # However briefly it has kept the replicas waiting.
     # A node that has kept them waiting only briefly may be moving to another of our replicas.
     may_be_retrying = bool(foreign_node) and not node_served_elsewhere(nodes)
@@ -79,7 +80,7 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         key_id=open_key.key_id,
         is_active=open_key.is_active or any(guard.report.phase is GuardPhase.ARMED for guard in guards.values()),
         signers=() if open_key.roster is None else tuple(member.id for member in open_key.roster.members),
-        waiting_for=text_of(open_key.waiting_for),
+        waiting_for=text_of(waiting_for(open_key)),
         pub_key=open_key.pub_key.hex(),
         members=tuple(others.members),
         peer_list_error=explain_outdated(outdated) if outdated else "",

@@ -26,7 +26,7 @@ from cmkms.replica.replica import Replica
 def export_key(context: Context, request: ExportKey) -> ExportReply:
     """Stop signing with all of a chain's keys, or report why the export has to wait."""
     keys = _ChainKeys(context.replica, context.key(request))
-    if serving := keys.in_use.serving_replicas:
+    if serving := keys.in_use.nodes.serving_replicas:
         return ExportReply(stopped=keys.in_use.custody.stopped_count, serving=", ".join(serving))
     if any(key.custody.would_export_be_undone for key in keys.usable):
         return ExportReply(stopped=0, is_returning=True)

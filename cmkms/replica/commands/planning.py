@@ -25,6 +25,7 @@ from cmkms.replica.control.requests import (
 )
 from cmkms.replica.home.guard_recovery import check_may_lower
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import waiting_for
 from cmkms.replica.replica import Replica
 
 _MALFORMED_MEMBERS: Final = "expected a list of unique replica IDs and hex-encoded identities"
@@ -123,7 +124,7 @@ def _current_roster(key: OpenKey) -> Roster:
         ]
         if active_members:
             raise OperatorError(f"this replica is not a member yet; run this command on {' or '.join(active_members)}")
-        raise OperatorError(f"chain {key.chain_id} is not active yet: {key.waiting_for}")
+        raise OperatorError(f"chain {key.chain_id} is not active yet: {waiting_for(key)}")
     if key.custody.stopped_count:
         raise OperatorError(ReclaimTakenKey(key.chain_id) if key.custody.is_taken else ReclaimExportedKey(key.chain_id))
     return key.roster

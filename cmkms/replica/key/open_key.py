@@ -4,7 +4,8 @@ The signer queries the guards of only one roster at a time: either the active lo
 is stored in the home directory.
 
 Apart from votes, activation and membership changes, the guard changes only through `OpenKey`: in `step`, or in a method
-that handles one event. The components report their findings to it. Properties never write or change any state.
+that handles one event. The components report their findings to it. Properties never write or change any state. The
+status queries are in `queries.py`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from msgspec.structs import replace
 
 from cmkms.cluster.other_replicas import OtherReplicas
 from cmkms.cluster.peers.messages import ActivationProgress
-from cmkms.common.reports import ListedNode, NodeSeen
+from cmkms.common.reports import ListedNode
 from cmkms.config.model import OnOutage
 from cmkms.core.errors import BrokenInvariantError, DiskError, OperatorError
 from cmkms.core.guard.activation_marker import ExpectedGuard
@@ -39,15 +40,14 @@ from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import ChainId, KeyId, signs_for
-from cmkms.keys.consensus import KeyInShares, is_async, key_problem
+from cmkms.keys.consensus import KeyInShares, key_problem
 from cmkms.keys.guard_files import GuardFiles, read_home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
-from cmkms.monitoring.health import ClusterView, why_unable
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import unix
-from cmkms.problems import Problem, Verbatim
-from cmkms.problems.guards import LocalGuardIsNew, OnlyGuardDisabled
-from cmkms.problems.membership import ChangeWaits, Changing, Inactive
+from cmkms.problems import Problem
+from cmkms.problems.guards import LocalGuardIsNew
+from cmkms.problems.membership import Inactive
 from cmkms.replica.filters.ruling import Action
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.home.key_loading import LoadedKey
@@ -58,6 +58,7 @@ from cmkms.replica.key.conflicting_cluster import ConflictingCluster
 from cmkms.replica.key.custody import KeyCustody
 from cmkms.replica.key.doubts import KeyDoubts
 from cmkms.replica.key.guard_transport import GuardTransport
+from cmkms.replica.key.nodes import KeyNodes
 from cmkms.replica.key.on_chain_signatures import OnChainSignatures
 from cmkms.replica.key.opening import OpenedGuard, ReplicaHost, open_for_replica
 from cmkms.replica.key.proof_forecast import ProofForecast
@@ -72,7 +73,7 @@ from cmkms.replica.ports import Ports, ReplicaInfo, RpcListener, RpcNodes, Send
 from cmkms.signing.last_signature import Signatures
 from cmkms.signing.node_arbiter import NodeArbiter
 from cmkms.signing.quorum import MajorityQuorum
-from cmkms.signing.route_types import LocalLeader, NoLeader, Routing, ViaPeer
+from cmkms.signing.route_types import Routing
 from cmkms.signing.shares.sharing import Sharing
 from cmkms.signing.signer import REFUSE_AFTER_SECONDS, Signer
 from cmkms.signing.signing_key import UnsharedKey
@@ -85,9 +86,6 @@ _CONFIRMING: Final = Refused(
 )
 _REFUSE_AFTER: Final = {OnOutage.HOLD: None, OnOutage.REFUSE: REFUSE_AFTER_SECONDS}
 _CHANGING: Final = "a membership change is in progress"
-
-FIRST_BLOCK_SECONDS: Final = 20.0
-"""How long a rolling restart waits for a restarted guard's first vote, in case the chain is halted."""
 
 
 class KeyContext(Struct, frozen=True, kw_only=True):
@@ -240,20 +238,16 @@ class OpenKey:
         self.availability: Final = Availability(
             guards, self.consensus_key, sharing, self.transport.unresponsive_guards, log
         )
-        self._directory = directory = ports.recent.directory
+        self.nodes: Final = KeyNodes(self.chain_id, ports.nodes, others, ports.recent.directory)
         self._arbiter = NodeArbiter(
-            lambda: directory.ids(self.chain_id).values(),
-            self._seconds_served,
-            self.outlook,
-            signatures,
-            environment.clock,
+            self.nodes.ids, self.nodes.seconds_served, self.outlook, signatures, environment.clock
         )
         self.signer: Final[Signer] = Signer(
             self.key_id,
             self.transport.key,
             signatures,
             environment.timer,
-            Routing(others, send, self.files.verify, self._others_would_reject, directory.is_reporting),
+            Routing(others, send, self.files.verify, self._others_would_reject, ports.recent.directory.is_reporting),
             arbiter=self._arbiter,
             clock=environment.clock,
             on_repeat=self.skipped_heights.note_repeated_request,
@@ -324,7 +318,7 @@ class OpenKey:
         if verifier.trust.has_doubt or not self.filters.is_verified:
             verifier.apply(Interrupted())
 
-    # ----------------------------------------------------------------------------------------------------------- status
+    # ------------------------------------------------------------------------------------------------------------ state
 
     @property
     def pub_key(self) -> bytes:
@@ -348,160 +342,13 @@ class OpenKey:
         return self.guards.membership.roster is not None
 
     @property
-    def rpc_problems(self) -> tuple[Problem, ...]:
-        ruling = self.filters.ruling
-        is_vote_obstructed = ruling is not None and ruling.rule.action in {Action.WAIT, Action.SKIP}
-        problems = [*self.rpc.problems(is_awaited=is_vote_obstructed), *self.on_chain.unreliable.values()]
-        return tuple(dict.fromkeys(problems))  # Drop duplicates, but keep the order.
-
-    @property
-    def key_notice(self) -> Problem | None:
-        """Any problem with the consensus key. It does not necessarily prevent signing."""
-        key = self.consensus_key
-        if problem := key_problem(key):
-            return problem
-        if is_async(key) and key.warning:
-            return key.warning
-        return Verbatim(self.loaded.notice) if self.loaded.notice else None
-
-    @property
-    def key_silent_since(self) -> float | None:
-        """The Unix time at which the consensus key stopped working on this replica, or None if it works."""
-        key = self.consensus_key
-        return key.problem_since if is_async(key) and key.problem else None
-
-    @property
-    def activation_progress(self) -> ActivationProgress | None:
-        """The guards being activated and the HRS that a node is requesting, or None once the key is active."""
-        if self.is_active:
-            return None
-        return ActivationProgress(self.key_id, self.activation.members, self.requested_hrs)
-
-    def handle_activation_progress(self, reported: ActivationProgress) -> None:
-        """Handle a peer's report of its activation progress."""
-        self.activation.narrow_members(reported.members)
-        self.highest_request.note(reported.asked.height)
+    def seconds_open(self) -> float:
+        return self._context.ports.environment.clock() - self.opened_at
 
     @property
     def requested_hrs(self) -> HRS:
         """The highest HRS that local nodes have requested, or `NEVER` if no request is pending."""
         return self.signer.highest_requested if self.signer.node_request_count else NEVER
-
-    @property
-    def situation(self) -> ClusterView:
-        """This replica's view of whether the cluster can sign with the key, regardless of node requests."""
-        precondition = self._unmet_precondition
-        view = ClusterView(
-            self.availability.shown,
-            self.availability.needed,
-            shared=self.sharing is not None,
-            precondition=precondition or self.skipped_heights.silent_sentries_problem,
-            hears=self.guards.others.hears,
-            passed=self._quorum_watermark,
-        )
-        if precondition is None:
-            proof_problem = self.skipped_heights.quorum_problem(view.participants, view.needed)
-            if proof_problem:
-                return replace(view, precondition=proof_problem, is_able=False)
-        return self._with_leader(view)
-
-    def _with_leader(self, view: ClusterView) -> ClusterView:
-        """Add to `view` who the leader is, whether it can sign, and any problem with its key."""
-        match self.guards.others.route():
-            case LocalLeader():
-                is_able = self.is_able and self.signer.majority is not None
-                return replace(view, is_able=is_able, key=key_problem(self.consensus_key))
-            case ViaPeer(member=via, leader=leader):
-                # With key shares, the leader needs no key of its own.
-                key_problems = {} if view.shared else {member.replica: member.key for member in view.participants}
-                return replace(
-                    view, leader=leader, is_able=self._can_leader_sign(leader, via), key=key_problems.get(leader)
-                )
-            case NoLeader(why=why):
-                return replace(view, why_no_leader=why)
-
-    def _can_leader_sign(self, leader: str, via: str) -> bool:
-        """Return True if the leader can sign with this key. `via` is the peer to which we send our requests."""
-        others = self.guards.others
-        is_leader_able = others.is_able(leader, self.key_id)
-        if is_leader_able is not None:
-            return is_leader_able
-        # The leader has not reported, so assume that it can sign if this replica or the intermediary could.
-        return self.is_able or bool(others.is_able(via, self.key_id))
-
-    @property
-    def _unmet_precondition(self) -> Problem | None:
-        """The condition, if any, that must be resolved before anything can be signed."""
-        if self.guards.is_closed:
-            obstacle = self.roster_change.waiting_for
-            return ChangeWaits(obstacle) if obstacle else Changing()
-        if not self.is_active:
-            return self.activation.waiting_for
-        if self.files.is_standalone and self.guard.disabled:
-            return OnlyGuardDisabled(self.guard.disabled.reason)
-        return self.custody.problem
-
-    @property
-    def nodes(self) -> dict[str, tuple[NodeSeen, ...]]:
-        """Each replica's view of this chain's nodes. Empty if an earlier release does not report them."""
-        seen = self.guards.others.nodes(self.chain_id, self._context.ports.nodes.seen(self.chain_id))
-        return {
-            member: self._directory.with_our_addresses(self.chain_id, member, views) for member, views in seen.items()
-        }
-
-    def _seconds_served(self, node_id: str | None) -> float | None:
-        """Return the age of the oldest connection on which a replica serves this node, or None if there is none."""
-        ids = self._directory.ids(self.chain_id)
-        views = (view for seen in self.nodes.values() for view in seen if ids.get(view.address) == node_id)
-        return max((view.seconds for view in views if view.state == "served"), default=None)
-
-    @property
-    def has_several_nodes(self) -> bool:
-        return self._directory.count(self.chain_id) > 1
-
-    @property
-    def serving_replicas(self) -> list[str]:
-        """The replicas that are connected to one of this chain's nodes."""
-        others = self.guards.others
-        here = [others.me] if self._is_served_here else []
-        return [*here, *others.serving(self.chain_id)]
-
-    @property
-    def is_served(self) -> bool:
-        """Whether any replica is connected to one of this chain's nodes."""
-        return self._is_served_here or bool(self.guards.others.serving(self.chain_id))
-
-    @property
-    def is_guard_starting(self) -> bool:
-        """Whether the guard was just opened, and would have to wait for a sentry before accepting a vote."""
-        if self.guard.phase is not GuardPhase.ARMED:
-            return False
-        if self.filters.is_verified or not self.rpc.names:
-            return False
-        return self._context.ports.environment.clock() < self.opened_at + FIRST_BLOCK_SECONDS
-
-    @property
-    def _is_served_here(self) -> bool:
-        return any(node.state == "served" for node in self._context.ports.nodes.seen(self.chain_id))
-
-    @property
-    def _quorum_watermark(self) -> HRS:
-        """The HRS below which the cluster can sign nothing anymore, because too few guards are still below it."""
-        if self.roster is None:
-            return NEVER
-        watermarks = sorted(
-            guard.report.hrs for guard in self.guards.all.values() if guard.report.is_active_under(self.roster.id)
-        )
-        quorum_size = self.roster.needed
-        if len(watermarks) < quorum_size:
-            return max(watermarks, default=NEVER)
-        # The guards with the lowest watermarks are the quorum that could sign the earliest vote.
-        return watermarks[quorum_size - 1]
-
-    @property
-    def waiting_for(self) -> Problem | None:
-        """Why the cluster cannot sign with this key, as far as this replica can tell."""
-        return why_unable(self.situation)
 
     @property
     def is_able(self) -> bool:
@@ -521,38 +368,23 @@ class OpenKey:
         return not key_problem(self.consensus_key) and (self.sharing is None or self.sharing.current is not None)
 
     @property
-    def can_sign(self) -> bool:
-        """Whether the cluster can currently sign with this key, as far as this replica can tell."""
-        return self.waiting_for is None
-
-    @property
     def has_usable_guard(self) -> bool:
         """Whether the local guard is usable, which makes this replica eligible to lead."""
         return self.guard.phase is not GuardPhase.REFUSED and self.guard.phase is not GuardPhase.DISABLED
 
-    @property
-    def is_left_out(self) -> bool:
-        """Whether the membership excludes this replica's identity, so that the members would sign nothing for it.
-
-        A new replica has no roster of its own yet, and goes by those that its peers report.
-        """
-        rosters = self.roster_change.peer_rosters if self.roster is None else [self.roster]
-        identities = {member.identity for roster in rosters for member in roster.members}
-        return bool(identities) and self.files.identity not in identities
-
-    @property
-    def has_lost_its_guard(self) -> bool:
-        """Whether the local guard is permanently unusable: missing, disabled or superseded."""
-        if self.guard.refused:
-            return not self.files.path.exists()
-        if self.guard.phase is GuardPhase.DISABLED:
-            return True
-        # The guard is superseded if a membership change gave this replica a different guard file.
-        roster = self.roster
-        roster_entry = None if roster is None else roster.member(self.files.member_id)
-        return roster_entry is not None and roster_entry.file_id != self.guards.own.report.file_id
-
     # ------------------------------------------------------------------------------------------------------- activation
+
+    @property
+    def activation_progress(self) -> ActivationProgress | None:
+        """The guards being activated and the HRS that a node is requesting, or None once the key is active."""
+        if self.is_active:
+            return None
+        return ActivationProgress(self.key_id, self.activation.members, self.requested_hrs)
+
+    def handle_activation_progress(self, reported: ActivationProgress) -> None:
+        """Handle a peer's report of its activation progress."""
+        self.activation.narrow_members(reported.members)
+        self.highest_request.note(reported.asked.height)
 
     def continue_activation(self, predecessor: Guard | None) -> bool:
         """Advance the activation as far as the peers' reports allow. Return True if the local status changed."""
@@ -671,7 +503,7 @@ class OpenKey:
         self.update_report()
         self.skipped_heights.recheck(self.reported_status, peers)
         self.proof_forecast.step()
-        if self.has_several_nodes:
+        if self.nodes.has_several:
             self.outlook.refresh()
         self._state_at_last_step = self.guard.record, self.signatures.last
 
@@ -688,7 +520,7 @@ class OpenKey:
         roster = self.guards.membership.roster
         if roster is None or guard.refused or self.guards.is_closed:
             return
-        is_served = self.is_served
+        is_served = self.nodes.is_served
         self._catch_up.raise_guard()
         unknown_vote, is_taken = self.on_chain.recheck()
         is_split_brain = self.conflicting_cluster.recheck(peers)
@@ -718,7 +550,7 @@ class OpenKey:
 
     def list_nodes(self, nodes: Sequence[ListedNode]) -> None:
         """Record which nodes this replica dials for the chain, and tell the peers if that has changed."""
-        if self._directory.set_own(self.chain_id, nodes):
+        if self._context.ports.recent.directory.set_own(self.chain_id, nodes):
             self._context.announce_node_list()
 
     def node_disconnected(self) -> None:
@@ -901,7 +733,7 @@ class OpenKey:
     def peer_nodes_changed(self, *, is_serving: bool) -> None:
         """Handle a peer that has started or stopped serving one of this chain's nodes."""
         self._is_step_due = True
-        if not self.is_served and not is_serving:
+        if not self.nodes.is_served and not is_serving:
             self.filters.node_lost()
 
     def report_changed(self, member: str) -> None:

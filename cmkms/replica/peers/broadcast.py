@@ -24,6 +24,7 @@ from cmkms.cluster.peers.messages import (
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import key_problem
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import is_guard_starting
 from cmkms.replica.peers.leader_placement import LeaderPlacement
 from cmkms.replica.peers.signed_sequences import SignedSequences
 from cmkms.replica.ports import Ports, Send
@@ -128,7 +129,7 @@ class StatusBroadcast:
                 self._send(member, self.proof_report)
 
     def _send_starting_guards(self) -> None:
-        key_ids = tuple(key_id for key_id, key in self._keys.items() if key.is_guard_starting)
+        key_ids = tuple(key_id for key_id, key in self._keys.items() if is_guard_starting(key))
         if key_ids != self.starting_guards.key_ids:
             self.starting_guards = StartingGuards(key_ids)
             for member in self._others.names:

@@ -28,6 +28,7 @@ from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.privval.noise import peer_id
 from cmkms.replica.home.key_loading import noise_identity
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import is_left_out
 from cmkms.replica.ports import Send
 from cmkms.replica.rotation.validator_keys import ValidatorKeys
 
@@ -53,7 +54,7 @@ class NoiseKeyExchange:
 
     def step(self, keys: ValidatorKeys) -> None:
         """Act on the responses to the last request, and ask again if they settle nothing. Call this once a second."""
-        if keys.in_use.roster is None or keys.in_use.is_left_out:
+        if keys.in_use.roster is None or is_left_out(keys.in_use):
             return  # Only members may exchange the identity.
         if self._settle_identity(keys):
             return

@@ -44,6 +44,7 @@ from cmkms.problems.keys import (
 from cmkms.problems.signing import AtReplica
 from cmkms.replica.control.replies import RotationPlan
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.queries import is_left_out, situation
 from cmkms.replica.ports import Ports, Send
 from cmkms.replica.rotation.exchange import KeyExchange
 from cmkms.replica.rotation.noise_keys import NoiseKeyExchange, needs_noise_key
@@ -165,7 +166,7 @@ class KeyRotation:
         self.retirement.follow_members(keys)
         self.exchange.step(keys)
         was_ineligible = keys.chain in self.ineligible_chains
-        is_ineligible = keys.in_use.is_left_out or bool(self.exchange.missing_keys(keys))
+        is_ineligible = is_left_out(keys.in_use) or bool(self.exchange.missing_keys(keys))
         if is_ineligible:
             self.ineligible_chains.add(keys.chain)
         else:
@@ -326,7 +327,7 @@ class KeyRotation:
         """Return an obstacle unless this replica is a member, and all other members are connected."""
         roster = keys.in_use.roster
         present = {self._others.me, *(other.member for other in keys.member_peers)}
-        if roster is None or keys.in_use.is_left_out:
+        if roster is None or is_left_out(keys.in_use):
             return Obstacle(NotAMember())
         absent = tuple(member.id for member in roster.members if member.id not in present)
         return Obstacle(MembersNeedKey(absent)) if absent else None
@@ -365,7 +366,7 @@ def _confirms_key(other: OtherReplica, key: OpenKey) -> bool:
 
 def _why_degraded(key: OpenKey) -> Obstacle | None:
     """Return an obstacle unless the key passes the CAN SIGN check with every member taking part."""
-    view = key.situation
+    view = situation(key)
     problem = why_unable(view) or all_of(absences(view.participants))
     return None if problem is None else Obstacle(problem)
 

@@ -17,7 +17,7 @@ import pytest
 from cmkms.config.home import HomeLock, HomeLockedError
 from cmkms.core.guard.decide import Accepted, Conflict, Refused, RefusedBecause
 from cmkms.core.guard.record_file import FILE_BYTES, GuardBusyError, GuardUnopenedError
-from cmkms.diagnosis.doctor.home import untrusted_file_system
+from cmkms.replica.home.file_system import untrusted_file_system
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
 from tests.support.guard_homes import open_offline
 from tests.support.guard_records import CLOCKS, make_guard_files, precommit

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cmkms.core.files import make_private_dir, write_durably
-from cmkms.diagnosis.doctor.home import untrusted_file_system
+from cmkms.replica.home.file_system import untrusted_file_system
 from judge.wire import PingReply, PingRequest, PubKeyReply, PubKeyRequest, SignVoteRequest
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, Replica, signs, vote
 from tests.support.timeouts import within

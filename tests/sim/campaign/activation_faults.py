@@ -6,6 +6,7 @@ The simulated operator follows the replicas' advice and restarts any activation 
 from functools import partial
 
 from cmkms.core.votes.hrs import HRS, Step
+from cmkms.replica.key.queries import waiting_for
 from tests.sim.cluster.operators import begin_as_told, copy_state
 from tests.support.votes import CHAIN, prevote
 
@@ -101,7 +102,7 @@ def attend(world, random):
         return
     begin_as_told(world.cluster)
     if len(running) == len(world.cluster.hosts) and any(
-        _WHAT_TO_DO in str(process.open_key.waiting_for) for process in running
+        _WHAT_TO_DO in str(waiting_for(process.open_key)) for process in running
     ):
         _begin_anew(world, world.names, random)
     world.cluster.events.later(ATTEND_SECONDS, partial(attend, world, random))

@@ -9,6 +9,7 @@ from math import inf
 
 from cmkms.cluster.peers.session import SILENCE_SECONDS
 from cmkms.cluster.timing import Timing
+from cmkms.replica.key.queries import can_sign, situation
 from tests.sim.cluster.hosts import TTL_SECONDS
 
 _TIMES = Timing.of(TTL_SECONDS)
@@ -74,7 +75,7 @@ class LivenessChecker:
                 if len(pairs) == size * (size - 1) // 2:
                     since[group] = max([self._since.get(group, world.now), *(lost[pair] for pair in pairs)])
         self._since = since
-        says = {process: process.open_key.can_sign for process in world.cluster.running if not process.stopped}
+        says = {process: can_sign(process.open_key) for process in world.cluster.running if not process.stopped}
         before = self._said
         self._said = {
             process: before[process] if process in before and before[process][0] == can else (can, world.now)
@@ -116,7 +117,7 @@ class LivenessChecker:
                 judge.condemn(f"{name} signs, and says that it cannot: {health.waiting_for}")
         elif asked is sentry.waiting and now > max(asked.tried_at, self._slow_at) + self._budget(asked, (asked.of,)):
             # The leader counts only directly connected peers, and two of three may not be able to decide an old vote.
-            reported = asked.of.open_key.situation
+            reported = situation(asked.of.open_key)
             leader = reported.leader or name
             heard = {leader, *reported.hears.get(leader, ())}
             answering = [part.replica for part in health.participants if not part.guard and part.replica in heard]

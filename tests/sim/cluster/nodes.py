@@ -17,6 +17,7 @@ from cmkms.core.errors import DiskError
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.core.votes.hrs import HRS, Step, end_of
+from cmkms.replica.key.queries import is_left_out
 from cmkms.signing.answers import Answer, Rejected
 from cmkms.signing.pending_votes import PendingRequest, hrs_and_sign_bytes
 from cmkms.signing.signing_key import SignRequest
@@ -345,6 +346,6 @@ class ValidatorNode:
         for step in range(1, len(names) + 1):
             name = names[(at + step) % len(names)]
             process = self.hosts[name].process
-            if process is not None and not process.open_key.is_left_out and name not in self.unreachable:
+            if process is not None and not is_left_out(process.open_key) and name not in self.unreachable:
                 self.connect(name)
                 return

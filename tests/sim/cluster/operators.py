@@ -12,6 +12,7 @@ from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.keys.guard_files import read_home_state
 from cmkms.keys.state_file import SignState, initial_watermark, render_state
 from cmkms.replica.home.guard_recovery import import_state
+from cmkms.replica.key.queries import waiting_for
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.control import operate
 from tests.sim.guard.disk import Medium
@@ -41,7 +42,7 @@ def begin(cluster, name, *, without=(), above=0):
 def begin_as_told(cluster):
     """Run `cmkms cluster activate` if a replica's status asks for it."""
     for process in cluster.running:
-        remedy = getattr(process.open_key.waiting_for, "remedy", None)
+        remedy = getattr(waiting_for(process.open_key), "remedy", None)
         if remedy is not None and remedy.command[:3] == ("cmkms", "cluster", "activate"):
             reported = []
             process.run(lambda name=process.host.name, reported=reported: reported.append(begin(cluster, name)["ok"]))

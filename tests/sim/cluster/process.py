@@ -27,6 +27,7 @@ from cmkms.keys.stores.store import PROBE
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.key.queries import is_left_out, situation
 from cmkms.replica.ports import Environment, Ports
 from tests.sim.cluster.effects import EffectChecker
 from tests.sim.cluster.hosts import FakeLivenessMarker, FakeMetrics, Host, Log
@@ -172,7 +173,7 @@ class _Nodes:
 
     def membership_changed(self):
         """Disconnect the nodes from a replica that is not a member, as `ChainNodes` does."""
-        if self.process.hang_ups and all(key.is_left_out for key in self.process.replica.keys.values()):
+        if self.process.hang_ups and all(is_left_out(key) for key in self.process.replica.keys.values()):
             for hang_up in self.process.hang_ups.values():
                 self.process.later(0.0, hang_up)
 
@@ -253,7 +254,7 @@ class Process:
 
     def health(self, **observed):
         """Evaluate the cluster, given what the nodes and the chain are supposed to show."""
-        return evaluate_chain(ChainView(**asdict(self.open_key.situation), **observed))
+        return evaluate_chain(ChainView(**asdict(situation(self.open_key)), **observed))
 
     @property
     def open_key(self):

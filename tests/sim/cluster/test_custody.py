@@ -18,6 +18,7 @@ from cmkms.problems.signing import NotReady
 from cmkms.replica.control.requests import ExportKey, GetKeyHistory, ReclaimKey
 from cmkms.replica.home.guard_recovery import mark_exported
 from cmkms.replica.key.on_chain_signatures import CONFIRMING_SECONDS
+from cmkms.replica.key.queries import waiting_for
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.control import handle
 from tests.sim.cluster.machines import Machines
@@ -83,7 +84,7 @@ class TestExport:
         assert are_signed(cluster, 11, 12, 50, 51) == [False] * 4
         restart(cluster)
         assert are_signed(cluster, 52, 53) == [False] * 2
-        assert cluster.running[0].open_key.waiting_for == NotReady(KeyExported())
+        assert waiting_for(cluster.running[0].open_key) == NotReady(KeyExported())
         assert re.search("was exported .* run .cmkms cluster activate", cluster.ask(prevote(54)).answer.description)
 
     def test_each_export_and_reclaim_raises_the_counter_once(self, cluster):
@@ -409,7 +410,7 @@ class TestTakeover:
         cluster.run(3)
         assert custodies(cluster) == {Custody(1, Holder.TAKEN)}
         key = cluster.process(FIRST).open_key
-        assert key.waiting_for == NotReady(KeyTaken())
+        assert waiting_for(key) == NotReady(KeyTaken())
         assert {part.guard for part in key.availability.participants} == {GuardTaken()}
         assert send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_taken
         assert "another signer was detected" in plan(cluster, FIRST)["why"]

@@ -5,6 +5,7 @@ import pytest
 from cmkms.cluster.peers.messages import RaftMessage, UnsignedHeight
 from cmkms.core.guard.messages import Accept, Answered, Peek, Peeked
 from cmkms.core.votes.signbytes import vote_sign_bytes
+from cmkms.replica.key.queries import is_left_out
 from cmkms.signing.shares.cosigning import Cosign, Cosigned
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.machines import Machines
@@ -35,7 +36,7 @@ def cluster(request, tmp_path, monkeypatch):
 
 
 def test_it_serves_no_node_and_gets_no_signature_if_it_does(cluster):
-    assert cluster.process(OUTSIDER).open_key.is_left_out
+    assert is_left_out(cluster.process(OUTSIDER).open_key)
     cluster.sentries[0].connect(OUTSIDER)
     asked = cluster.sentries[0].ask(prevote(102))
     cluster.run(4)

@@ -5,6 +5,7 @@ import pytest
 from cmkms.core.guard.status import GuardPhase
 from cmkms.problems.membership import NotActivated
 from cmkms.problems.signing import NotReady
+from cmkms.replica.key.queries import is_left_out, waiting_for
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import begin, change, copy_state
@@ -34,7 +35,7 @@ def test_state_file_alone_does_not_activate_key(cluster):
     cluster.start()
     cluster.run(3)
     assert not any(process.open_key.is_active for process in cluster.running)
-    assert cluster.process("node-2").open_key.waiting_for == NotReady(NotActivated(CHAIN))
+    assert waiting_for(cluster.process("node-2").open_key) == NotReady(NotActivated(CHAIN))
 
 
 def test_all_replicas_start_at_highest_known_height(cluster):
@@ -57,7 +58,7 @@ def test_activation_without_missing_replica_that_joins_later(cluster):
     _begins_above_200(cluster)
     cluster.start("node-2")
     cluster.run(1)
-    assert cluster.process("node-2").open_key.is_left_out
+    assert is_left_out(cluster.process("node-2").open_key)
     change(cluster, "node-0")
     assert cluster.process("node-2").open_key.is_active
     cluster.kill("node-1")

@@ -3,6 +3,7 @@
 import pytest
 
 from cmkms.monitoring.on_chain import OnChain
+from cmkms.replica.key.queries import rpc_problems
 from tests.sim.cluster.shorthands import are_signed, signed_up_to
 
 JAILED = OnChain(height=20, window=100, is_outside=True, is_jailed=True)
@@ -56,7 +57,7 @@ def test_node_that_stands_still_while_we_vote_is_reported_until_it_moves(tmp_pat
 
     def poll(height):
         key.on_chain.observe_node("sentry", OnChain(height), ())
-        return [str(problem).partition(" while")[0] for problem in key.rpc_problems]
+        return [str(problem).partition(" while")[0] for problem in rpc_problems(key)]
 
     assert poll(9) == poll(9) == []  # The chain may be halted.
     assert all(are_signed(cluster, *range(11, 23)))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cmkms.replica.key.queries import waiting_for
 from cmkms.signing.answers import Rejected, RejectedBecause
 from tests.sim.cluster.cluster import Cluster
 from tests.support.votes import NIL, prevote
@@ -45,7 +46,7 @@ def test_replica_that_signs_through_intermediary_reports_can_sign(tmp_path, size
     asked = cluster.ask(prevote(20), within=0.2)
     assert asked.signed
     assert asked.of is process
-    assert process.open_key.waiting_for is None
+    assert waiting_for(process.open_key) is None
 
 
 @pytest.mark.parametrize("seed", [1, 2])

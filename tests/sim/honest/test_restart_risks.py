@@ -6,7 +6,7 @@ from cmkms.common.reports import NodeSeen
 from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.restart import restart_risks
 from cmkms.monitoring.chain_status import ValidatorNode
-from cmkms.replica.key.open_key import FIRST_BLOCK_SECONDS
+from cmkms.replica.key.queries import FIRST_BLOCK_SECONDS
 from tests.sim.cluster.process import _Nodes
 from tests.sim.cluster.shorthands import stop_node
 from tests.sim.honest.shorthands import do, signing

@@ -7,6 +7,7 @@ reported as soon as anyone could assemble it.
 
 from random import Random
 
+from cmkms.replica.key.queries import waiting_for
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.operators import try_to_change
 from tests.sim.siege.attacker import FAR, Attacker
@@ -116,5 +117,5 @@ def _sign_on(cluster, honest):
         asked = cluster.sentries[number].ask(prevote(height + number))
         cluster.run(HEALING_SECONDS, until=lambda asked=asked: asked.answer is not None)
         assert asked.signed, (
-            f"the others do not sign without it: {cluster.process(cluster.leader or honest[0]).open_key.waiting_for}"
+            f"the others do not sign without it: {waiting_for(cluster.process(cluster.leader or honest[0]).open_key)}"
         )

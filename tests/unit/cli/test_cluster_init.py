@@ -5,10 +5,10 @@ import json
 import pytest
 
 from cmkms.config.home import Home
-from cmkms.diagnosis.doctor.home import check_own_pin
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.identity import load_identity
 from cmkms.keys.state_file import render_state
+from cmkms.replica.home.startup_checks import check_own_pin
 from tests.support.guard_records import OTHER_KEY, precommit, signed
 from tests.support.operator import CHAIN, config_of
 from tests.unit.cli.samples import tree

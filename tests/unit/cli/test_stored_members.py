@@ -8,7 +8,7 @@ from cmkms.cluster.peers.messages import Contact, Contacts
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.core.guard.activation_marker import ExpectedGuard, render_expected_guard
 from cmkms.core.guard.roster_id import FILE_ID_BYTES, Member, RosterId
-from cmkms.diagnosis.doctor.home import check_home
+from cmkms.replica.home.startup_checks import check_home
 from tests.support.operator import CHAIN
 
 KEYS = {"b": bytes([1]) * 32, "c": bytes([2]) * 32}

@@ -41,7 +41,7 @@ async def test_every_reconnection_is_an_interruption(served):
 async def test_node_that_switches_to_another_chain_interrupts_the_guard(served):
     await served.node.ask(PubKeyRequest("another-chain"))
     await served.node.answer()
-    assert (served.is_verified, served.open_key.is_served) == (False, False)
+    assert (served.is_verified, served.open_key.nodes.is_served) == (False, False)
 
 
 async def test_losing_one_of_two_nodes_is_no_interruption(served):
@@ -57,7 +57,7 @@ async def test_node_that_has_sent_no_request_does_not_hide_the_loss_of_another(s
     await standby.meet()
     served.node.close()
     await served.listener.accept()
-    assert (served.is_verified, served.open_key.is_served) == (False, False)
+    assert (served.is_verified, served.open_key.nodes.is_served) == (False, False)
 
 
 async def test_only_nodes_that_send_requests_are_reported_to_the_peers(served):
@@ -147,7 +147,7 @@ class TestSharedLink:
         assert not served.is_verified
         assert await served.node.gone()
         await use_signer(served.listener)
-        assert not served.open_key.is_served
+        assert not served.open_key.nodes.is_served
 
     async def test_chain_that_stays_is_not_interrupted(self, served, fork):
         served.links.leave(fork.link, "fork-1")
@@ -161,4 +161,4 @@ async def test_node_counts_as_served_again_after_it_has_rejected_a_connection(se
     rejected = await served.listener.accept()
     rejected.close()
     await use_signer(served.listener)
-    assert served.open_key.is_served
+    assert served.open_key.nodes.is_served

@@ -43,16 +43,16 @@ class TestReceiving:
         ],
     )
     def test_peer_counts_only_while_it_serves_a_node_of_this_chain(self, lone, messages, is_served):
-        assert self.hear(lone, "node-1", *messages).is_served is is_served
+        assert self.hear(lone, "node-1", *messages).nodes.is_served is is_served
 
     def test_peer_that_is_not_a_member_does_not_count(self, lone):
-        assert not self.hear(lone, "node-9", status(1), NodeInfo(nodes=(SERVED,))).is_served
+        assert not self.hear(lone, "node-9", status(1), NodeInfo(nodes=(SERVED,))).nodes.is_served
 
     def test_lost_peer_stops_counting_at_the_next_heartbeat(self, lone):
         key = self.hear(lone, "node-1", status(1), NodeInfo(nodes=(SERVED,)))
         key.step()
         lone.handlers.peer_down("node-1", "closed")
-        assert not key.is_served
+        assert not key.nodes.is_served
         assert key.tick(is_turn=False)
 
 
