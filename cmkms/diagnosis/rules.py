@@ -1,4 +1,4 @@
-"""The diagnosis table, which answers the question "why does the status say this?".
+"""The diagnosis table, which ranks the problems in a status. Most of them are detected and named in `status/`.
 
 One fault usually has many symptoms, but an operator needs one thing to do. The table therefore lists everything that a
 status can say about a chain, most urgent first, and is read from the top:
@@ -10,7 +10,7 @@ status can say about a chain, most urgent first, and is read from the top:
 
 A condition can thus assume that no earlier row on its topic applies. `facts.py` defines the conditions' terms.
 
-To add a diagnosis, add a row here and a state to `tests/support/states.py`. A test fails if a row has no such state.
+Every row needs an example state in `tests/support/states.py`, which a test checks.
 """
 
 from __future__ import annotations

@@ -114,7 +114,10 @@ class RecentActivity:
             self.nodes.add_reach(chain_id, period)
 
     def receive_vitals(self, member: str, slow_write: float, reaches: Iterable[Reach]) -> None:
-        """Handle a peer's report of a stalled disk, and of the periods in which it reached a node."""
+        """Handle a peer's report of a stalled disk, and of the periods in which it reached a node.
+
+        Each of those periods is a `Reach`, which ended `age` seconds before the peer sent the report.
+        """
         self.writes.record_stall(member, slow_write)
         now = self.clock()
         resumed_at = max(self.writes.blocked_until, self.pause.end)

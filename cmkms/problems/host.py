@@ -263,8 +263,8 @@ class WritesSlow(Problem, frozen=True):
 class ClockUnsynchronized(Problem, frozen=True):
     code = "clock"
     message = (
-        "not synchronized. After a restore or a migration, a clock that is behind can cause a double-sign "
-        "(`clock-behind` in docs/SAFETY.md). Install chrony{on_host}"
+        "not synchronized. A wrong clock can delay signing after a reboot, and allow a double-sign after a restore or "
+        "a migration (`clock-behind` in docs/SAFETY.md). Install chrony{on_host}"
     )
 
     @property

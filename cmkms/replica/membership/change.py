@@ -339,7 +339,7 @@ class RosterChange:
         return len(followers) > len(peers) / 2
 
     def is_foreign(self, member: str) -> bool:
-        """Return True if a connected peer has a different roster that we cannot verify."""
+        """Return True if a connected peer reports a roster other than ours."""
         our_roster = self._guards.roster
         peer_roster = self._peer_rosters.get(member)
         return our_roster is not None and peer_roster is not None and peer_roster.id != our_roster.id

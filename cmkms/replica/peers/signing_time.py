@@ -92,10 +92,10 @@ class SigningTimeMeter:
             return
         is_unmeasured = self.worst_time.store_seconds == inf
         if is_unmeasured or is_much_lower(self.typical_time.store_seconds, than=time.store_seconds):
-            # We may only seem faster: the leader's store could be the same as ours, and have become slow since.
+            # Our store looks faster, but the leader may use the same one, and it may have slowed since we measured it.
             self._probe(self._keys_in_stores, self._probe_allowance)
         elif self.worst_time.store_seconds > time.store_seconds + _OUTLIER_SECONDS:
-            # We may only seem slower: a single slow request, often the first, would count for over a minute.
+            # Our worst time looks slower, but one slow request, often the first, would inflate it for over a minute.
             self._probe(filter(_has_outlier, self._keys_in_stores), self._recheck_allowance)
 
     def _probe(self, keys: Iterable[AsyncKey], allowance: Allowance) -> None:
