@@ -39,6 +39,11 @@ class Outcome(StrEnum):
     UNCONFIRMED = "Votes unconfirmed"
     CAN_SIGN = "Can sign"
 
+    @property
+    def label(self) -> str:
+        """The stable name that scripts and metrics see, such as `no-node`."""
+        return self.name.lower().replace("_", "-")
+
 
 class Topic(Enum):
     """A question that several rows could answer. Only the first does, since the rest are vaguer or follow from it."""

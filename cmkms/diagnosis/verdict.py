@@ -1,6 +1,6 @@
 """Apply the table in `rules.py` to get each chain's verdict: what is happening, why, and one thing to do.
 
-`cmkms status`, `--check`, `cluster wait`, `doctor`, the status page, `/readyz` and the metrics all render it.
+`cmkms status`, its JSON, `--check`, `cluster wait`, `doctor`, the status page, `/readyz` and the metrics all render it.
 """
 
 from __future__ import annotations

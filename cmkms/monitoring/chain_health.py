@@ -94,7 +94,10 @@ class ChainHealth(Struct, frozen=True, kw_only=True):
     notice: str = ""
     """A problem outside cmkms, which does not keep the cluster from signing."""
     code: str = ""
-    """The `Code` of the most serious problem, or empty if there is none."""
+    """The `Code` of the replicas' most serious problem, or empty if there is none.
+
+    Released scripts read this and `cause`, so both are frozen. A new diagnosis changes only the verdict's code.
+    """
     next: HRS = NEVER
     """The lowest height, round and step that can still be signed."""
     since: str = ""

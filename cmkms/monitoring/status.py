@@ -232,7 +232,7 @@ def _as_peer_guard(chain: ChainStatus) -> PeerGuardStatus:
 
 
 def status_json(status: NodeStatus) -> str:
-    """Return the body of `GET /status`.
+    """Return the JSON status, to which `diagnosis/views/document.py` adds the verdicts.
 
     The first four keys match those of the Go CometKMS (`pkg/api/server.go`). The leader keys are omitted while there is
     no leader, and `last_sign_state` is omitted before the first signature. That state belongs to the first chain.

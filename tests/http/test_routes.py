@@ -99,6 +99,7 @@ async def test_status_describes_replica_and_chains(served):
         **{name: [] for name in ("keys", "misses", "rpc")},
         **dict.fromkeys(("missing", "held")),
         "awaits_block": False,
+        "verdict": {"outcome": "can-sign", "code": "", "reasons": [], "remedy": ""},
     }
 
 

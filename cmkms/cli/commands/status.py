@@ -18,6 +18,7 @@ from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.diagnosis.rows import Outcome
 from cmkms.diagnosis.verdict import one_line_each, summary, verdicts
+from cmkms.diagnosis.views.document import with_verdicts
 from cmkms.monitoring.compat import search_terms
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.status import NodeStatus, status_json
@@ -96,7 +97,8 @@ def _show(
     snapshot, text = fetch_status(home, http_addr)
     snapshot = snapshot.only(chain)
     if output is OutputFormat.JSON:
-        typer.echo(text if chain is None else status_json(snapshot))
+        document = text if chain is None else status_json(snapshot)
+        typer.echo(with_verdicts(document, snapshot))
     else:
         typer.echo(_CLEAR_SCREEN if clear else "", nl=False)
         print_status(snapshot)

@@ -152,8 +152,7 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
     for chain, verdict in verdicts(status):
         labels: dict[str, str] = {"chain_id": chain.chain_id}
         last = chain.last_signed
-        outcome = verdict.outcome.name.lower().replace("_", "-")
-        yield "cmkms_verdict", labels | {"outcome": outcome, "code": verdict.code}, 1
+        yield "cmkms_verdict", labels | {"outcome": verdict.outcome.label, "code": verdict.code}, 1
         yield "cmkms_last_signed_height", labels, last.height if last else 0
         yield "cmkms_last_signed_round", labels, last.round if last else 0
         yield "cmkms_last_signed_step", labels, last.step if last else 0

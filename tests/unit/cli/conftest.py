@@ -6,8 +6,8 @@ import os
 
 import pytest
 
+from tests.support.fake_replica import FakeReplica
 from tests.support.operator import Operator
-from tests.unit.cli.fake_replica import FakeReplica
 
 
 @pytest.fixture(autouse=True)

@@ -10,10 +10,10 @@ from cmkms import alive
 from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.signing import NoValidator
+from tests.support.fake_replica import FakeReplica
 from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, STATUS
 from tests.unit.cli.displays import page
-from tests.unit.cli.fake_replica import FakeReplica
 
 OTHER_SIGNER = "another signer uses this key"
 TOO_FEW = "2 of 3 replicas must sign together"

@@ -11,12 +11,12 @@ from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.monitoring.chain_health import ReplicaHealth
 from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
+from tests.support.fake_replica import FakeReplica
 from tests.support.guard_homes import open_alone
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
 from tests.support.statuses import STATUS, peer
-from tests.unit.cli.fake_replica import FakeReplica
 
 
 def findings(operator, *words):

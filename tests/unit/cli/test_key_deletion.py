@@ -14,12 +14,12 @@ from cmkms.diagnosis.doctor.home import diagnose_home
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.replica.rotation.files import store_key
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
+from tests.support.fake_replica import FakeReplica
 from tests.support.node_rpc import node
 from tests.support.operator import CHAIN
 from tests.support.sources import sources
 from tests.support.statuses import STATUS
 from tests.support.web_server import web
-from tests.unit.cli.fake_replica import FakeReplica
 
 CONSUMER = "consumer-1"
 OFFLINE_VAULT = '[vault]\naddr = "http://127.0.0.1:1"\n'

@@ -38,10 +38,10 @@ from cmkms.signing.shares.sharing import Sharing, SharingPorts
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
+from tests.support.fake_replica import FakeReplica
 from tests.support.guard_records import GOLDEN_PUB_KEY, SIGNERS
 from tests.support.operator import CHAIN, replace_in
 from tests.support.sharing_cluster import SharingCluster
-from tests.unit.cli.fake_replica import FakeReplica
 from tests.unit.cli.samples import ADDRESS, NODES, tree
 from tests.unit.replica.control.golden import golden_reply
 

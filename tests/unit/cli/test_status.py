@@ -14,10 +14,10 @@ from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.chain_health import ChainHealth, Code, ReplicaHealth
 from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
 from cmkms.monitoring.status import status_json
+from tests.support.fake_replica import FakeReplica
 from tests.support.screens import unwrapped
 from tests.support.statuses import CHAIN, STATUS, peer
 from tests.unit.cli.displays import terminal
-from tests.unit.cli.fake_replica import FakeReplica
 
 
 def ask(operator, served, *words):
