@@ -135,10 +135,17 @@ class Service(Struct, frozen=True, dict=True):
     """The file of signed releases, if it was skipped."""
     is_trial: bool = False
     """Whether the file was read for the development chain."""
+    has_developers_table: bool = False
+    """Whether the file has a `[developers]` table, even an empty one."""
 
     @property
     def applications(self) -> list[str]:
         return sorted({*self.releases, *self.developers})
+
+    @property
+    def is_client_copy(self) -> bool:
+        """Whether the file says nothing about applications. An empty `[developers]` table revokes them all instead."""
+        return not self.applications and not self.has_developers_table
 
     def pinned_key(self, app_id: str) -> bytes:
         """Return the developer key that this server accepts, even if the application has left the file, or `b""`."""
@@ -256,6 +263,7 @@ def read_service(path: Path | None, chain_id: int, *, skip_unreadable: bool = Fa
         warnings=tuple(warn_without_claims(releases)) if tokens else (),
         unread_file=unread_file,
         is_trial=chain_id == DEV_CHAIN,
+        has_developers_table="developers" in content.model_fields_set,
     )
 
 

@@ -70,7 +70,7 @@ def test_wait_and_doctor_fail_until_the_file_is_installed(server, file):
     assert (server.wait(file).exit_code, "install it" in server.doctor(file).output) == (0, False)
 
 
-def test_wait_only_warns_about_a_file_without_applications_but_doctor_fails(server):
+def test_wait_only_warns_about_a_clients_copy_but_doctor_fails(server):
     unnamed = server.wait(File())
     assert (unnamed.exit_code, "still granted to 1 application" in unnamed.stderr) == (0, True)
     named = server.wait(File(), "--against", server.config)
@@ -79,6 +79,26 @@ def test_wait_only_warns_about_a_file_without_applications_but_doctor_fails(serv
     assert server.doctor(File()).exit_code == 1
     server.install(File())
     assert server.wait(File()).stderr == ""
+
+
+@pytest.mark.parametrize(
+    ("installed", "has_published"),
+    [(File("ann"), True), (File("ann"), False), (File("ann", (LEAKED,)), False), (File("", (LEAKED,)), False)],
+    ids=["publication", "developer-only", "signed-release", "unsigned-release"],
+)
+def test_wait_and_doctor_fail_until_the_last_application_is_removed(tmp_path, installed, has_published):
+    emptied = File(settings="[developers]")
+    with OperatedServer(tmp_path, installed) as server:
+        if has_published:
+            assert server.publish("ann", CURRENT)
+        for result in (server.wait(emptied), server.wait(emptied, "--against", server.config), server.doctor(emptied)):
+            assert (result.exit_code, "install it on every key server" in result.output) == (1, True)
+            assert "client's copy" not in result.output
+
+        server.install(emptied)
+        assert server.served() == {}
+        assert server.wait(emptied).exit_code == 0
+        assert "install it" not in server.doctor(emptied).output
 
 
 def test_wait_fails_if_a_file_with_other_applications_has_not_revoked_this_one(server):

@@ -1,7 +1,7 @@
 """Decide which differences between a file and the key servers hold up `wait`, and which only get a warning.
 
 Applications run `wait` too, with a copy of the file that may list nothing but the key servers. The file therefore holds
-it up only if a server serves something that the file rules out, and never if the file lists no applications.
+it up only if a server serves something that the file rules out, and never if the file is such a client's copy.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from cmkms.secrets.server.doctor import find_other_files
 
 _WITHOUT_APPLICATIONS: Final = (
     "this file lists no applications, which is fine for a client's copy. If it is meant to revoke them all, it has not "
-    "taken effect. The servers disclose no names, so applications are only counted unless the --against file lists them"
+    "taken effect; add an empty [developers] table to wait for that. The servers disclose no names, so applications "
+    "are only counted unless the --against file lists them"
 )
 
 
@@ -50,11 +51,11 @@ def assess_rollout(
     serves_applications = any(report.configured for report in reports.values() if isinstance(report, AccessReport))
     # A server's digest covers the list of key servers and all releases, so only a file that has both can match it.
     is_complete = not (uses_registry or service.unread_file)
-    if serves_applications and not service.applications:
+    if serves_applications and service.is_client_copy:
         differences.append(Finding("doubt", "files", _WITHOUT_APPLICATIONS))
     elif is_complete and (names := ", ".join(find_other_files(statuses, service))):
         text = f"the configuration in effect on key server {names} differs from this file"
         differences.append(Finding("doubt", "files", text))
-    if not service.applications:
+    if service.is_client_copy:
         return Rollout([], [*errors, *differences], warnings)
     return Rollout(errors, differences, warnings)

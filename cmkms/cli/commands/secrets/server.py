@@ -264,8 +264,9 @@ def wait(
     """Wait until every key server is up to date.
 
     Each must have a current share and the same published releases, and serve nothing that --config does not allow.
-    Other differences get a warning, as does whatever is served if --config lists no applications. Use this after
-    installing a file, and before restarting or removing a server. Exits with 1 on timeout.
+    Other differences get a warning, as does whatever is served if --config is a client's copy, which has no releases
+    and no [developers] table. Use this after installing a file, and before restarting or removing a server. Exits with
+    1 on timeout.
     """
     client = servers.client()
     if against == _INSTALLED_FILE:  # Only the default file may be missing or invalid.
