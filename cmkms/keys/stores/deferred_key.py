@@ -20,7 +20,7 @@ from math import inf
 from typing import Any, Final
 
 from cmkms.common.durations import Durations
-from cmkms.core.errors import UnavailableError
+from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.key import OnSignature, Unsignable
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.stores.credentials import Credentials
@@ -112,6 +112,7 @@ class DeferredKey:
         self._pending = {}
         self._jobs = queue.SimpleQueue()
         if self.problem:
+            self._log_problem(self.problem)
             self.sign_soon(PROBE, lambda _signature: None)
         threading.Thread(target=self._work, args=(self._jobs,), name="consensus key", daemon=True).start()
         # Spread out the probes of a store's keys, so that no vote has to queue behind all of them.
@@ -250,22 +251,34 @@ class DeferredKey:
     def _set_problem(self, problem: Problem | None) -> None:
         """Set or clear the key's problem, and log any change."""
         if problem and problem != self.problem:
-            self._log.warning(
-                "the key store is unavailable, so this replica cannot sign", address=self.address, reason=str(problem)
-            )
+            self._log_problem(problem)
         elif self.problem and not problem:
             self._log.info("the consensus key is available again", address=self.address)
         if bool(problem) != bool(self.problem):
             self.problem_since = time.time()
         self.problem = problem
 
+    def _log_problem(self, problem: Problem) -> None:
+        self._log.warning(
+            "the key store is unavailable, so this replica cannot sign", address=self.address, reason=str(problem)
+        )
+
 
 class UnloadedKey(DeferredKey):
     """A key that is loaded on first use, for example because its store was down at startup. It is loaded only once."""
 
-    def __init__(self, pub_key: bytes, load: Callable[[], ConsensusKey], log: KeyLog, *, limit: int | None) -> None:
+    def __init__(
+        self,
+        pub_key: bytes,
+        load: Callable[[], ConsensusKey],
+        log: KeyLog,
+        *,
+        limit: int | None,
+        failure: CmkmsError | None = None,
+    ) -> None:
+        """Pass the store's `failure` if it has been tried. A reload may reject this key without trying it again."""
         super().__init__(pub_key, self._load_and_sign, log, limit=limit)
-        self.problem = KeyNotRead()
+        self.problem = KeyStoreFails(str(failure)) if failure else KeyNotRead()
         self._load = load
 
     def _load_and_sign(self, sign_bytes: bytes) -> bytes:
