@@ -138,10 +138,10 @@ class KeyStores:
         timeout = _start_timeout(has_copy=existing_fallback is not None, has_pub_key=bool(best_reference.pub_key))
         try:
             key = self._retry_while_unavailable(reference, owner, timeout if waits else 0.0)
-        except MissingKeyError:
+        except MissingKeyError as error:
             if cached_reference is None:
                 raise
-            return self.defer(cached_reference, owner), ""
+            return self.defer(cached_reference, owner, error), ""
         except UnavailableError as error:
             # Do not fall back if the store denied access, because the key may have been revoked.
             usable_fallback = None if isinstance(error, RefusedError) else existing_fallback
@@ -152,7 +152,7 @@ class KeyStores:
                 raise
             if isinstance(error, LoginSuspendedError) and not waits:
                 raise
-            return self.defer(best_reference, owner), ""
+            return self.defer(best_reference, owner, error), ""
         pinned_reference = replace(reference, pub_key=key.pub_key.hex())
         if reference.store != FILE:
             self._cache_pub_key(pinned_reference, owner)
@@ -160,9 +160,9 @@ class KeyStores:
             self._write_fallback(fallback, owner, key)
         try:
             self.probe(key, reference, owner)
-        except CmkmsError:
+        except CmkmsError as error:
             # The guard can still record votes. The deferred key keeps trying to sign, and reports why it cannot.
-            return self.defer(pinned_reference, owner), ""
+            return self.defer(pinned_reference, owner, error), ""
         return key, ""
 
     def _load_fallback(
@@ -260,8 +260,8 @@ class KeyStores:
                 "cannot store the fallback copy of the consensus key", chain=owner.key_id, reason=str(error)
             )
 
-    def defer(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
-        """Return a key that is read on first use.
+    def defer(self, reference: KeyReference, owner: Owner, failure: CmkmsError | None = None) -> ConsensusKey:
+        """Return a key that is read on first use, and that reports the store's `failure`, if any, until then.
 
         A plain file, or a key with no known public key, is read immediately.
         """
@@ -271,7 +271,7 @@ class KeyStores:
 
         pub_key = bytes.fromhex(reference.pub_key)
         limit = self.size_limit(reference)
-        return UnloadedKey(pub_key, partial(self.load, reference, owner), self._log, limit=limit)
+        return UnloadedKey(pub_key, partial(self.load, reference, owner), self._log, limit=limit, failure=failure)
 
     def size_limit(self, reference: KeyReference) -> int | None:
         """Return the size in bytes above which this key's store signs nothing, if it is known to have such a limit."""

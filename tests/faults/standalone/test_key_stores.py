@@ -54,6 +54,20 @@ async def test_store_outage_at_startup_only_holds_votes(replica, node, vault, na
     assert not (await replica.chain_status())["key_notice"]
 
 
+async def test_reload_that_the_store_refuses_keeps_the_key_and_reports_the_reason(replica, node, vault):
+    await replica.start(never_signed=True)
+    public_key = b64decode(json.loads(replica.key_file(CHAIN).read_text())["pub_key"]["value"])
+    key_in_store = f'key = "vault:secret/forbidden#{public_key.hex()}"'
+    config = replica.home / "config.toml"
+    config.chmod(0o600)
+    config.write_text(re.sub("(?m)^key = .*", key_in_store, config.read_text()) + table(vault))
+
+    await replica.logged("still signing with the previous ones")
+    status = json.loads(await replica.cmkms("status", "-o", "json"))
+    assert "denied (status 403)" in " ".join(status["troubles"])
+    assert await signs(node, vote(1))
+
+
 async def test_fallback_key_signs_and_is_reported(replica, node, vault):
     passphrase = replica.home / "priv" / "passphrase"
     passphrase.write_text(SECRET)

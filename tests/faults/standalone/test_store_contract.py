@@ -33,7 +33,7 @@ from cmkms.keys.stores import (
     vault_transit,
 )
 from cmkms.keys.stores.connections import CONNECTIONS
-from cmkms.keys.stores.store import POOL_SIZE, LoginSuspendedError
+from cmkms.keys.stores.store import POOL_SIZE, PROBE, LoginSuspendedError
 from cmkms.monitoring.logs import Log
 from cmkms.problems.keys import KeyStoreFails
 from tests.support import faulty_stores
@@ -56,6 +56,7 @@ every_store = only(*STORES)
 signing_stores = only("vault-transit", "aws-kms", "pkcs11")
 locking_stores = only("vault", "infisical", "vault-transit", "pkcs11")
 expiring_credentials = only("vault-transit", "aws-kms")
+at_startup_and_on_reload = pytest.mark.parametrize("at_startup", [True, False], ids=["startup", "reload"])
 
 
 def new_process():
@@ -85,9 +86,14 @@ class Replica:
     def warning(self, event, **fields):
         self.warnings.append(f"{event} {fields}")
 
-    async def start(self):
+    async def load(self, *, at_startup):
+        """Return the key without putting it into service. That is all that a reload knows when it rejects a key."""
         stores = KeyStores(self._home, self._store.tables, self)
-        self.key, _ = await asyncio.to_thread(stores.load_for_service, self._reference, self._owner, waits=True)
+        key, _ = await asyncio.to_thread(stores.load_for_service, self._reference, self._owner, waits=at_startup)
+        return key
+
+    async def start(self):
+        self.key = await self.load(at_startup=True)
         if is_async(self.key):
             self.key.begin()
             self._started.append(self.key)
@@ -198,13 +204,36 @@ async def test_replica_starts_during_an_outage_and_signs_promptly_after_it(repli
     assert not key_problem(replica.key)
 
 
+@every_store
+@pytest.mark.parametrize("fault", OUTAGES)
+@at_startup_and_on_reload
+async def test_key_that_cannot_be_read_has_the_stores_reason_at_once(replica, store, fault, at_startup):
+    await replica.load(at_startup=True)
+    new_process()
+    store.requests.fail(fault)
+    with short_timeouts():
+        key = await replica.load(at_startup=at_startup)
+    assert isinstance(key_problem(key), KeyStoreFails)
+
+
+@signing_stores
+@pytest.mark.parametrize("fault", ["down", "error", "denied"])
+@at_startup_and_on_reload
+async def test_key_that_cannot_sign_has_the_stores_reason_at_once(replica, store, fault, at_startup):
+    store.requests.fail(fault, key=store.probe_marker)
+    key = await replica.load(at_startup=at_startup)
+    with pytest.raises(CmkmsError) as refusal:
+        await asyncio.to_thread(key.sign, PROBE)
+    assert key_problem(key) == KeyStoreFails(str(refusal.value))
+
+
 @signing_stores
 @pytest.mark.parametrize("fault", ["error", "denied"])
 async def test_key_that_loads_but_does_not_sign_has_a_problem_from_the_start(replica, store, fault):
     store.requests.fail(fault, key=store.probe_marker)
     await replica.start()
-    assert key_problem(replica.key)
-    await eventually(lambda: isinstance(key_problem(replica.key), KeyStoreFails))
+    assert isinstance(key_problem(replica.key), KeyStoreFails)
+    assert "the key store is unavailable" in replica.warnings[-1]
     store.requests.heal()
     await eventually(lambda: not key_problem(replica.key))
     assert await replica.signs()
