@@ -11,7 +11,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, TypeVar
 
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, GuardBugError, UnavailableError
 from cmkms.core.votes.names import KeyId
@@ -25,6 +25,8 @@ RESTART_SECONDS: Final = 2.0
 SHOWN_SECONDS: Final = 60.0
 """How long an error stays in the status after its last occurrence."""
 
+_Result = TypeVar("_Result")
+
 
 class InternalError(UnavailableError):
     """Wraps an unexpected exception. Only the type is shown, because the message could contain a secret."""
@@ -36,6 +38,16 @@ class InternalError(UnavailableError):
 
 def _presentable(error: BaseException) -> CmkmsError:
     return error if isinstance(error, CmkmsError) else InternalError(error)
+
+
+def result_or_error(call: Callable[[], _Result]) -> _Result | CmkmsError:
+    """Return what `call` returns, or a displayable version of what it raises. A broken invariant is still raised."""
+    try:
+        return call()
+    except BrokenInvariantError:
+        raise
+    except Exception as error:  # noqa: BLE001 - see the module docstring
+        return _presentable(error)
 
 
 class ChainErrors(dict[KeyId, CmkmsError]):

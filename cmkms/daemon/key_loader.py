@@ -15,7 +15,7 @@ from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.votes.names import KeyId
-from cmkms.daemon.faults import ChainErrors
+from cmkms.daemon.faults import result_or_error
 from cmkms.keys.stores.store import LoginSuspendedError
 from cmkms.monitoring.logs import Log
 from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, begin_loading, load_key, open_shares
@@ -162,25 +162,24 @@ class KeyLoader:
     ) -> Load:
         """Open a key's shares and load the key. This may run on its own thread, and returns any error in the result."""
         key_id = key_config.id
-        errors = ChainErrors()
-        shares = None
-        share_store_failed = True  # This holds unless the block below gets past `open_shares`.
         if at_startup:
             extend_startup()
-        with errors.catching(key_id):
-            shares = None if key_id in open_already else open_shares(config, key_id)
-            share_store_failed = False
-            key = load_key(config, key_config, self.log, waits=at_startup, former=former)
+        shares = None if key_id in open_already else result_or_error(lambda: open_shares(config, key_id))
+        key: LoadedKey | CmkmsError
+        if isinstance(shares, CmkmsError):
+            key = shares  # Without its shares, the key cannot be loaded either.
+        else:
+            key = result_or_error(lambda: load_key(config, key_config, self.log, waits=at_startup, former=former))
 
         # If a rejected credential holds up a load at startup, the later retries count as part of that load, so that
         # `--never-signed` still applies to them.
-        if at_startup and isinstance(errors.get(key_id), LoginSuspendedError):
+        if at_startup and isinstance(key, LoginSuspendedError):
             self._delayed_by_login[key_id] = key_config.key
         began_at_startup = at_startup or self._delayed_by_login.get(key_id) == key_config.key
         return Load(
-            key=errors.get(key_id) or key,  # `key` is unbound after an error.
-            shares=shares,
-            share_store_failed=share_store_failed,
+            key=key,
+            shares=shares if isinstance(shares, ShareStore) else None,
+            share_store_failed=isinstance(shares, CmkmsError),
             began_at_startup=began_at_startup,
             never_signed=began_at_startup and key_id in self.never_signed,
         )
