@@ -160,16 +160,9 @@ class KeyLoader:
         *,
         at_startup: bool,
     ) -> Load:
-        """Open a key's shares and load the key. This may run on its own thread, and returns any error in the result."""
+        """Load a key, and decide whether `--never-signed` applies to it. This may run on its own thread."""
         key_id = key_config.id
-        if at_startup:
-            extend_startup()
-        shares = None if key_id in open_already else result_or_error(lambda: open_shares(config, key_id))
-        key: LoadedKey | CmkmsError
-        if isinstance(shares, CmkmsError):
-            key = shares  # Without its shares, the key cannot be loaded either.
-        else:
-            key = result_or_error(lambda: load_key(config, key_config, self.log, waits=at_startup, former=former))
+        shares, key = self._open(config, key_config, former, open_already, at_startup=at_startup)
 
         # If a rejected credential holds up a load at startup, the later retries count as part of that load, so that
         # `--never-signed` still applies to them.
@@ -183,3 +176,21 @@ class KeyLoader:
             began_at_startup=began_at_startup,
             never_signed=began_at_startup and key_id in self.never_signed,
         )
+
+    def _open(
+        self,
+        config: NodeConfig,
+        key_config: ChainConfig,
+        former: LoadedKey | None,
+        open_already: Container[KeyId],
+        *,
+        at_startup: bool,
+    ) -> tuple[ShareStore | CmkmsError | None, LoadedKey | CmkmsError]:
+        """Return a key's newly opened share store, if any, and the key. An error takes the place of either."""
+        if at_startup:
+            extend_startup()
+        key_id = key_config.id
+        shares = None if key_id in open_already else result_or_error(lambda: open_shares(config, key_id))
+        if isinstance(shares, CmkmsError):
+            return shares, shares  # Without its shares, the key cannot be loaded either.
+        return shares, result_or_error(lambda: load_key(config, key_config, self.log, waits=at_startup, former=former))
