@@ -25,7 +25,13 @@ JOBS ?= $(shell expr 2 \* $$(nproc))
 # Keep the tree's order, in which the quick files come last, so that no worker is left with a long file at the end.
 AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # These suites run old scripts and inject faults on real and simulated clusters, and account for half of the total test time.
-FAULT_SUITES := tests/drills/released tests/faults tests/matrix tests/sim tests/secrets/test_predicted_access.py
+FAULT_SUITES := tests/drills/released tests/faults tests/matrix tests/sim
+# The slowest files of the other suites run with those, which keeps `make test` well within its four minutes.
+SLOW_FILES := tests/acceptance/test_demo.py tests/acceptance/test_upgrade.py \
+	tests/secrets/test_client.py tests/secrets/test_predicted_access.py tests/secrets/test_publications.py \
+	tests/secrets/test_review.py tests/unit/cli/test_container_commands.py tests/unit/cli/test_doctor.py \
+	tests/unit/cli/test_key_stores.py tests/unit/cli/test_local_problems.py \
+	tests/unit/nodes/test_load_balancer.py tests/unit/nodes/test_rpc_observer.py
 
 # Pass SEED, SEEDS, REPLICAS, SECONDS, WITHOUT and OUT to `make sim` as options. Use SIM_ARGS for others, such as --shrink.
 SIM_GIVEN = $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(REPLICAS),--replicas $(REPLICAS)) \
@@ -56,11 +62,11 @@ venv: $(DEV) ## install the locked development dependencies into the virtual env
 
 .PHONY: test
 test: $(DEV) ## run the unit and acceptance tests (under 4 minutes on two cores)
-	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) tests/packaging)
+	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) $(SLOW_FILES) tests/packaging)
 
 .PHONY: test-faults
-test-faults: $(DEV) ## inject faults into real and simulated clusters, and run every command on homes in unusual states
-	$(PYTEST) $(AT_ONCE) $(FAULT_SUITES)
+test-faults: $(DEV) ## inject faults into real and simulated clusters, and run the slowest unit and acceptance tests
+	$(PYTEST) $(AT_ONCE) $(FAULT_SUITES) $(SLOW_FILES)
 
 .PHONY: test-install
 test-install: $(DEV) ## test the packages, also with the newest and oldest allowed dependencies (requires the package index)
