@@ -414,6 +414,11 @@ class Sharing(DealingPolicy):
     def delete_old(self) -> None:
         """Delete the fallback share that was kept from before the last change. Raises `OperatorError` on failure."""
         retained = self._holdings.retained_epoch
+        if retained is None and len(self._store.epochs) > 1:
+            raise OperatorError(
+                "this replica keeps its old share until every holder is connected and has the new one; see "
+                "`cmkms shares show`, and then try again"
+            )
         if retained is None:
             raise OperatorError("this replica has no old shares to delete")
         failure = self._try_write(lambda: self._store.wipe(retained.id))

@@ -312,6 +312,10 @@ async def renew_and_combine_shares(site, replica, _run):
 async def raise_threshold(site, replica, _run):
     await asyncio.gather(*(member.run("shares", "threshold", 3, "--why", "a test") for member in site.members))
     assert "3 of 3" in (await replica.run("shares", "show")).out
+    is_deletable = False
+    async with asyncio.timeout(60):  # The old share can go only once every peer has reported its new one.
+        while not is_deletable:
+            is_deletable = json.loads((await replica.run("shares", "show", "--json")).out)["keeps_old"]
     await replica.run("shares", "delete-old")
 
 

@@ -120,7 +120,7 @@ def test_key_cannot_be_reshared_to_single_host(tmp_path):
     assert cluster.recoverable() == {key}
 
 
-def test_old_shares_can_be_deleted_after_raising_threshold(tmp_path):
+def raised_to_three_of_three(tmp_path):
     cluster, _ = sharing(tmp_path, "abc", "abc")
     for replica in cluster.live.values():
         replica.set_threshold(3, "a test says so")
@@ -129,10 +129,26 @@ def test_old_shares_can_be_deleted_after_raising_threshold(tmp_path):
     cluster.run(1)
     assert {sharing.current.threshold for sharing in cluster.live.values()} == {3}
     cluster.run(10)
+    return cluster
+
+
+def test_old_shares_can_be_deleted_after_raising_threshold(tmp_path):
+    cluster = raised_to_three_of_three(tmp_path)
     for one in cluster.live.values():
         assert [epoch.threshold for epoch in one._store.epochs] == [2, 3]
         one.delete_old()
     assert cluster.settled()
+    with pytest.raises(OperatorError, match="has no old shares"):
+        cluster.live["a"].delete_old()
+
+
+def test_old_share_is_kept_and_not_denied_while_a_holder_is_offline(tmp_path):
+    cluster = raised_to_three_of_three(tmp_path)
+    cluster.kill("c")
+    cluster.run(1)
+    with pytest.raises(OperatorError, match="keeps its old share until every holder is connected"):
+        cluster.live["a"].delete_old()
+    assert [epoch.threshold for epoch in cluster.live["a"]._store.epochs] == [2, 3]
 
 
 def test_share_copied_from_another_replica_is_ignored_and_replaced(tmp_path):
