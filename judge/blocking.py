@@ -71,31 +71,43 @@ class BlockingNode:
         Neither message nor reply has a length prefix. The interval includes encrypting the request and decrypting the
         reply. `OSError` and `NodeSideError` propagate to the caller.
         """
-        sock = self._sock
-        secret = self._secret
-        buffer = self._plain
-        if sock is None:
-            raise SignerClosedError("no signer was accepted")
+        sent_at = self.send(message)
+        reply, received_at = self.receive()
+        return reply, sent_at, received_at
+
+    def send(self, message: bytes) -> float:
+        """Do the first half of `ask`, and return the start time. Several nodes can thus wait for a reply at once."""
+        sock = self._connected_socket()
         framed = delimited(message)
-        begun = time.monotonic()
-        sock.sendall(secret.seal(framed) if secret else framed)
+        sent_at = time.monotonic()
+        sock.sendall(self._secret.seal(framed) if self._secret else framed)
+        return sent_at
+
+    def receive(self) -> tuple[bytes, float]:
+        """Do the second half of `ask`, and return the reply and the end time."""
+        sock = self._connected_socket()
+        buffer = self._plain
         while True:
-            if secret:
-                secret.feed(self._receive(sock))
+            if self._secret:
+                self._secret.feed(self._receive(sock))
             else:
                 buffer += self._receive(sock)
             head = read_uvarint(buffer)
             if head is not None and len(buffer) >= sum(head):
                 break
-        ended = time.monotonic()
+        received_at = time.monotonic()
         reply = bytes(buffer[head[1] : sum(head)])
         del buffer[: sum(head)]
-        return reply, begun, ended
+        return reply, received_at
 
     def observe(self, message: bytes, pub_key: bytes) -> Observation:
-        """Send a sign request with `ask` and return the exchange as an `Observation` for the oracle."""
-        reply, begun, ended = self.ask(message)
-        return Observation("stopwatch", 1, begun, ended, pub_key, message, reply, self._replica())
+        """Send a sign request and return the exchange as an `Observation` for the oracle."""
+        return self.observe_reply(message, self.send(message), pub_key)
+
+    def observe_reply(self, message: bytes, sent_at: float, pub_key: bytes) -> Observation:
+        """Like `observe`, for a request that was already passed to `send`."""
+        reply, received_at = self.receive()
+        return Observation("stopwatch", 1, sent_at, received_at, pub_key, message, reply, self._replica())
 
     def hang_up(self) -> None:
         """Close the connection to the current signer, if any."""
@@ -115,6 +127,11 @@ class BlockingNode:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+    def _connected_socket(self) -> socket.socket:
+        if self._sock is None:
+            raise SignerClosedError("no signer was accepted")
+        return self._sock
 
     def _replica(self) -> str:
         if self._sock is not None and self._secret is None:
