@@ -1,4 +1,4 @@
-"""Benchmark signing latency side by side: a cmkms cluster, a standalone replica and CometBFT's own signer.
+"""Benchmark signing latency side by side: cmkms with and without the relay, a standalone replica and other signers.
 
 Like a node, the benchmark sends one request at a time: a proposal, a prevote and a precommit for each height. The
 oracle verifies every signature outside the timed section. All signers run throughout and take short turns, so that a
@@ -31,6 +31,7 @@ from benchmarks.signers import (
     Alone,
     Contender,
     PrivValServer,
+    RelayedCluster,
     Release,
     Three,
     Tmkms,
@@ -44,7 +45,7 @@ from judge.latency import Distribution
 from judge.observation import Observation
 from judge.oracle import judge
 from judge.values import MessageType, Proposal, Time, Vote
-from judge.wire import PingRequest, SignProposalRequest, SignVoteRequest, encode_request
+from judge.wire import PingRequest, SignProposalRequest, SignVoteRequest, decode_request, encode_request
 from tests.support.process_usage import cpu_seconds, resident_megabytes
 from tests.support.provenance import provenance
 from tests.support.releases import command_of
@@ -55,16 +56,26 @@ PING_SECONDS = 1.0
 ATTEMPTS = 3
 """How often to attempt a run. A leader change during a run invalidates it, so it is repeated."""
 
+Step = dict[BlockingNode, bytes]
+"""Each node's request for one height, round and step."""
+
 
 @dataclass(slots=True)
 class Line:
-    """One signer on one transport, its node, and the totals of its turns. `memory` is its largest process, in MB."""
+    """One signer on one transport, its nodes, and the totals of its turns.
+
+    Attributes:
+        observations: Every exchange of every node.
+        waits: For each signature, the seconds from the first node's request until the last node has its reply.
+        memory: The size of the signer's largest process, in MB.
+    """
 
     contender: Contender
     transport: str
-    node: BlockingNode
+    nodes: list[BlockingNode]
     pub_key: bytes
     observations: list[Observation] = field(default_factory=list[Observation])
+    waits: list[float] = field(default_factory=list[float])
     seconds: float = 0.0
     cpu_seconds: float = 0.0
     memory: float = 0.0
@@ -72,25 +83,29 @@ class Line:
     @property
     def latency(self) -> Distribution:
         """The latency distribution in milliseconds."""
-        return Distribution.of((seen.answered_at - seen.asked_at) * 1e3 for seen in self.observations)
+        return Distribution.of(wait * 1e3 for wait in self.waits)
 
     @property
     def per_second(self) -> float:
-        return len(self.observations) / self.seconds
+        return len(self.waits) / self.seconds
 
     @property
     def cpu(self) -> float:
         """The CPU time of all processes, in milliseconds per signature."""
-        return self.cpu_seconds * 1e3 / len(self.observations)
+        return self.cpu_seconds * 1e3 / len(self.waits)
 
-    def take_turn(self, asked: list[bytes], per_second: float) -> None:
+    def take_turn(self, first_height: int, heights: int, per_second: float) -> None:
+        """Time the signatures of consecutive heights, back to back if `per_second` is zero."""
+        steps = _requests_by_step(self.nodes, first_height, heights)
         pids = self.contender.pids
         cpu_before = cpu_seconds(*pids)
         begun = time.monotonic()
-        for number, message in enumerate(asked):
+        for number, step in enumerate(steps):
             if per_second:
                 time.sleep(max(0.0, begun + number / per_second - time.monotonic()))
-            self.observations.append(self.node.observe(message, self.pub_key))
+            exchanges = _request_together(step, self.pub_key)
+            self.observations += exchanges
+            self.waits.append(exchanges[-1].answered_at - exchanges[0].asked_at)
         self.seconds += time.monotonic() - begun
         self.cpu_seconds += cpu_seconds(*pids) - cpu_before
         self.memory = max(map(resident_megabytes, pids))
@@ -116,6 +131,26 @@ def requests(first_height: int, heights: int) -> Iterator[bytes]:
             yield encode_request(SignVoteRequest(CHAIN_ID, vote))
 
 
+def _requests_by_step(nodes: list[BlockingNode], first_height: int, heights: int) -> list[Step]:
+    """Return what the nodes request at each step. As with real nodes, their votes differ in the timestamp.
+
+    Only the first node proposes, because cmkms would refuse a second node's proposal.
+    """
+    first, *others = nodes
+    steps = [{first: message} for message in requests(first_height, heights)]
+    for node in others:
+        for step, message in zip(steps, requests(first_height, heights), strict=True):
+            if isinstance(decode_request(message), SignVoteRequest):
+                step[node] = message
+    return steps
+
+
+def _request_together(step: Step, pub_key: bytes) -> list[Observation]:
+    """Send every node's request before reading any reply, and return the exchanges in the order they were sent."""
+    sent_at = {node: node.send(message) for node, message in step.items()}
+    return [node.observe_reply(message, sent_at[node], pub_key) for node, message in step.items()]
+
+
 def measure(contenders: list[Contender], transport: str, wanted: argparse.Namespace) -> list[Line]:
     """Measure the signers on one transport, retrying if a cluster does not stay in the required state."""
     for _ in range(ATTEMPTS - 1):
@@ -136,7 +171,7 @@ def _measure(contenders: list[Contender], transport: str, wanted: argparse.Names
         for number in range(wanted.rounds):
             for line in lines if number % 2 == 0 else reversed(lines):
                 first_height = WARM_UP_HEIGHTS + 1 + number * wanted.heights
-                line.take_turn([*requests(first_height, wanted.heights)], wanted.paced)
+                line.take_turn(first_height, wanted.heights, wanted.paced)
                 _ping(lines)
         for contender in contenders:
             contender.confirm()
@@ -153,15 +188,17 @@ def _start(contender: Contender, transport: str, stack: ExitStack) -> Line:
     pub_key = contender.start(directory, node.address)
     stack.callback(contender.stop)
     contender.serve(node)
-    for message in [*requests(1, WARM_UP_HEIGHTS)]:
-        node.ask(message)
-    return Line(contender, transport, node, pub_key)
+    nodes = [node, contender.second_node] if contender.second_node else [node]
+    for step in _requests_by_step(nodes, 1, WARM_UP_HEIGHTS):
+        _request_together(step, pub_key)
+    return Line(contender, transport, nodes, pub_key)
 
 
 def _ping(lines: list[Line]) -> None:
     """Keep the waiting signers from closing their connections."""
     for line in lines:
-        line.node.ask(encode_request(PingRequest()))
+        for node in line.nodes:
+            node.ask(encode_request(PingRequest()))
 
 
 def table(lines: list[Line], title: str) -> Table:
@@ -263,8 +300,9 @@ def compare(wanted: argparse.Namespace, releases: list[Release]) -> None:
     console = wide_console()
     reference = reference_signer(wanted.with_go, console, wanted=not wanted.without_go)
     clusters = [Three(at_leader=True, shares=shares, release=one) for shares in (False, True) for one in releases]
+    relayed = [RelayedCluster(two_nodes=False), RelayedCluster(two_nodes=True)]
     others = [*reference, *([Tmkms(wanted.tmkms)] if wanted.tmkms else [])]
-    contenders: list[Contender] = [*clusters, Three(at_leader=False), Alone(), *others]
+    contenders: list[Contender] = [*relayed, *clusters, Three(at_leader=False), Alone(), *others]
     with console.status("measuring", refresh_per_second=1):
         lines = [line for kind in wanted.transport or ["tcp", "unix"] for line in measure(contenders, kind, wanted)]
     pace = f"{wanted.paced:g} per second" if wanted.paced else "back to back"
@@ -272,6 +310,7 @@ def compare(wanted: argparse.Namespace, releases: list[Release]) -> None:
     for note in (
         "x3: three cmkms replicas, with the node connected to the leader or to a follower. x1: one replica.",
         "x3 shares: like x3 at leader, but with 2-of-3 key shares.",
+        "x3 relay: three replicas behind a relay. x3 two relays: two nodes, timed until both have the signature.",
         "Latency and total CPU in ms per signature, RSS in MB.",
         f"/go, /x1, /x3: p50 relative to {REFERENCE}, one replica and x3 at leader of the same release.",
     ):

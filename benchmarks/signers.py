@@ -1,4 +1,4 @@
-"""The signers that the benchmarks compare: standalone cmkms, a cmkms cluster, CometBFT's signer and tmkms.
+"""The signers that the benchmarks compare: cmkms in several setups, CometBFT's signer and tmkms.
 
 Each starts with a new key and no history, and receives requests over the same kind of connection.
 """
@@ -22,7 +22,8 @@ from judge.errors import NodeSideError
 from judge.signer_cluster import CmkmsCluster, HomesBy
 from judge.signer_process import CMKMS, CmkmsProcess
 from judge.values import MessageType, Time, Vote
-from judge.wire import PubKeyRequest, SignVoteRequest, encode_request
+from judge.wire import PingRequest, PubKeyRequest, SignVoteRequest, encode_request
+from tests.support.relay_process import Relay
 
 CHAIN_ID = "arabica-0"
 """A Celestia testnet ID, so that the generated homes also sign raw bytes."""
@@ -68,6 +69,8 @@ class Contender(Protocol):
 
     name: str
     extends: bool
+    second_node: BlockingNode | None
+    """Another node of the same validator, which must also request every vote."""
 
     def start(self, directory: Path, address: str) -> bytes:
         """Start the signer with a new key and no history, and return the public key."""
@@ -96,6 +99,7 @@ class Alone:
 
     name = "x1"
     extends = True
+    second_node = None
     _process: CmkmsProcess
 
     def start(self, directory: Path, address: str) -> bytes:
@@ -126,6 +130,7 @@ class Three:
     """
 
     extends = True
+    second_node = None
 
     _cluster: CmkmsCluster
     _address: str
@@ -208,11 +213,96 @@ class Three:
         self._cluster.close()
 
 
+class RelayedCluster:
+    """A three-replica cluster that reaches each of one or two nodes through that node's own `cmkms relay` process.
+
+    As in production, the relays choose a replica and the cluster places its leader, so no route is enforced.
+    """
+
+    extends = True
+    second_node: BlockingNode | None = None
+
+    _cluster: CmkmsCluster
+    _relays: list[Relay]
+    _cleanup: contextlib.ExitStack
+
+    def __init__(self, *, two_nodes: bool) -> None:
+        self.name = "x3 two relays" if two_nodes else "x3 relay"
+        self._two_nodes = two_nodes
+
+    def start(self, directory: Path, address: str) -> bytes:
+        with contextlib.ExitStack() as cleanup:
+            node_addresses = [address]
+            if self._two_nodes:
+                self.second_node = cleanup.enter_context(BlockingNode(_sibling_address(address)))
+                node_addresses.append(self.second_node.address)
+            # The simulated nodes have no RPC endpoint, and the default address could belong to a real node.
+            self._relays = [
+                Relay(directory / f"relay-{number}", node_address, node_rpc="none")
+                for number, node_address in enumerate(node_addresses)
+            ]
+            relay_addresses = [relay.address for relay in self._relays]
+            self._cluster = cleanup.enter_context(CmkmsCluster(directory, CHAIN_ID, relay_addresses))
+            pub_key = self._cluster.initialise()
+            for relay in self._relays:
+                self._set_up(relay)
+                relay.start()
+                cleanup.callback(relay.kill_9)
+            self._cluster.start_all()
+            self._cleanup = cleanup.pop_all()
+        return pub_key
+
+    def _set_up(self, relay: Relay) -> None:
+        """Create the relay's home, and pin its new ID in the settings of every replica."""
+        unpinned_address = relay.address
+        relay.initialise(self._cluster.homes)
+        for home in self._cluster.homes.values():
+            config = home / "config.toml"
+            config.write_text(config.read_text().replace(unpinned_address, relay.address))
+
+    def serve(self, node: BlockingNode) -> None:
+        """Accept each node's relay, and wait until every replica is connected to it."""
+        nodes = [node, self.second_node] if self.second_node else [node]
+        for each_node in nodes:
+            each_node.accept(READY_SECONDS)
+        deadline = time.monotonic() + READY_SECONDS
+        while not (self._cluster.ready() and self._is_fully_connected()):
+            if time.monotonic() > deadline:
+                logs = [self._cluster.logs(), *(relay.logs() for relay in self._relays)]
+                raise UnsettledError("\n".join([f"{self.name}: the replicas did not become ready", *logs]))
+            for each_node in nodes:
+                each_node.ask(encode_request(PingRequest()))
+            time.sleep(POLL_SECONDS)
+        for each_node in nodes:
+            each_node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
+
+    def confirm(self) -> None:
+        if not self._is_fully_connected():
+            raise UnsettledError(f"{self.name}: a relay lost a replica during the measurement")
+
+    def _is_fully_connected(self) -> bool:
+        return all(len(relay.connected()) == len(self._cluster.members) for relay in self._relays)
+
+    @property
+    def pids(self) -> tuple[int, ...]:
+        replicas = map(self._cluster.replica, self._cluster.members)
+        return tuple(process.pid for process in (*replicas, *self._relays))
+
+    def stop(self) -> None:
+        self._cleanup.close()
+
+
+def _sibling_address(address: str) -> str:
+    """Return a listen address for another node on the same transport."""
+    return f"{address}.2" if address.startswith("unix://") else "tcp://127.0.0.1:0"
+
+
 class Program:
     """A third-party signer that runs as one process, using a key generated by cmkms."""
 
     name: str
     extends = True
+    second_node = None
     _process: subprocess.Popen[bytes]
 
     def __init__(self, executable: Path) -> None:

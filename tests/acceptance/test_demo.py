@@ -1,6 +1,7 @@
 """Smoke tests of `python -m demo` and the benchmarks: they run to completion and clean up after themselves."""
 
 import contextlib
+import json
 import os
 import pty
 import re
@@ -140,9 +141,13 @@ def test_latency_benchmark_reports_every_configuration(tmp_path):
     done = run(tmp_path, "benchmarks/sign_latency.py", *arguments, "--json", str(tmp_path / "runs.json"))
 
     assert done.returncode == 0, done.stdout + done.stderr
-    for line in ("x3 at leader tcp", "x3 forwarded tcp", "x1 tcp"):
-        assert line in done.stdout
+    signers = ("x3 relay", "x3 two relays", "x3 at leader", "x3 shares", "x3 forwarded", "x1")
+    for signer in signers:
+        assert f"{signer} tcp" in done.stdout
+    rows = json.loads((tmp_path / "runs.json").read_text())["signers"]
+    assert {row["signer"]: row["count"] for row in rows} == dict.fromkeys(signers, 60)
     assert [path.name for path in tmp_path.iterdir()] == ["runs.json"]
+    assert processes_in(tmp_path) == []
 
 
 @pytest.mark.slow
