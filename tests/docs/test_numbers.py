@@ -80,8 +80,8 @@ def readme_claims():
         f"in about {round(median(gaps), -1):.0f} ms",
         f"[{cmkms['power failures']} worst-case power failures]",
         f"tmkms double-signed {tmkms['double-signs']} times, and cmkms {cmkms['double-signs']} times",
-        f"takes {latency['tmkms']}, against {latency['x3 at leader']} for three replicas",
-        f"({latency['x3 shares']} with key shares)",
+        f"takes {latency['tmkms']}, against {latency['x3 relay']} for three replicas behind the relay",
+        f"Without the relay, they take {latency['x3 at leader']} ({latency['x3 shares']} with key shares)",
     ]
 
 
