@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from judge import sockets
 from judge.errors import AcceptTimeoutError, SignerClosedError
 from judge.observation import Observation
-from judge.protobuf import delimited, read_uvarint
+from judge.protobuf import delimited, read_delimited
 from judge.secret_connection import SecretConnection
 
 __all__ = ["BlockingNode"]
@@ -30,16 +30,13 @@ class BlockingNode:
     """A node that serves one signer at a time, listening from construction until `close()`."""
 
     def __init__(self, address: str) -> None:
-        wanted = sockets.ListenAddress.parse(address)
-        self._listener = sockets.listen(wanted)
-        if not wanted.path:
-            host, port = self._listener.getsockname()[:2]
-            wanted = sockets.ListenAddress(host=host, port=port)
-        self.address = str(wanted)
-        self._encrypted = not wanted.path
+        listen_address = sockets.ListenAddress.parse(address)
+        self._listener = sockets.listen(listen_address)
+        self.address = str(listen_address.resolved(self._listener))
+        self._encrypted = not listen_address.path
         self._sock: socket.socket | None = None
         self._secret: SecretConnection | None = None
-        self._plain = bytearray()
+        self._plaintext = bytearray()
 
     def accept(self, seconds: float) -> None:
         """Drop the current signer and accept the next signer from the backlog.
@@ -56,16 +53,17 @@ class BlockingNode:
         except TimeoutError as error:
             raise AcceptTimeoutError(f"no signer connected to {self.address} within {seconds:g} s") from error
         self._sock.settimeout(_REPLY_SECONDS)
-        self._plain = bytearray()
+        self._plaintext = bytearray()
         if self._encrypted:
             self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._secret = SecretConnection(Ed25519PrivateKey.generate())
             self._sock.sendall(self._secret.hello())
             while not self._secret.established:
-                self._sock.sendall(self._secret.feed(self._receive(self._sock)))
-            self._plain = self._secret.plaintext
+                data = _receive_data(self._sock)
+                self._sock.sendall(self._secret.feed(data))
+            self._plaintext = self._secret.plaintext
 
-    def ask(self, message: bytes) -> tuple[bytes, float, float]:
+    def request(self, message: bytes) -> tuple[bytes, float, float]:
         """Send a message and return the reply with the start and end times, in `CLOCK_MONOTONIC` seconds.
 
         Neither message nor reply has a length prefix. The interval includes encrypting the request and decrypting the
@@ -76,7 +74,7 @@ class BlockingNode:
         return reply, sent_at, received_at
 
     def send(self, message: bytes) -> float:
-        """Do the first half of `ask`, and return the start time. Several nodes can thus wait for a reply at once."""
+        """Send a message without waiting for the reply, and return the start time."""
         sock = self._connected_socket()
         framed = delimited(message)
         sent_at = time.monotonic()
@@ -84,20 +82,19 @@ class BlockingNode:
         return sent_at
 
     def receive(self) -> tuple[bytes, float]:
-        """Do the second half of `ask`, and return the reply and the end time."""
+        """Wait for the next reply, and return it with the end time."""
         sock = self._connected_socket()
-        buffer = self._plain
         while True:
+            data = _receive_data(sock)
             if self._secret:
-                self._secret.feed(self._receive(sock))
+                self._secret.feed(data)
             else:
-                buffer += self._receive(sock)
-            head = read_uvarint(buffer)
-            if head is not None and len(buffer) >= sum(head):
+                self._plaintext += data
+            if complete := read_delimited(self._plaintext):
                 break
         received_at = time.monotonic()
-        reply = bytes(buffer[head[1] : sum(head)])
-        del buffer[: sum(head)]
+        reply, end = complete
+        del self._plaintext[:end]
         return reply, received_at
 
     def observe(self, message: bytes, pub_key: bytes) -> Observation:
@@ -130,17 +127,17 @@ class BlockingNode:
 
     def _connected_socket(self) -> socket.socket:
         if self._sock is None:
-            raise SignerClosedError("no signer was accepted")
+            raise SignerClosedError("no signer is connected")
         return self._sock
 
     def _replica(self) -> str:
-        if self._sock is not None and self._secret is None:
-            return f"pid:{sockets.peer_pid(self._sock)}"
-        return f"key:{(self._secret.remote_key or b'').hex()}" if self._secret else ""
+        if self._secret:
+            return f"key:{(self._secret.remote_key or b'').hex()}"
+        return f"pid:{sockets.peer_pid(self._connected_socket())}"
 
-    @staticmethod
-    def _receive(sock: socket.socket) -> bytes:
-        data = sock.recv(_RECEIVE_BYTES)
-        if not data:
-            raise SignerClosedError("signer closed the connection (EOF)")
-        return data
+
+def _receive_data(sock: socket.socket) -> bytes:
+    data = sock.recv(_RECEIVE_BYTES)
+    if not data:
+        raise SignerClosedError("signer closed the connection (EOF)")
+    return data

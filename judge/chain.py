@@ -14,7 +14,7 @@ from itertools import count
 from typing import Final
 
 from judge.errors import ChainHaltedError, NodeSideError, RemoteSignerError
-from judge.node import Answer, SimulatedNode
+from judge.node import SimulatedNode, TimedReply
 from judge.values import HRS, NIL_BLOCK, BlockID, MessageType, Proposal, Time, Vote
 from judge.wire import ProposalReply, VoteReply
 
@@ -71,15 +71,14 @@ async def run_chain(node: SimulatedNode, plan: ChainPlan) -> AsyncGenerator[Step
             permanently.
     """
     loop = asyncio.get_running_loop()
-    heights = count(plan.first_height)
-    for height in heights:
+    for height in count(plan.first_height):
         if plan.heights is not None and height >= plan.first_height + plan.heights:
             return
-        due = loop.time() + plan.block_seconds
-        async for step in _play_height(node, plan, height):
+        next_height_at = loop.time() + plan.block_seconds
+        async for step in _run_height(node, plan, height):
             yield step
         await _refresh_pub_key(node)
-        await asyncio.sleep(max(0.0, due - loop.time()))
+        await asyncio.sleep(max(0.0, next_height_at - loop.time()))
 
 
 async def _refresh_pub_key(node: SimulatedNode) -> None:
@@ -90,29 +89,32 @@ async def _refresh_pub_key(node: SimulatedNode) -> None:
         return
 
 
-async def _play_height(node: SimulatedNode, plan: ChainPlan, height: int) -> AsyncGenerator[StepSigned]:
-    fails_first = bool(plan.late_round_every) and height % plan.late_round_every == 0
+async def _run_height(node: SimulatedNode, plan: ChainPlan, height: int) -> AsyncGenerator[StepSigned]:
+    first_round_fails = bool(plan.late_round_every) and height % plan.late_round_every == 0
     for round_ in count():
         block = block_id(height, round_, plan.seed)
-        proposed = await _propose(node, Proposal(height, round_, block_id=block, time=Time.now()))
-        if proposed is not None:
-            yield _step(HRS(height, round_, 1), proposed)
-        voted = NIL_BLOCK if proposed is None or (fails_first and round_ == 0) else block
+        proposal = Proposal(height, round_, block_id=block, time=Time.now())
+        proposal_reply = await _propose(node, proposal)
+        if proposal_reply is not None:
+            yield _signed_step(proposal.hrs, proposal_reply)
+        if proposal_reply is None or (first_round_fails and round_ == 0):
+            block = NIL_BLOCK
         for kind in (MessageType.PREVOTE, MessageType.PRECOMMIT):
-            vote = _vote(plan, kind, height, round_, voted)
-            yield _step(vote.hrs, await _vote_or_halt(node, vote))
-        if not voted.is_nil:
+            vote = _build_vote(plan, kind, height, round_, block)
+            vote_reply = await _vote_or_halt(node, vote)
+            yield _signed_step(vote.hrs, vote_reply)
+        if not block.is_nil:
             return
 
 
-def _vote(plan: ChainPlan, kind: MessageType, height: int, round_: int, block: BlockID) -> Vote:
+def _build_vote(plan: ChainPlan, kind: MessageType, height: int, round_: int, block: BlockID) -> Vote:
     extension = b""
     if kind is MessageType.PRECOMMIT and not block.is_nil:
         extension = random.Random(f"{plan.seed}/{height}").randbytes(plan.extension_bytes)  # noqa: S311 - test data
     return Vote(kind, height, round_, block, Time.now(), plan.validator_address, extension=extension)
 
 
-async def _propose(node: SimulatedNode, proposal: Proposal) -> Answer[ProposalReply] | None:
+async def _propose(node: SimulatedNode, proposal: Proposal) -> TimedReply[ProposalReply] | None:
     """Request a signed proposal, or return None if it is refused. The validators then vote nil for the round."""
     try:
         return await node.sign_proposal(proposal)
@@ -120,12 +122,12 @@ async def _propose(node: SimulatedNode, proposal: Proposal) -> Answer[ProposalRe
         return None
 
 
-async def _vote_or_halt(node: SimulatedNode, vote: Vote) -> Answer[VoteReply]:
+async def _vote_or_halt(node: SimulatedNode, vote: Vote) -> TimedReply[VoteReply]:
     try:
         return await node.sign_vote(vote)
     except NodeSideError as error:
         raise ChainHaltedError(f"no signature for the vote at {vote.hrs}: {error}") from error
 
 
-def _step(hrs: HRS, answer: Answer[ProposalReply] | Answer[VoteReply]) -> StepSigned:
-    return StepSigned(hrs, answer.latency, answer.waited, answer.answered_at, answer.attempts)
+def _signed_step(hrs: HRS, reply: TimedReply[ProposalReply] | TimedReply[VoteReply]) -> StepSigned:
+    return StepSigned(hrs, reply.latency, reply.waited, reply.answered_at, reply.attempts)

@@ -26,7 +26,7 @@ from judge.errors import (
     ReplyTimeoutError,
     SignerClosedError,
 )
-from judge.protobuf import MAX_VARINT_BYTES, delimited, read_uvarint
+from judge.protobuf import MAX_VARINT_BYTES, delimited, read_delimited, read_uvarint
 from judge.secret_connection import SecretConnection
 from judge.wire import PingRequest, encode_request
 
@@ -78,17 +78,19 @@ Observer = Callable[[Attempt], object]
 class _Connection:
     """A connection from one signer, with message framing over a plaintext or encrypted stream."""
 
-    def __init__(self, sock: socket.socket, secret: SecretConnection | None, number: int, seconds: float) -> None:
+    def __init__(self, sock: socket.socket, secret: SecretConnection | None, number: int, timeout: float) -> None:
         self._sock = sock
         self._secret = secret
-        self._plain = bytearray()
-        self._seconds = seconds
+        self._buffer = secret.plaintext if secret else bytearray()
+        self._timeout = timeout
         self.number = number
         self._pid = 0 if secret else sockets.peer_pid(sock)
 
     @property
     def remote_key(self) -> bytes:
-        return (self._secret.remote_key or b"") if self._secret else b""
+        if self._secret is None:
+            return b""
+        return self._secret.remote_key or b""
 
     @property
     def replica(self) -> str:
@@ -99,8 +101,8 @@ class _Connection:
             return
         await self._send(self._secret.hello())
         while not self._secret.established:
-            answer = self._secret.feed(await self._receive())
-            await self._send(answer)
+            response = self._secret.feed(await self._receive())
+            await self._send(response)
 
     async def write(self, data: bytes) -> None:
         await self._send(self._secret.seal(data) if self._secret else data)
@@ -110,56 +112,49 @@ class _Connection:
 
         The body of a rejected message stays in the buffer and is parsed as the next message.
         """
-        buffer = self._secret.plaintext if self._secret else self._plain
+        buffer = self._buffer
         while True:
             try:
-                head = read_uvarint(buffer)
+                prefix = read_uvarint(buffer)
             except BadReplyError:
                 del buffer[:MAX_VARINT_BYTES]
                 raise
-            if head is not None:
+            if prefix is not None:
                 break
-            await self._fill()
-        length, start = head
+            self._feed(await self._receive())
+        length, start = prefix
         del buffer[:start]
         if length > REPLY_LIMIT_BYTES:
             raise BadReplyError(f"reply exceeds max size ({length} > {REPLY_LIMIT_BYTES} bytes)")
         while len(buffer) < length:
-            await self._fill()
+            self._feed(await self._receive())
         message = bytes(buffer[:length])
         del buffer[:length]
         return message
 
     def late_message(self) -> bytes | None:
         """Return a complete message that arrived after the node stopped waiting, if any. Call just before `close`."""
-        data = sockets.arrived(self._sock)
         with contextlib.suppress(NodeSideError):
-            buffer = self._plain
-            if self._secret:
-                self._secret.feed(data)
-                buffer = self._secret.plaintext
-            else:
-                buffer += data
-            head = read_uvarint(buffer)
-            if head is not None and len(buffer) >= sum(head):
-                return bytes(buffer[head[1] : sum(head)])
+            self._feed(sockets.drain(self._sock))
+            if complete := read_delimited(self._buffer):
+                message, _ = complete
+                return message
         return None
 
     def close(self) -> None:
         self._sock.close()
 
-    async def _fill(self) -> None:
-        data = await self._receive()
+    def _feed(self, data: bytes) -> None:
         if self._secret:
             self._secret.feed(data)
         else:
-            self._plain += data
+            self._buffer += data
 
     async def _receive(self) -> bytes:
         try:
-            data = await sockets.receive(self._sock, self._seconds)
+            data = await sockets.receive(self._sock, self._timeout)
         except TimeoutError as error:
-            raise ReplyTimeoutError(f"signer silent for {self._seconds:g} s") from error
+            raise ReplyTimeoutError(f"no data from the signer for {self._timeout:g} s") from error
         except OSError as error:
             raise ConnectionLostError(f"reading from the signer: {error}") from error
         if not data:
@@ -168,9 +163,9 @@ class _Connection:
 
     async def _send(self, data: bytes) -> None:
         try:
-            await sockets.send_all(self._sock, data, self._seconds)
+            await sockets.send_all(self._sock, data, self._timeout)
         except TimeoutError as error:
-            raise ReplyTimeoutError(f"signer took nothing for {self._seconds:g} s") from error
+            raise ReplyTimeoutError(f"the signer accepted no data for {self._timeout:g} s") from error
         except OSError as error:
             raise ConnectionLostError(f"writing to the signer: {error}") from error
 
@@ -178,11 +173,11 @@ class _Connection:
 class SignerEndpoint:
     """A listener that serves one signer and leaves any others waiting in the kernel's accept backlog.
 
-    `accepted`, `pings` and `failed_pings` count events over the lifetime of the object.
+    `accepted`, `refused_handshakes`, `pings` and `failed_pings` count events over the lifetime of the object.
     """
 
     def __init__(self, address: str, timings: NodeTimings | None = None) -> None:
-        self._wanted = sockets.ListenAddress.parse(address)
+        self._address = sockets.ListenAddress.parse(address)
         self._timings = timings or NodeTimings()
         self._identity = Ed25519PrivateKey.generate()
         self._listener: socket.socket | None = None
@@ -202,7 +197,7 @@ class SignerEndpoint:
     @property
     def address(self) -> str:
         """The listen address, with the port that the kernel assigned if port 0 was requested."""
-        return str(self._wanted)
+        return str(self._address)
 
     @property
     def connected(self) -> bool:
@@ -212,10 +207,8 @@ class SignerEndpoint:
     async def start(self) -> None:
         """Start listening, accepting and pinging. Like a real node, use a new connection key on every start."""
         self._identity = Ed25519PrivateKey.generate()
-        self._listener = sockets.listen(self._wanted)
-        if not self._wanted.path:
-            host, port = self._listener.getsockname()[:2]
-            self._wanted = sockets.ListenAddress(host=host, port=port)
+        self._listener = sockets.listen(self._address)
+        self._address = self._address.resolved(self._listener)
         self._connect_wanted.set()
         self._ping_due = time.monotonic() + self._timings.ping
         self._tasks = [asyncio.create_task(self._serve()), asyncio.create_task(self._ping())]
@@ -260,22 +253,23 @@ class SignerEndpoint:
         """Like `exchange`, but send `data` verbatim, without adding a length prefix."""
         async with self._mutex:
             connection = await self._ensure_connection(self._timings.accept)
-            came: bytes | None = None
+            observed: bytes | None = None
             asked_at = time.monotonic()
             try:
                 await connection.write(data)
-                came = reply = await connection.read_message()
+                reply = await connection.read_message()
+                observed = reply
             except (ReplyTimeoutError, ConnectionLostError, asyncio.CancelledError):
-                came = connection.late_message() if observer else None
+                observed = connection.late_message() if observer else None
                 self.drop()
                 raise
             except BadReplyError:
-                came = b""
+                observed = b""
                 raise
             finally:
                 ended_at = time.monotonic()
                 if observer:
-                    observer(Attempt(came, asked_at, ended_at, connection.number, connection.replica))
+                    observer(Attempt(observed, asked_at, ended_at, connection.number, connection.replica))
             self._ping_due = ended_at + self._timings.ping
             return Exchange(reply, asked_at, ended_at, connection.number)
 
@@ -323,7 +317,7 @@ class SignerEndpoint:
             raise ConnectionLostError("the endpoint is closed")
         sock = await sockets.accept(self._listener, self._timings.accept)
         self.accepted += 1
-        secret = None if self._wanted.path else SecretConnection(self._identity)
+        secret = None if self._address.path else SecretConnection(self._identity)
         connection = _Connection(sock, secret, self.accepted, self._timings.read_write)
         try:
             await connection.handshake()
@@ -338,7 +332,7 @@ class SignerEndpoint:
         message = encode_request(PingRequest())
         while True:
             await asyncio.sleep(max(0.0, self._ping_due - time.monotonic()))
-            if time.monotonic() < self._ping_due:
+            if time.monotonic() < self._ping_due:  # A request has postponed the ping.
                 continue
             self._ping_due = time.monotonic() + self._timings.ping
             try:

@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Final
 
 from judge.observation import Observation
-from judge.replies import IssuedSignature, read_answer
+from judge.replies import IssuedSignature, decode_observation
 from judge.values import HRS
 
 __all__ = ["Watermark", "check_guards", "read_watermark"]
@@ -27,43 +27,47 @@ _FILE_BYTES: Final = 4 * _BLOCK_BYTES
 _MAGIC: Final = b"CMKMSGRD"
 _VERSIONS: Final = (1, 2)
 
-_WHO: Final = struct.Struct(">8sHH51s33s32s16sQ32s")
+_HEADER: Final = struct.Struct(">8sHH51s33s32s16sQ32s")
 """Magic, version, flags, chain ID, replica ID, key hash, guard file ID, roster number and roster hash."""
-_WHERE: Final = struct.Struct(">QQIBQQQ")
+_POSITION: Final = struct.Struct(">QQIBQQQ")
 """Sequence number, height, round, step, custody, operator-allowed height and acceptance time."""
-_WHAT: Final = struct.Struct(">H232s")
+_PAYLOAD: Final = struct.Struct(">H232s")
 """The length of the sign-bytes, followed by the sign-bytes."""
 _CRC: Final = struct.Struct(">I")
-_WHERE_AT: Final = _WHO.size
-_WHAT_AT: Final = _WHERE_AT + _WHERE.size
-_PADDING_AT: Final = _WHAT_AT + _WHAT.size
-_CRC_AT: Final = _RECORD_BYTES - _CRC.size
+_POSITION_OFFSET: Final = _HEADER.size
+_PAYLOAD_OFFSET: Final = _POSITION_OFFSET + _POSITION.size
+_PADDING_OFFSET: Final = _PAYLOAD_OFFSET + _PAYLOAD.size
+_CRC_OFFSET: Final = _RECORD_BYTES - _CRC.size
 
-_ARMED: Final = 1
-_SEALED: Final = 2
-_PAUSED: Final = 4
+_FLAG_ACTIVE: Final = 1
+_FLAG_BLOCKED: Final = 2
+_FLAG_PAUSED: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Watermark:
     """The contents of a guard record.
 
-    `sign_bytes` is None if the guard is blocked at this HRS, in which case it accepts nothing at or below it, not even
-    a repeat.
+    Attributes:
+        member: The ID of the replica that owns the file.
+        nonce: The guard file ID, which a copy of the file shares.
+        sequence: The number that each write increments.
+        sign_bytes: None if the guard is blocked at this HRS, in which case it accepts nothing at or below it, not even
+            a repeat.
     """
 
     chain_id: str
     member: str
     key_hash: bytes
     nonce: bytes
-    generation: int
-    generation_hash: bytes
+    roster_number: int
+    roster_hash: bytes
     sequence: int
     height: int
     round: int
     step: int
     sign_bytes: bytes | None
-    armed: bool
+    active: bool
     paused: bool
 
     @property
@@ -74,10 +78,10 @@ class Watermark:
 
 def read_watermark(data: bytes) -> Watermark | None:
     """Return the valid record with the highest sequence number in a guard file, or None if there is none."""
-    return max(_sound_records(data), key=lambda record: record.sequence, default=None)
+    return max(_valid_records(data), key=lambda record: record.sequence, default=None)
 
 
-def _sound_records(data: bytes) -> Iterator[Watermark]:
+def _valid_records(data: bytes) -> Iterator[Watermark]:
     """Yield every valid copy of a record. A file of the wrong size yields nothing."""
     if len(data) != _FILE_BYTES:
         return
@@ -93,51 +97,52 @@ def _read_record(record: bytes) -> Watermark | None:
 
     The result is cached because simulations read the file after every write, when most copies are unchanged.
     """
-    (checksum,) = _CRC.unpack_from(record, _CRC_AT)
-    if zlib.crc32(record[:_CRC_AT]) != checksum or any(record[_PADDING_AT:_CRC_AT]):
+    (checksum,) = _CRC.unpack_from(record, _CRC_OFFSET)
+    if zlib.crc32(record[:_CRC_OFFSET]) != checksum or any(record[_PADDING_OFFSET:_CRC_OFFSET]):
         return None
-    magic, version, flags, chain, member, key_hash, nonce, generation, generation_hash = _WHO.unpack_from(record)
-    sequence, height, round_, step, _custody, _allowed, _accepted = _WHERE.unpack_from(record, _WHERE_AT)
-    length, held = _WHAT.unpack_from(record, _WHAT_AT)
-    chain_id = _short_text(chain)
-    member_id = _short_text(member)
-    sign_bytes = _prefix(held, length)
-    if magic != _MAGIC or version not in _VERSIONS or chain_id is None or member_id is None or sign_bytes is None:
+    magic, version, flags, chain, member, key_hash, file_id, roster_number, roster_hash = _HEADER.unpack_from(record)
+    if magic != _MAGIC or version not in _VERSIONS:
         return None
-    sealed = bool(flags & _SEALED)
-    if sealed and sign_bytes:
+    sequence, height, round_, step, *_ = _POSITION.unpack_from(record, _POSITION_OFFSET)
+    length, padded_sign_bytes = _PAYLOAD.unpack_from(record, _PAYLOAD_OFFSET)
+    chain_id = _decode_text(chain)
+    member_id = _decode_text(member)
+    sign_bytes = _unpad(padded_sign_bytes, length)
+    if chain_id is None or member_id is None or sign_bytes is None:
+        return None
+    blocked = bool(flags & _FLAG_BLOCKED)
+    if blocked and sign_bytes:
         return None
     return Watermark(
         chain_id=chain_id,
         member=member_id,
         key_hash=key_hash,
-        nonce=nonce,
-        generation=generation,
-        generation_hash=generation_hash,
+        nonce=file_id,
+        roster_number=roster_number,
+        roster_hash=roster_hash,
         sequence=sequence,
         height=height,
         round=round_,
         step=step,
-        sign_bytes=None if sealed else sign_bytes,
-        armed=bool(flags & _ARMED),
-        paused=bool(flags & _PAUSED),
+        sign_bytes=None if blocked else sign_bytes,
+        active=bool(flags & _FLAG_ACTIVE),
+        paused=bool(flags & _FLAG_PAUSED),
     )
 
 
-def _prefix(field: bytes, length: int) -> bytes | None:
+def _unpad(field: bytes, length: int) -> bytes | None:
     """Return the first `length` bytes of a zero-padded field, or None if the length or padding is invalid."""
     if length > len(field) or any(field[length:]):
         return None
     return field[:length]
 
 
-def _short_text(field: bytes) -> str | None:
+def _decode_text(field: bytes) -> str | None:
     """Decode an ASCII string with a one-byte length prefix, or return None if it is invalid."""
-    text = _prefix(field[1:], field[0])
-    try:
-        return None if text is None else text.decode("ascii")
-    except UnicodeDecodeError:
+    text = _unpad(field[1:], field[0])
+    if text is None or not text.isascii():
         return None
+    return text.decode("ascii")
 
 
 def check_guards(
@@ -153,40 +158,47 @@ def check_guards(
         observations: The sign requests and replies of the run.
         members: The number of guards in the roster. Defaults to the number of files.
     """
-    found = {name: None if data is None else read_watermark(data) for name, data in files.items()}
-    chains = {mark.chain_id for mark in found.values() if mark is not None}
-    highest = _highest_released(observations, chains)
+    watermarks = {name: None if data is None else read_watermark(data) for name, data in files.items()}
+    readable = [mark for mark in watermarks.values() if mark is not None]
+    highest = _highest_issued(observations, {mark.chain_id for mark in readable})
     if highest is None:
         return []
-    standing = {mark.nonce for mark in found.values() if mark is not None and _stands(mark, highest)}
-    of = len(files) if members is None else members
-    if len(standing) > of // 2:
+    covering_file_ids = {mark.nonce for mark in readable if _covers(mark, highest)}
+    guard_count = len(files) if members is None else members
+    if len(covering_file_ids) > guard_count // 2:
         return []
-    where = ", ".join(f"{name} {_describe(mark, highest)}" for name, mark in sorted(found.items()))
-    count = f"{len(standing)} of {of} guards stand there or above, by their nonces"
-    return [f"a signature was released at {highest.hrs}, and {count}: {where}"]
+    coverage = f"only {len(covering_file_ids)} of {guard_count} distinct guard files cover it"
+    details = ", ".join(f"{name} {_describe(mark, highest)}" for name, mark in sorted(watermarks.items()))
+    return [f"a signature was issued at {highest.hrs}, but {coverage}: {details}"]
 
 
-def _highest_released(observations: Iterable[Observation], chains: set[str]) -> IssuedSignature | None:
+def _highest_issued(observations: Iterable[Observation], chains: set[str]) -> IssuedSignature | None:
     """Return the highest validly signed message on `chains`, or on any chain if `chains` is empty."""
     highest: IssuedSignature | None = None
-    for seen in observations:
-        answer = read_answer(seen)
-        if answer is not None and (not chains or answer.chain_id in chains) and answer.highest > _place(highest):
-            highest = max([highest, *answer.released()], key=_place)
+    for observation in observations:
+        exchange = decode_observation(observation)
+        if exchange is None or (chains and exchange.chain_id not in chains):
+            continue
+        # Verifying a signature is slow, so skip the exchanges that cannot raise the result.
+        if exchange.highest_hrs > _hrs_or_zero(highest):
+            highest = max([highest, *exchange.issued_signatures()], key=_hrs_or_zero)
     return highest
 
 
-def _place(message: IssuedSignature | None) -> HRS:
+def _hrs_or_zero(message: IssuedSignature | None) -> HRS:
     return HRS(0, 0, 0) if message is None else message.hrs
 
 
-def _stands(mark: Watermark, highest: IssuedSignature) -> bool:
-    return mark.hrs > highest.hrs or (mark.hrs == highest.hrs and mark.sign_bytes in {None, highest.sign_bytes})
+def _covers(mark: Watermark, message: IssuedSignature) -> bool:
+    if mark.hrs == message.hrs:
+        return mark.sign_bytes in {None, message.sign_bytes}
+    return mark.hrs > message.hrs
 
 
 def _describe(mark: Watermark | None, highest: IssuedSignature) -> str:
     if mark is None:
-        return "cannot be read"
-    other = " over other bytes" if mark.hrs == highest.hrs and not _stands(mark, highest) else ""
-    return f"at {mark.hrs}{other} (generation {mark.generation}, nonce {mark.nonce.hex()[:8]})"
+        return "is unreadable"
+    position = f"is at {mark.hrs}"
+    if mark.hrs == highest.hrs and not _covers(mark, highest):
+        position += " with different sign-bytes"
+    return f"{position} (roster {mark.roster_number}, file ID {mark.nonce.hex()[:8]})"

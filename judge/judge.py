@@ -21,29 +21,30 @@ from judge.recorder import read_recording
 
 __all__ = ["Verdict", "main"]
 
-_SHOWN: Final = 10
+_MAX_SHOWN: Final = 10
 """Maximum number of violations printed in full. A single bug can cause hundreds."""
 
-_KEPT = 0
-_BROKEN = 1
-_UNUSABLE = 2
-"""Exit codes: no violations; violations or insufficient evidence; unusable recordings."""
+_EXIT_PASSED: Final = 0
+_EXIT_FAILED: Final = 1
+"""There is a violation, or too little evidence to rule one out."""
+_EXIT_UNUSABLE: Final = 2
+"""The options or the recordings do not allow a check."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of checking a set of recordings. `objections` lists problems other than the oracle's violations."""
+    """The result of checking a set of recordings. `problems` lists failures other than the oracle's violations."""
 
     oracle: Oracle
     recordings: int
     torn: int
     replicas: Counter[str]
-    objections: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
 
     @property
-    def good(self) -> bool:
-        """Whether there are neither violations nor objections."""
-        return not (self.oracle.violations or self.objections)
+    def passed(self) -> bool:
+        """Whether there are neither violations nor other problems."""
+        return not (self.oracle.violations or self.problems)
 
     def text(self) -> str:
         """Return a human-readable report."""
@@ -52,75 +53,86 @@ class Verdict:
         unsigned = f"{oracle.refused} refused, {oracle.unanswered} unanswered, {oracle.unreadable} unreadable"
         lines = [
             f"{self.recordings} recordings, {self.torn} torn lines; {answered}",
-            f"{oracle.signed} signed, {oracle.double_signs} double signs; {unsigned}",
+            f"{oracle.signed} signed, {oracle.double_signs} double-signs; {unsigned}",
             *(f"  {replica or 'unknown'}: {count}" for replica, count in sorted(self.replicas.items())),
         ]
         counts = Counter(violation.rule.name for violation in oracle.violations)
-        lines += [f"broken: {rule}, {count} times" for rule, count in sorted(counts.items())]
-        lines += [f"  {violation}" for violation in oracle.violations[:_SHOWN]]
-        lines += [f"objection: {objection}" for objection in self.objections]
-        return "\n".join([*lines, "every promise kept" if self.good else "NOT GOOD"])
+        lines += [f"violated: {rule}, {count} times" for rule, count in sorted(counts.items())]
+        lines += [f"  {violation}" for violation in oracle.violations[:_MAX_SHOWN]]
+        lines += [f"problem: {problem}" for problem in self.problems]
+        lines.append("PASSED" if self.passed else "FAILED")
+        return "\n".join(lines)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Check the recordings named on the command line and return the exit code."""
     options = _parser().parse_args(arguments)
-    if (options.liveness is None) != (not options.healed_at):
-        sys.stderr.write("--liveness and --healed-at belong together\n")
-        return _UNUSABLE
+    if (options.liveness is not None) != bool(options.healed_at):
+        sys.stderr.write("--liveness and --healed-at must be used together\n")
+        return _EXIT_UNUSABLE
     try:
-        verdict = _judge(options)
+        verdict = _check(options)
     except (OSError, ValueError) as error:
         sys.stderr.write(f"{error}\n")
-        return _UNUSABLE
+        return _EXIT_UNUSABLE
     sys.stdout.write(f"{verdict.text()}\n")
-    return _KEPT if verdict.good else _BROKEN
+    return _EXIT_PASSED if verdict.passed else _EXIT_FAILED
 
 
-def _judge(options: argparse.Namespace) -> Verdict:
+def _check(options: argparse.Namespace) -> Verdict:
     recordings = [read_recording(path) for path in options.recording]
-    observations = [seen for recording in recordings for seen in recording.observations]
+    observations = [observation for recording in recordings for observation in recording.observations]
     oracle = judge(observations, options.chain or None, extensions=not options.no_extensions)
     clocks = {clock for recording in recordings for clock in recording.clocks}
     if options.healed_at and len(clocks) > 1:
-        raise ValueError(f"--healed-at is a moment of one clock; these recordings have {len(clocks)}")
+        raise ValueError(f"--healed-at requires a single clock, but these recordings have {len(clocks)}")
     for healed_at in options.healed_at:
         oracle.check_liveness(healed_at, options.liveness)
     return Verdict(
         oracle,
         recordings=len(recordings),
         torn=sum(recording.torn for recording in recordings),
-        replicas=Counter(seen.replica for seen in observations if seen.reply is not None),
-        objections=_objections(options, oracle, observations),
+        replicas=Counter(observation.replica for observation in observations if observation.reply is not None),
+        problems=_other_problems(options, oracle, observations),
     )
 
 
-def _objections(options: argparse.Namespace, oracle: Oracle, observations: Iterable[Observation]) -> list[str]:
-    found: list[str] = []
+def _other_problems(options: argparse.Namespace, oracle: Oracle, observations: Iterable[Observation]) -> list[str]:
+    problems: list[str] = []
     if oracle.unreadable:
-        found.append(f"{oracle.unreadable} answers cannot be read, and so not be judged")
+        problems.append(f"{oracle.unreadable} replies are unreadable and could not be checked")
     if oracle.signed < options.at_least:
-        found.append(f"{oracle.signed} signatures prove nothing: at least {options.at_least} were wanted")
+        problems.append(f"too few signatures: found {oracle.signed}, but --at-least requires {options.at_least}")
     if options.guard:
         files = {str(path): path.read_bytes() if path.exists() else None for path in options.guard}
-        found += check_guards(files, observations)
-    return found
+        problems += check_guards(files, observations)
+    return problems
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m judge.judge",
-        description="Judge what signers answered. Exit code 0: every promise kept; 1: not; 2: cannot be judged.",
+        description="Check recordings for double-signs and other violations.",
+        epilog="The exit code is 0 if the check passes, 1 if it fails, and 2 if the recordings cannot be checked.",
     )
-    parser.add_argument("recording", nargs="+", type=Path, help="files of recorders, of one validator or several")
-    parser.add_argument("--chain", action="append", default=[], metavar="ID", help="a configured chain (else any)")
-    parser.add_argument("--no-extensions", action="store_true", help="the signer knows no vote extensions")
-    parser.add_argument("--at-least", type=int, default=1, metavar="N", help="so many signatures, or it proves nothing")
-    parser.add_argument("--liveness", type=float, metavar="SECONDS", help="a new signature within SECONDS of each ...")
+    parser.add_argument("recording", nargs="+", type=Path, help="recordings of one or more validators")
     parser.add_argument(
-        "--healed-at", type=float, action="append", default=[], metavar="T", help="... of these moments"
+        "--chain", action="append", default=[], metavar="ID", help="an allowed chain; repeatable (default: any)"
     )
-    parser.add_argument("--guard", type=Path, action="append", default=[], help="the guard file of each replica")
+    parser.add_argument("--no-extensions", action="store_true", help="the signer does not support vote extensions")
+    parser.add_argument("--at-least", type=int, default=1, metavar="N", help="require N signatures (default: 1)")
+    parser.add_argument(
+        "--liveness", type=float, metavar="SECONDS", help="require a new signature within SECONDS of each --healed-at"
+    )
+    parser.add_argument(
+        "--healed-at",
+        type=float,
+        action="append",
+        default=[],
+        metavar="T",
+        help="a time on the recordings' clock when all faults were healed; repeatable",
+    )
+    parser.add_argument("--guard", type=Path, action="append", default=[], help="a replica's guard file; repeatable")
     return parser
 
 

@@ -25,5 +25,5 @@ class Distribution:
         ordered = sorted(samples)
         if not ordered:
             return cls(0, 0.0, 0.0, 0.0, 0.0)
-        at = [ordered[math.ceil(share * len(ordered)) - 1] for share in (0.50, 0.90, 0.99)]
-        return cls(len(ordered), at[0], at[1], at[2], ordered[-1])
+        p50, p90, p99 = (ordered[math.ceil(fraction * len(ordered)) - 1] for fraction in (0.50, 0.90, 0.99))
+        return cls(len(ordered), p50, p90, p99, ordered[-1])

@@ -11,7 +11,7 @@ from typing import Final
 __all__ = ["Transcript"]
 
 _ROUNDS: Final = 24
-_MASK: Final = (1 << 64) - 1
+_LANE_MASK: Final = (1 << 64) - 1
 _STATE_BYTES: Final = 200
 
 _STROBE_RATE: Final = 166
@@ -24,9 +24,9 @@ _FLAG_META = 16
 _FLAG_KEY = 32
 
 
-def _rotl(lane: int, by: int) -> int:
-    by %= 64
-    return (lane << by | lane >> (64 - by)) & _MASK
+def _rotate_left(lane: int, bits: int) -> int:
+    bits %= 64
+    return (lane << bits | lane >> (64 - bits)) & _LANE_MASK
 
 
 def _rho_and_pi() -> tuple[tuple[int, int, int], ...]:
@@ -56,23 +56,27 @@ def _round_constants() -> tuple[int, ...]:
     return tuple(constants)
 
 
-_MOVES: Final = _rho_and_pi()
-_CONSTANTS: Final = _round_constants()
+_RHO_PI_MOVES: Final = _rho_and_pi()
+_ROUND_CONSTANTS: Final = _round_constants()
+
+
+def _chi(lanes: list[int]) -> list[int]:
+    """Combine each lane with the next two in its row (FIPS 202, section 3.2.4)."""
+    rows = (lanes[start : start + 5] for start in range(0, 25, 5))
+    return [row[x] ^ (~row[(x + 1) % 5] & row[(x + 2) % 5] & _LANE_MASK) for row in rows for x in range(5)]
 
 
 def keccak_f1600(state: bytearray) -> None:
     """Apply the Keccak-f[1600] permutation to a 200-byte state in place."""
     lanes = [int.from_bytes(state[8 * i : 8 * i + 8], "little") for i in range(25)]
-    for constant in _CONSTANTS:
+    for constant in _ROUND_CONSTANTS:
         columns = [lanes[x] ^ lanes[x + 5] ^ lanes[x + 10] ^ lanes[x + 15] ^ lanes[x + 20] for x in range(5)]
-        theta = [columns[(x + 4) % 5] ^ _rotl(columns[(x + 1) % 5], 1) for x in range(5)]
+        theta = [columns[(x + 4) % 5] ^ _rotate_left(columns[(x + 1) % 5], 1) for x in range(5)]
         moved = [0] * 25
-        for source, target, rotation in _MOVES:
-            moved[target] = _rotl(lanes[source] ^ theta[source % 5], rotation)
-        lanes = [
-            moved[i] ^ (~moved[i - i % 5 + (i + 1) % 5] & moved[i - i % 5 + (i + 2) % 5] & _MASK) for i in range(25)
-        ]
-        lanes[0] ^= constant
+        for source, target, rotation in _RHO_PI_MOVES:
+            moved[target] = _rotate_left(lanes[source] ^ theta[source % 5], rotation)
+        lanes = _chi(moved)
+        lanes[0] ^= constant  # iota
     for i, lane in enumerate(lanes):
         state[8 * i : 8 * i + 8] = lane.to_bytes(8, "little")
 
@@ -101,12 +105,12 @@ class Transcript:
         """Derive a labeled challenge of `size` bytes."""
         self._operation(_FLAG_META | _FLAG_APPLICATION, label + size.to_bytes(4, "little"))
         self._operation(_FLAG_INBOUND | _FLAG_APPLICATION | _FLAG_CIPHER, b"")
-        out = bytearray()
+        output = bytearray()
         for _ in range(size):
-            out.append(self._state[self._position])
+            output.append(self._state[self._position])
             self._state[self._position] = 0
             self._advance()
-        return bytes(out)
+        return bytes(output)
 
     def _operation(self, flags: int, data: bytes) -> None:
         previous = self._begin

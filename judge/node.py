@@ -30,15 +30,16 @@ from judge.wire import (
     encode_request,
 )
 
-__all__ = ["Answer", "SimulatedNode", "Witness", "witnesses"]
+__all__ = ["SimulatedNode", "TimedReply", "Witness", "witnesses"]
 
 Witness = Callable[[Observation], object]
+"""A callback that receives every attempt at a sign request."""
 
 _ReplyT = TypeVar("_ReplyT", bound=Reply)
 
 
 @dataclass(frozen=True, slots=True)
-class Answer(Generic[_ReplyT]):
+class TimedReply(Generic[_ReplyT]):
     """A successful reply and its timing, in `CLOCK_MONOTONIC` seconds.
 
     `asked_at` and `answered_at` refer to the successful attempt, and `first_asked_at` to the first one. `attempts` is
@@ -62,14 +63,14 @@ class Answer(Generic[_ReplyT]):
         return self.answered_at - self.first_asked_at
 
 
-def witnesses(*several: Witness) -> Witness:
+def witnesses(*callbacks: Witness) -> Witness:
     """Combine several callbacks, such as a recorder and an oracle, into one."""
 
-    def tell(seen: Observation) -> None:
-        for witness in several:
-            witness(seen)
+    def notify_all(observation: Observation) -> None:
+        for witness in callbacks:
+            witness(observation)
 
-    return tell
+    return notify_all
 
 
 class SimulatedNode:
@@ -125,44 +126,46 @@ class SimulatedNode:
         self._pub_key = reply.pub_key
         return reply.pub_key
 
-    async def pub_key(self, chain_id: str | None = None) -> Answer[PubKeyReply]:
+    async def pub_key(self, chain_id: str | None = None) -> TimedReply[PubKeyReply]:
         """Request the public key with retries, as consensus does once per block."""
-        answer = await self._ask(PubKeyReply, PubKeyRequest(self._chain(chain_id)))
-        self._pub_key = answer.reply.pub_key
-        return answer
+        response = await self._request(PubKeyReply, PubKeyRequest(self._chain_or_default(chain_id)))
+        self._pub_key = response.reply.pub_key
+        return response
 
     async def sign_vote(
         self, vote: Vote, *, chain_id: str | None = None, skip_extension_signing: bool = False
-    ) -> Answer[VoteReply]:
+    ) -> TimedReply[VoteReply]:
         """Request a signed vote, retrying with the same bytes.
 
         Raises:
             RemoteSignerError: If the signer refuses. Refusals are not retried.
             NodeSideError: If every attempt fails. It describes the last failure.
         """
-        return await self._ask(VoteReply, SignVoteRequest(self._chain(chain_id), vote, skip_extension_signing))
+        return await self._request(
+            VoteReply, SignVoteRequest(self._chain_or_default(chain_id), vote, skip_extension_signing)
+        )
 
-    async def sign_proposal(self, proposal: Proposal, *, chain_id: str | None = None) -> Answer[ProposalReply]:
+    async def sign_proposal(self, proposal: Proposal, *, chain_id: str | None = None) -> TimedReply[ProposalReply]:
         """Request a signed proposal. Retries and errors are the same as for `sign_vote`."""
-        return await self._ask(ProposalReply, SignProposalRequest(self._chain(chain_id), proposal))
+        return await self._request(ProposalReply, SignProposalRequest(self._chain_or_default(chain_id), proposal))
 
     async def raw(self, message: bytes) -> bytes:
         """Send an arbitrary message once and return the undecoded reply, bypassing `witness`."""
-        return (await self.endpoint.exchange(message)).reply
+        exchange = await self.endpoint.exchange(message)
+        return exchange.reply
 
     def knows(self, pub_key: bytes) -> None:
         """Set the validator's public key for observations without requesting it from the signer."""
         self._pub_key = pub_key
 
-    def _chain(self, chain_id: str | None) -> str:
+    def _chain_or_default(self, chain_id: str | None) -> str:
         return self.chain_id if chain_id is None else chain_id
 
-    async def _ask(self, kind: type[_ReplyT], request: Request) -> Answer[_ReplyT]:
+    async def _request(self, kind: type[_ReplyT], request: Request) -> TimedReply[_ReplyT]:
         message = encode_request(request)
-        signs = isinstance(request, SignVoteRequest | SignProposalRequest)
-        observer = partial(self._observe, message) if signs else None
-        loop_time = asyncio.get_running_loop().time
-        first_asked_at = loop_time()
+        is_sign_request = isinstance(request, SignVoteRequest | SignProposalRequest)
+        observer = partial(self._observe, message) if is_sign_request else None
+        first_asked_at = asyncio.get_running_loop().time()
         failure: NodeSideError | None = None
         for attempt in range(1, self.timings.retries + 1):
             try:
@@ -174,24 +177,25 @@ class SimulatedNode:
                 failure = error
                 await asyncio.sleep(self.timings.retry_pause)
             else:
-                first = exchange.asked_at if attempt == 1 else first_asked_at
-                return Answer(reply, first, exchange.asked_at, exchange.answered_at, attempt)
+                if attempt == 1:
+                    first_asked_at = exchange.asked_at
+                return TimedReply(reply, first_asked_at, exchange.asked_at, exchange.answered_at, attempt)
         raise NodeSideError(f"exhausted all {self.timings.retries} attempts: {failure}") from failure
 
     def _observe(self, message: bytes, attempt: Attempt) -> None:
-        if self.witness is not None:
-            self.witness(
-                Observation(
-                    node=self.name,
-                    connection=attempt.connection,
-                    asked_at=attempt.asked_at,
-                    answered_at=attempt.ended_at,
-                    pub_key=self._pub_key,
-                    request=message,
-                    reply=attempt.reply,
-                    replica=attempt.replica,
-                )
-            )
+        if self.witness is None:
+            return
+        observation = Observation(
+            node=self.name,
+            connection=attempt.connection,
+            asked_at=attempt.asked_at,
+            answered_at=attempt.ended_at,
+            pub_key=self._pub_key,
+            request=message,
+            reply=attempt.reply,
+            replica=attempt.replica,
+        )
+        self.witness(observation)
 
 
 def _expect(kind: type[_ReplyT], exchange: Exchange) -> _ReplyT:
@@ -199,5 +203,5 @@ def _expect(kind: type[_ReplyT], exchange: Exchange) -> _ReplyT:
     if isinstance(reply, ErrorReply):
         raise RemoteSignerError(reply.code, reply.description)
     if not isinstance(reply, kind):
-        raise BadReplyError(f"asked for {kind.__name__}, got {type(reply).__name__}")
+        raise BadReplyError(f"expected {kind.__name__}, got {type(reply).__name__}")
     return reply

@@ -59,7 +59,7 @@ class Observation:
         answered_at = float(data["answered_at"])
         reply = data["reply"]
         if not (math.isfinite(asked_at) and math.isfinite(answered_at) and asked_at <= answered_at):
-            raise ValueError(f"asked at {asked_at} and answered at {answered_at}")
+            raise ValueError(f"invalid times: asked_at is {asked_at} and answered_at is {answered_at}")
         return cls(
             node=str(data["node"]),
             connection=int(data["connection"]),
@@ -71,6 +71,6 @@ class Observation:
             replica=str(data.get("replica", "")),
         )
 
-    def on(self, clock: str) -> Observation:
+    def with_clock(self, clock: str) -> Observation:
         """Return a copy that is attributed to `clock`."""
         return replace(self, clock=clock)

@@ -21,8 +21,8 @@ from enum import Enum
 from typing import Final
 
 from judge.observation import Observation
-from judge.order import Change, Order
-from judge.replies import IssuedSignature, Outcome, Signed, Unsigned, read_answer, verify_signature
+from judge.order import RegressionChanges, RegressionTracker
+from judge.replies import IssuedSignature, Outcome, Signed, Unsigned, decode_observation, verify_signature
 from judge.signbytes import extension_sign_bytes
 from judge.values import HRS, MessageType, Vote
 
@@ -30,21 +30,22 @@ __all__ = ["Oracle", "Rule", "Violation", "judge", "verify_signature"]
 
 _PRECOMMIT_STEP: Final = 3
 
-_NOWHERE: Final = HRS(0, 0, 0)
+_ZERO_HRS: Final = HRS(0, 0, 0)
+_ANY_NODE: Final = "any node"
 
 
 class Rule(Enum):
     """The rules that the oracle enforces. Each value describes a violation."""
 
     TWO_MESSAGES = "two different messages signed at one height, round and step"
-    FALSE_SIGNATURE = "the signature does not verify over what the reply claims"
-    OTHER_REQUEST = "the reply answers another request than the one asked"
+    FALSE_SIGNATURE = "the signature does not verify against the bytes that the reply claims"
+    OTHER_REQUEST = "the reply does not match the request"
     WENT_BACK = "signed below a height, round and step already answered"
     AFTER_PRECOMMIT = "signed a proposal or prevote after the precommit of its height and round"
     FOREIGN_CHAIN = "signed for a chain that is not configured"
     LEAK = "an error reply carries a signature"
-    EXTENSION = "extension signature wrong, missing, or where none may be"
-    SILENT = "nothing new was signed in time after all was healed"
+    EXTENSION = "the extension signature is invalid, missing or not allowed"
+    SILENT = "nothing new was signed in time after the faults were healed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ class Violation:
     detail: str
 
     def __str__(self) -> str:
-        return f"{self.rule.name} at {self.hrs} (asked by {self.node}): {self.rule.value}; {self.detail}"
+        return f"{self.rule.name} at {self.hrs} (requested by {self.node}): {self.rule.value}; {self.detail}"
 
 
 class Oracle:
@@ -75,19 +76,19 @@ class Oracle:
 
     def __init__(self, chain_ids: Iterable[str] | None, *, extensions: bool = True) -> None:
         self._chain_ids = None if chain_ids is None else frozenset(chain_ids)
-        self._extensions = extensions
-        self._messages: dict[tuple[bytes, str, HRS], bytes] = {}
-        self._orders: defaultdict[tuple[bytes, str, str], Order] = defaultdict(Order)
-        self._out_of_order: dict[tuple[Order, IssuedSignature], Violation] = {}
+        self._requires_extensions = extensions
+        self._signed_bytes: dict[tuple[bytes, str, HRS], bytes] = {}
+        self._trackers: defaultdict[tuple[bytes, str, str], RegressionTracker] = defaultdict(RegressionTracker)
+        self._order_violations: dict[tuple[RegressionTracker, IssuedSignature], Violation] = {}
         self.violations: list[Violation] = []
         self.signed = 0
         self.refused = 0
         self.unanswered = 0
         self.unreadable = 0
 
-    def __call__(self, seen: Observation) -> list[Violation]:
+    def __call__(self, observation: Observation) -> list[Violation]:
         """Check an observation and return any new violations. An oracle can serve as a node's `witness`."""
-        found = self._judge(read_answer(seen))
+        found = self._check(decode_observation(observation))
         self.violations += found
         return found
 
@@ -101,137 +102,155 @@ class Oracle:
 
         `healed_at` is a time on the observations' clock. The caller must have requested such an HRS in time.
         """
-        found = [] if self._orders else [Violation(Rule.SILENT, _NOWHERE, "anybody", "nothing was ever signed")]
-        for (_, chain_id, _), order in self._orders.items():
-            signed_at = order.first_above(healed_at)
-            if signed_at is None or signed_at > healed_at + seconds:
-                took = "nothing at all" if signed_at is None else f"the first after {signed_at - healed_at:.3f} s"
-                hrs = order.highest_at(healed_at) or _NOWHERE
-                found.append(Violation(Rule.SILENT, hrs, "anybody", f"{took} on {chain_id!r}, allowed {seconds:g} s"))
+        found: list[Violation] = []
+        if not self._trackers:
+            found.append(Violation(Rule.SILENT, _ZERO_HRS, _ANY_NODE, "nothing was ever signed"))
+        for (_, chain_id, _), tracker in self._trackers.items():
+            signed_at = tracker.first_advance_since(healed_at)
+            if signed_at is None:
+                outcome = "no signature"
+            elif signed_at > healed_at + seconds:
+                outcome = f"first signature after {signed_at - healed_at:.3f} s"
+            else:
+                continue
+            hrs = tracker.highest_at(healed_at) or _ZERO_HRS
+            found.append(Violation(Rule.SILENT, hrs, _ANY_NODE, f"{outcome} on {chain_id!r}, limit {seconds:g} s"))
         self.violations += found
         return found
 
-    def _judge(self, answer: Signed | Unsigned | None) -> list[Violation]:
-        match answer:
+    def _check(self, exchange: Signed | Unsigned | None) -> list[Violation]:
+        match exchange:
             case Signed():
-                return self._judge_signed(answer)
+                return self._check_signed(exchange)
             case Unsigned():
-                return self._judge_unsigned(answer)
+                return self._check_unsigned(exchange)
             case None:
                 self.unreadable += 1
                 return []
 
-    def _judge_signed(self, signed: Signed) -> list[Violation]:
+    def _check_signed(self, signed: Signed) -> list[Violation]:
         self.signed += 1
-        released = signed.released()
+        issued = signed.issued_signatures()
         return [
-            *self._own_chain(signed),
-            *self._same_request(signed),
-            *self._true_signature(signed, released),
-            *self._one_message(signed, released),
-            *self._forward(signed, released),
-            *self._extension(signed),
+            *self._check_chain(signed),
+            *self._check_request_match(signed),
+            *self._check_signature(signed, issued),
+            *self._check_double_sign(signed, issued),
+            *self._check_order(signed, issued),
+            *self._check_extension(signed),
         ]
 
-    def _judge_unsigned(self, answer: Unsigned) -> list[Violation]:
-        match answer.outcome:
+    def _check_unsigned(self, exchange: Unsigned) -> list[Violation]:
+        match exchange.outcome:
             case Outcome.REFUSED:
                 self.refused += 1
             case Outcome.UNANSWERED:
                 self.unanswered += 1
             case Outcome.UNREADABLE:
                 self.unreadable += 1
-        if answer.outcome is not Outcome.REFUSED:
-            order = self._order_of(answer)
-            self._learn(order.unanswered(answer.asked.hrs, answer.sign_bytes(), answer.seen.asked_at), order, answer)
-        if not answer.leaked:
+        if exchange.outcome is not Outcome.REFUSED:
+            tracker = self._tracker_for(exchange)
+            changes = tracker.record_unanswered(
+                exchange.requested.hrs, exchange.sign_bytes(), exchange.observation.asked_at
+            )
+            self._apply(changes, tracker, exchange)
+        if not exchange.leaked:
             return []
-        released = answer.released()
-        leak = _violation(Rule.LEAK, answer, answer.said)
-        return [leak, *self._one_message(answer, released), *self._forward(answer, released)]
+        issued = exchange.issued_signatures()
+        leak = _violation(Rule.LEAK, exchange, exchange.error)
+        return [leak, *self._check_double_sign(exchange, issued), *self._check_order(exchange, issued)]
 
-    def _own_chain(self, signed: Signed) -> list[Violation]:
+    def _check_chain(self, signed: Signed) -> list[Violation]:
         if self._chain_ids is None or signed.chain_id in self._chain_ids:
             return []
         return [_violation(Rule.FOREIGN_CHAIN, signed, f"chain {signed.chain_id!r}")]
 
     @staticmethod
-    def _same_request(signed: Signed) -> list[Violation]:
-        asked = signed.asked
-        answered = signed.answered
+    def _check_request_match(signed: Signed) -> list[Violation]:
+        requested = signed.requested
+        returned = signed.returned
         differing = [
             name
             for name in ("type", "height", "round", "block_id", "pol_round")
-            if getattr(asked, name, None) != getattr(answered, name, None)
+            if getattr(requested, name, None) != getattr(returned, name, None)
         ]
-        return [_violation(Rule.OTHER_REQUEST, signed, f"differs in {', '.join(differing)}")] if differing else []
+        if not differing:
+            return []
+        return [_violation(Rule.OTHER_REQUEST, signed, f"differs in {', '.join(differing)}")]
 
     @staticmethod
-    def _true_signature(signed: Signed, released: list[IssuedSignature]) -> list[Violation]:
-        claimed = signed.claimed()
-        if any(message.sign_bytes == claimed for message in released):
+    def _check_signature(signed: Signed, issued: list[IssuedSignature]) -> list[Violation]:
+        claimed = signed.claimed_sign_bytes()
+        if any(message.sign_bytes == claimed for message in issued):
             return []
         return [_violation(Rule.FALSE_SIGNATURE, signed, f"claimed bytes {claimed.hex()}")]
 
-    def _one_message(self, answer: Signed | Unsigned, released: list[IssuedSignature]) -> list[Violation]:
+    def _check_double_sign(self, exchange: Signed | Unsigned, issued: list[IssuedSignature]) -> list[Violation]:
         """Compare the bytes that the signature actually covers, so that a false claim cannot hide a double-sign."""
         found: list[Violation] = []
-        for message in released:
-            place = (answer.seen.pub_key, answer.chain_id, message.hrs)
-            first = self._messages.setdefault(place, message.sign_bytes)
+        for message in issued:
+            key = (exchange.observation.pub_key, exchange.chain_id, message.hrs)
+            first = self._signed_bytes.setdefault(key, message.sign_bytes)
             if first != message.sign_bytes:
                 detail = f"{first.hex()} and {message.sign_bytes.hex()}"
-                found.append(_violation(Rule.TWO_MESSAGES, answer, detail, message.hrs))
+                found.append(_violation(Rule.TWO_MESSAGES, exchange, detail, message.hrs))
         return found
 
-    def _forward(self, answer: Signed | Unsigned, released: list[IssuedSignature]) -> list[Violation]:
-        order = self._order_of(answer)
-        seen = answer.seen
-        return [
-            violation
-            for message in released
-            for violation in self._learn(order.released(message, seen.asked_at, seen.answered_at), order, answer)
-        ]
-
-    def _order_of(self, answer: Signed | Unsigned) -> Order:
-        return self._orders[answer.seen.pub_key, answer.chain_id, answer.seen.clock]
-
-    def _learn(self, change: Change, order: Order, answer: Signed | Unsigned) -> list[Violation]:
-        """Withdraw the violations that `change` clears and return any new violations."""
-        for message in change.excused:
-            self.violations.remove(self._out_of_order.pop((order, message)))
+    def _check_order(self, exchange: Signed | Unsigned, issued: list[IssuedSignature]) -> list[Violation]:
+        tracker = self._tracker_for(exchange)
+        observation = exchange.observation
         found: list[Violation] = []
-        for message, above in change.condemned.items():
-            same_round = (message.hrs.height, message.hrs.round) == (above.height, above.round)
-            rule = Rule.AFTER_PRECOMMIT if same_round and above.step == _PRECOMMIT_STEP else Rule.WENT_BACK
-            violation = _violation(rule, answer, f"{above} had been answered before this was first asked", message.hrs)
-            self._out_of_order[order, message] = violation
+        for message in issued:
+            changes = tracker.record_signed(message, observation.asked_at, observation.answered_at)
+            found += self._apply(changes, tracker, exchange)
+        return found
+
+    def _tracker_for(self, exchange: Signed | Unsigned) -> RegressionTracker:
+        return self._trackers[exchange.observation.pub_key, exchange.chain_id, exchange.observation.clock]
+
+    def _apply(
+        self, changes: RegressionChanges, tracker: RegressionTracker, exchange: Signed | Unsigned
+    ) -> list[Violation]:
+        """Withdraw the violations that `changes` clears and return any new violations."""
+        for message in changes.withdrawn:
+            self.violations.remove(self._order_violations.pop((tracker, message)))
+        found: list[Violation] = []
+        for message, higher in changes.detected.items():
+            same_round = (message.hrs.height, message.hrs.round) == (higher.height, higher.round)
+            rule = Rule.AFTER_PRECOMMIT if same_round and higher.step == _PRECOMMIT_STEP else Rule.WENT_BACK
+            violation = _violation(
+                rule, exchange, f"{higher} had been answered before this was first requested", message.hrs
+            )
+            self._order_violations[tracker, message] = violation
             found.append(violation)
         return found
 
-    def _extension(self, signed: Signed) -> list[Violation]:
-        asked = signed.asked
-        answered = signed.answered
-        if not isinstance(answered, Vote):
+    def _check_extension(self, signed: Signed) -> list[Violation]:
+        requested = signed.requested
+        returned = signed.returned
+        if not isinstance(returned, Vote):
             return []
-        signature = answered.extension_signature
-        if not isinstance(asked, Vote) or asked.type != MessageType.PRECOMMIT or asked.block_id.is_nil:
-            return [_violation(Rule.EXTENSION, signed, "not on a precommit of a block")] if signature else []
+        signature = returned.extension_signature
+        if not isinstance(requested, Vote) or requested.type != MessageType.PRECOMMIT or requested.block_id.is_nil:
+            if signature:
+                return [_violation(Rule.EXTENSION, signed, "allowed only on a non-nil precommit")]
+            return []
         if not signature:
-            wanted = self._extensions and not signed.skips_extension
-            return [_violation(Rule.EXTENSION, signed, "missing on a precommit of a block")] if wanted else []
-        if verify_signature(signed.seen.pub_key, extension_sign_bytes(signed.chain_id, asked), signature):
+            if self._requires_extensions and not signed.skips_extension:
+                return [_violation(Rule.EXTENSION, signed, "missing on a non-nil precommit")]
             return []
-        return [_violation(Rule.EXTENSION, signed, "does not verify over the asked extension")]
+        if verify_signature(signed.observation.pub_key, extension_sign_bytes(signed.chain_id, requested), signature):
+            return []
+        return [_violation(Rule.EXTENSION, signed, "does not verify against the requested extension")]
 
 
 def judge(observations: Iterable[Observation], chain_ids: Iterable[str] | None, *, extensions: bool = True) -> Oracle:
     """Check the observations of one or more recordings, given in any order."""
     oracle = Oracle(chain_ids, extensions=extensions)
-    for observation in sorted(observations, key=lambda seen: seen.answered_at):
+    for observation in sorted(observations, key=lambda observation: observation.answered_at):
         oracle(observation)
     return oracle
 
 
-def _violation(rule: Rule, answer: Signed | Unsigned, detail: str, hrs: HRS | None = None) -> Violation:
-    return Violation(rule, hrs or answer.asked.hrs, answer.seen.node, detail)
+def _violation(rule: Rule, exchange: Signed | Unsigned, detail: str, hrs: HRS | None = None) -> Violation:
+    return Violation(rule, hrs or exchange.requested.hrs, exchange.observation.node, detail)

@@ -18,7 +18,7 @@ from math import inf
 from judge.replies import IssuedSignature
 from judge.values import HRS
 
-__all__ = ["Change", "Order"]
+__all__ = ["RegressionChanges", "RegressionTracker"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,27 +30,27 @@ class _Mark:
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RegressionChanges:
     """The effect of one more exchange on the set of regressions.
 
     Attributes:
-        condemned: Newly detected regressions, each with the higher HRS that preceded it.
-        excused: Messages that are no longer considered regressions.
+        detected: Newly detected regressions, each with the higher HRS that preceded it.
+        withdrawn: Messages that are no longer considered regressions.
     """
 
-    condemned: dict[IssuedSignature, HRS] = field(default_factory=dict)
-    excused: tuple[IssuedSignature, ...] = ()
+    detected: dict[IssuedSignature, HRS] = field(default_factory=dict)
+    withdrawn: tuple[IssuedSignature, ...] = ()
 
 
-class Order:
+class RegressionTracker:
     """Tracks exchanges on a single clock and reports how each one changes the set of regressions."""
 
     def __init__(self) -> None:
         self._marks: list[_Mark] = []
         self._asked_at: dict[IssuedSignature, float] = {}
         self._unanswered: dict[tuple[HRS, bytes], float] = {}
-        self._condemned: set[IssuedSignature] = set()
-        self._latest_asked = -inf
+        self._regressions: set[IssuedSignature] = set()
+        self._latest_asked_at = -inf
 
     @property
     def highest(self) -> HRS | None:
@@ -59,56 +59,64 @@ class Order:
 
     def highest_at(self, moment: float) -> HRS | None:
         """Return the highest HRS answered before `moment`."""
-        before = bisect_left(self._marks, moment, key=lambda mark: mark.answered_at)
-        return self._marks[before - 1].highest if before else None
+        earlier_marks = bisect_left(self._marks, moment, key=lambda mark: mark.answered_at)
+        return self._marks[earlier_marks - 1].highest if earlier_marks else None
 
-    def first_above(self, moment: float) -> float | None:
+    def first_advance_since(self, moment: float) -> float | None:
         """Return the first time at or after `moment` that a new highest HRS was answered, or None."""
         return next((mark.answered_at for mark in self._marks if mark.answered_at >= moment), None)
 
-    def unanswered(self, hrs: HRS, sign_bytes: bytes, asked_at: float) -> Change:
+    def record_unanswered(self, hrs: HRS, sign_bytes: bytes, asked_at: float) -> RegressionChanges:
         """Record a request for which no reply was seen."""
         key = (hrs, sign_bytes)
         if asked_at >= self._unanswered.get(key, inf):
-            return Change()
+            return RegressionChanges()
         self._unanswered[key] = asked_at
-        return self._review([message for message in self._condemned if (message.hrs, message.sign_bytes) == key])
+        return self._reevaluate([message for message in self._regressions if (message.hrs, message.sign_bytes) == key])
 
-    def released(self, message: IssuedSignature, asked_at: float, answered_at: float) -> Change:
+    def record_signed(self, message: IssuedSignature, asked_at: float, answered_at: float) -> RegressionChanges:
         """Record a request that was answered with `message`."""
-        changed: list[IssuedSignature] = []
+        affected: list[IssuedSignature] = []
         if asked_at < self._asked_at.get(message, inf):
             self._asked_at[message] = asked_at
-            changed.append(message)
-        self._mark(_Mark(answered_at, message.hrs))
-        if answered_at < self._latest_asked:
-            changed += [other for other in self._asked_at if other != message and other.hrs < message.hrs]
-        self._latest_asked = max(self._latest_asked, asked_at)
-        return self._review(changed)
+            affected.append(message)
+        self._insert_mark(_Mark(answered_at, message.hrs))
+        if answered_at < self._latest_asked_at:
+            # This reply precedes a request that is already known, so lower messages may have become regressions.
+            affected += [other for other in self._asked_at if other != message and other.hrs < message.hrs]
+        self._latest_asked_at = max(self._latest_asked_at, asked_at)
+        return self._reevaluate(affected)
 
-    def _mark(self, mark: _Mark) -> None:
+    def _insert_mark(self, mark: _Mark) -> None:
         """Insert a mark unless an earlier mark already covers it, and drop the later marks that it covers."""
-        at = bisect_right(self._marks, mark.answered_at, key=lambda known: known.answered_at)
-        if at and self._marks[at - 1].highest >= mark.highest:
+        start = bisect_right(self._marks, mark.answered_at, key=lambda known: known.answered_at)
+        if start and self._marks[start - 1].highest >= mark.highest:
             return
-        if at and self._marks[at - 1].answered_at == mark.answered_at:
-            at -= 1
-        end = at
+        if start and self._marks[start - 1].answered_at == mark.answered_at:
+            start -= 1
+        end = start
         while end < len(self._marks) and self._marks[end].highest <= mark.highest:
             end += 1
-        self._marks[at:end] = [mark]
+        self._marks[start:end] = [mark]
 
-    def _review(self, messages: list[IssuedSignature]) -> Change:
-        condemned: dict[IssuedSignature, HRS] = {}
-        excused: list[IssuedSignature] = []
+    def _reevaluate(self, messages: list[IssuedSignature]) -> RegressionChanges:
+        detected: dict[IssuedSignature, HRS] = {}
+        withdrawn: list[IssuedSignature] = []
         for message in messages:
-            began = min(self._asked_at[message], self._unanswered.get((message.hrs, message.sign_bytes), inf))
-            highest = self.highest_at(began)
-            went_back = highest is not None and highest > message.hrs
-            if highest is not None and went_back and message not in self._condemned:
-                self._condemned.add(message)
-                condemned[message] = highest
-            elif not went_back and message in self._condemned:
-                self._condemned.discard(message)
-                excused.append(message)
-        return Change(condemned, tuple(excused))
+            higher = self._preceding_higher_hrs(message)
+            if higher is not None and message not in self._regressions:
+                self._regressions.add(message)
+                detected[message] = higher
+            elif higher is None and message in self._regressions:
+                self._regressions.discard(message)
+                withdrawn.append(message)
+        return RegressionChanges(detected, tuple(withdrawn))
+
+    def _preceding_higher_hrs(self, message: IssuedSignature) -> HRS | None:
+        """Return the highest HRS answered before the message's first request, if it is above the message."""
+        first_unanswered_at = self._unanswered.get((message.hrs, message.sign_bytes), inf)
+        first_requested_at = min(self._asked_at[message], first_unanswered_at)
+        highest = self.highest_at(first_requested_at)
+        if highest is not None and highest > message.hrs:
+            return highest
+        return None

@@ -1,7 +1,7 @@
 """TCP proxies between replicas, for injecting network partitions and connection resets.
 
-Each direction of each link has a valve that a test can close and open. A closed valve silently stalls traffic, like an
-unplugged cable. The proxies never inspect the bytes that they forward.
+Each direction of each link has a gate that a test can close and open. A closed gate stalls traffic without an error, as
+a real partition does. The proxies never inspect the bytes that they forward.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ class PeerProxies:
     """
 
     def __init__(self, addresses: Mapping[str, str]) -> None:
-        self._targets = {member: _host_port(address) for member, address in addresses.items()}
+        self._targets = {member: _split_address(address) for member, address in addresses.items()}
         links = list(permutations(self._targets, 2))
-        self._valves = {link: asyncio.Event() for link in links}
+        self._gates = {link: asyncio.Event() for link in links}
         self._writers: dict[_Link, set[asyncio.StreamWriter]] = {link: set() for link in links}
-        self._listeners = {link: _listener() for link in links}
+        self._listeners = {link: _create_listener() for link in links}
         self._servers: list[asyncio.Server] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop = asyncio.new_event_loop()
@@ -53,39 +53,39 @@ class PeerProxies:
         self.heal_all()
         asyncio.run_coroutine_threadsafe(self._serve(), self._loop).result(_CALL_SECONDS)
 
-    def address(self, dialler: str, target: str) -> str:
-        """Return the host:port that `dialler` must connect to in order to reach `target`."""
-        host, port = self._listeners[dialler, target].getsockname()[:2]
+    def address(self, source: str, target: str) -> str:
+        """Return the host:port that `source` must connect to in order to reach `target`."""
+        host, port = self._listeners[source, target].getsockname()[:2]
         return f"{host}:{port}"
 
     def cut(self, one: str, other: str) -> None:
         """Partition two replicas from each other in both directions."""
-        self._set([(one, other), (other, one)], passing=False)
+        self._set_gates([(one, other), (other, one)], is_open=False)
 
     def cut_one_way(self, sender: str, receiver: str) -> None:
         """Block traffic from `sender` to `receiver` only."""
-        self._set([(sender, receiver)], passing=False)
+        self._set_gates([(sender, receiver)], is_open=False)
 
     def heal(self, one: str, other: str) -> None:
         """Heal the partition between two replicas. Stalled data is delivered, as TCP would retransmit it."""
-        self._set([(one, other), (other, one)], passing=True)
+        self._set_gates([(one, other), (other, one)], is_open=True)
 
     def isolate(self, member: str) -> None:
         """Partition one replica from all the others."""
-        self._set([link for link in self._valves if member in link], passing=False)
+        self._set_gates([link for link in self._gates if member in link], is_open=False)
 
     def heal_all(self) -> None:
         """Heal every partition."""
-        self._set(self._valves, passing=True)
+        self._set_gates(self._gates, is_open=True)
 
     def reset(self, one: str, other: str) -> None:
         """Reset (RST) every connection between two replicas. Unless partitioned, they can reconnect immediately."""
 
-        def end() -> None:
+        def reset_connections() -> None:
             for writer in self._writers[one, other] | self._writers[other, one]:
-                _reset(writer)
+                _abort(writer)
 
-        self._call(end)
+        self._call_in_thread(reset_connections)
 
     def close(self) -> None:
         """Close all sockets and stop the thread. This is idempotent."""
@@ -96,29 +96,29 @@ class PeerProxies:
         self._thread.join(_CALL_SECONDS)
         self._loop.close()
 
-    def _set(self, links: Iterable[_Link], *, passing: bool) -> None:
-        valves = [self._valves[link] for link in links]
+    def _set_gates(self, links: Iterable[_Link], *, is_open: bool) -> None:
+        gates = [self._gates[link] for link in links]
 
-        def turn() -> None:
-            for valve in valves:
-                if passing:
-                    valve.set()
+        def apply() -> None:
+            for gate in gates:
+                if is_open:
+                    gate.set()
                 else:
-                    valve.clear()
+                    gate.clear()
 
-        self._call(turn)
+        self._call_in_thread(apply)
 
-    def _call(self, do: Callable[[], object]) -> None:
-        """Run `do` in the proxy thread and wait for it to finish."""
+    def _call_in_thread(self, action: Callable[[], object]) -> None:
+        """Run `action` in the proxy thread and wait for it to finish."""
 
         async def run() -> None:
-            do()
+            action()
 
         asyncio.run_coroutine_threadsafe(run(), self._loop).result(_CALL_SECONDS)
 
     async def _serve(self) -> None:
         for link, listener in self._listeners.items():
-            self._servers.append(await asyncio.start_server(partial(self._accepted, link), sock=listener))
+            self._servers.append(await asyncio.start_server(partial(self._handle_connection, link), sock=listener))
 
     async def _stop(self) -> None:
         for server in self._servers:
@@ -128,7 +128,7 @@ class PeerProxies:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await asyncio.sleep(0)  # closed transports release their sockets on the next loop iteration
 
-    async def _accepted(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _handle_connection(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         if task is None:
             return
@@ -138,53 +138,54 @@ class PeerProxies:
             try:
                 await self._forward(link, reader, writer)
             finally:
-                _reset(writer)
+                _abort(writer)
 
     async def _forward(self, link: _Link, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        there = self._valves[link]
-        back = self._valves[link[1], link[0]]
-        if not (there.is_set() and back.is_set()):
+        source, target = link
+        outbound = self._gates[source, target]
+        inbound = self._gates[target, source]
+        if not (outbound.is_set() and inbound.is_set()):
             # A real partition would have dropped this connection attempt, so make the caller wait and then redial.
-            await asyncio.gather(there.wait(), back.wait())
+            await asyncio.gather(outbound.wait(), inbound.wait())
             return
         async with asyncio.timeout(_DIAL_SECONDS):
-            target_reader, target_writer = await asyncio.open_connection(*self._targets[link[1]])
+            target_reader, target_writer = await asyncio.open_connection(*self._targets[target])
         pair = {writer, target_writer}
         self._writers[link] |= pair
         try:
             async with asyncio.TaskGroup() as pumps:
-                pumps.create_task(_pump(reader, target_writer, there))
-                pumps.create_task(_pump(target_reader, writer, back))
+                pumps.create_task(_pump(reader, target_writer, outbound))
+                pumps.create_task(_pump(target_reader, writer, inbound))
         except* OSError:
-            await asyncio.gather(there.wait(), back.wait())  # a partition also delays the reset
+            await asyncio.gather(outbound.wait(), inbound.wait())  # a partition also delays the reset
         finally:
             self._writers[link] -= pair
-            _reset(target_writer)
+            _abort(target_writer)
 
 
-async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, valve: asyncio.Event) -> None:
-    """Forward data, and finally EOF, whenever the valve is open."""
+async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, gate: asyncio.Event) -> None:
+    """Forward data, and finally EOF, whenever the gate is open."""
     while data := await reader.read(_CHUNK_BYTES):
-        await valve.wait()
+        await gate.wait()
         writer.write(data)
         await writer.drain()
-    await valve.wait()
+    await gate.wait()
     writer.write_eof()
 
 
-def _reset(writer: asyncio.StreamWriter) -> None:
+def _abort(writer: asyncio.StreamWriter) -> None:
     """Abort a connection with an RST, which is harmless if both sides have already closed it cleanly."""
     if not writer.transport.is_closing():
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
     writer.transport.abort()
 
 
-def _listener() -> socket.socket:
+def _create_listener() -> socket.socket:
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)  # noqa: FBT003 - the method name explains the flag
     return listener
 
 
-def _host_port(address: str) -> tuple[str, int]:
+def _split_address(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     return host, int(port)

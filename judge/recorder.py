@@ -10,8 +10,9 @@ import json
 import os
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -40,16 +41,16 @@ class Recorder:
 
     def __init__(self, path: Path) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._over = threading.Event()
+        self._closed = threading.Event()
         self._unsynced = False
-        self._trouble: OSError | None = None
+        self._sync_error: OSError | None = None
         size = os.fstat(self._fd).st_size
         if size and os.pread(self._fd, 1, size - 1) != b"\n":
             self._write(b"\n")  # terminate the torn line of a writer that was killed
-        head = {"recording": _VERSION, "clock": _clock(), "pid": os.getpid(), "wall_clock": time.time()}
-        self._write(json.dumps(head, separators=(",", ":")).encode() + b"\n")
-        self._syncing = threading.Thread(target=self._sync_in_batches, name="recorder", daemon=True)
-        self._syncing.start()
+        header = {"recording": _VERSION, "clock": _clock_name(), "pid": os.getpid(), "wall_clock": time.time()}
+        self._write(_encode_line(header))
+        self._sync_thread = threading.Thread(target=self._sync_periodically, name="recorder", daemon=True)
+        self._sync_thread.start()
 
     def __call__(self, observation: Observation) -> None:
         """Append an observation.
@@ -58,26 +59,25 @@ class Recorder:
             ValueError: If the line would exceed `LINE_LIMIT_BYTES`.
             OSError: If the write is incomplete or an earlier sync failed.
         """
-        words = {**observation.fields(), **describe(observation)}
-        line = json.dumps(words, separators=(",", ":")).encode() + b"\n"
+        line = _encode_line(observation.fields() | describe(observation))
         if len(line) > LINE_LIMIT_BYTES:
-            raise ValueError(f"an observation of {len(line)} bytes, a line holds {LINE_LIMIT_BYTES}")
-        if self._trouble is not None:
-            raise self._trouble
+            raise ValueError(f"observation is too long ({len(line)} > {LINE_LIMIT_BYTES} bytes)")
+        if self._sync_error is not None:
+            raise self._sync_error
         self._write(line)
 
     def close(self) -> None:
         """Sync and close the file, raising `OSError` if a sync failed. This is idempotent."""
-        if self._over.is_set():
+        if self._closed.is_set():
             return
-        self._over.set()
-        self._syncing.join()
+        self._closed.set()
+        self._sync_thread.join()
         try:
             os.fsync(self._fd)
         finally:
             os.close(self._fd)
-        if self._trouble is not None:
-            raise self._trouble
+        if self._sync_error is not None:
+            raise self._sync_error
 
     def __enter__(self) -> Self:
         return self
@@ -91,16 +91,16 @@ class Recorder:
         written = os.write(self._fd, line)
         self._unsynced = True
         if written != len(line):
-            raise OSError(f"recorder wrote {written} of {len(line)} bytes: the record is not whole")
+            raise OSError(f"recorder wrote {written} of {len(line)} bytes: the recording is incomplete")
 
-    def _sync_in_batches(self) -> None:
-        while not self._over.wait(_SYNC_SECONDS):
+    def _sync_periodically(self) -> None:
+        while not self._closed.wait(_SYNC_SECONDS):
             if self._unsynced:
                 self._unsynced = False
                 try:
                     os.fsync(self._fd)
                 except OSError as error:
-                    self._trouble = error
+                    self._sync_error = error
                     return
 
 
@@ -118,9 +118,10 @@ class Recording:
 
 def read_recording(path: Path) -> Recording:
     """Read an entire recording. Errors are the same as for `read_observations`."""
-    lines = _Lines(path)
-    observations = tuple(lines.observations())
-    return Recording(observations, lines.torn, frozenset(seen.clock for seen in observations))
+    reader = _RecordingReader(path)
+    observations = tuple(reader.observations())
+    clocks = frozenset(observation.clock for observation in observations)
+    return Recording(observations, reader.torn, clocks)
 
 
 def read_observations(path: Path) -> Iterator[Observation]:
@@ -131,10 +132,10 @@ def read_observations(path: Path) -> Iterator[Observation]:
     Raises:
         ValueError: If any other line is not an observation. The message includes the line number.
     """
-    return _Lines(path).observations()
+    return _RecordingReader(path).observations()
 
 
-class _Lines:
+class _RecordingReader:
     """A line-by-line reader that counts torn lines."""
 
     def __init__(self, path: Path) -> None:
@@ -143,41 +144,48 @@ class _Lines:
         self.torn = 0
 
     def observations(self) -> Iterator[Observation]:
-        broken = ""
+        # A malformed line is an error unless a header follows it, which shows that its writer was killed.
+        pending_error: ValueError | None = None
         with self._path.open("rb") as file:
-            for number, line in enumerate(iter(lambda: file.readline(LINE_LIMIT_BYTES + 1), b""), start=1):
+            read_line = partial(file.readline, LINE_LIMIT_BYTES + 1)
+            for number, line in enumerate(iter(read_line, b""), start=1):
                 if not line.endswith(b"\n"):
                     if len(line) > LINE_LIMIT_BYTES:
                         raise ValueError(f"{self._path}, line {number}: longer than {LINE_LIMIT_BYTES} bytes")
                     self.torn += 1
                     return
-                head = self._read_head(line)
-                if broken and not head:
-                    raise ValueError(broken)
-                self.torn += bool(broken)
-                broken = ""
-                if not head:
-                    try:
-                        yield Observation.from_json(line.decode()).on(self._clock)
-                    except (ValueError, KeyError, TypeError, AttributeError) as error:
-                        broken = f"{self._path}, line {number}: no observation: {error}"
-        if broken:
-            raise ValueError(broken)
+                if self._consume_header(line):
+                    if pending_error is not None:
+                        self.torn += 1
+                        pending_error = None
+                    continue
+                if pending_error is not None:
+                    raise pending_error
+                try:
+                    yield Observation.from_json(line.decode()).with_clock(self._clock)
+                except (ValueError, KeyError, TypeError, AttributeError) as error:
+                    pending_error = ValueError(f"{self._path}, line {number}: invalid observation: {error}")
+        if pending_error is not None:
+            raise pending_error
 
-    def _read_head(self, line: bytes) -> bool:
+    def _consume_header(self, line: bytes) -> bool:
         """Return True if `line` is a recorder's header, and use its clock for the lines that follow."""
         if not line.startswith(b'{"recording":'):
             return False
         try:
-            head = json.loads(line)
-            version = head["recording"]
-            self._clock = str(head["clock"])
+            header = json.loads(line)
+            version = header["recording"]
+            self._clock = str(header["clock"])
         except (ValueError, KeyError):
             return False
         if version != _VERSION:
-            raise ValueError(f"{self._path}: a recording of version {version}, this judge reads {_VERSION}")
+            raise ValueError(f"{self._path}: unsupported recording version {version}, expected {_VERSION}")
         return True
 
 
-def _clock() -> str:
+def _encode_line(fields: Mapping[str, object]) -> bytes:
+    return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
+
+
+def _clock_name() -> str:
     return f"CLOCK_MONOTONIC of boot {_BOOT_ID.read_text().strip()}"

@@ -13,7 +13,7 @@ from judge.values import HRS
 
 __all__ = ["ChainReport", "ConnectionReport", "PeerReport", "ReplicaStatus", "parse_status"]
 
-_Object = dict[str, Any]
+_JsonObject = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,36 +81,36 @@ class ReplicaStatus:
 def parse_status(body: bytes) -> ReplicaStatus:
     """Parse the body of `GET /status`, raising `ValueError` if a field is missing or has the wrong type."""
     try:
-        status = cast("_Object", json.loads(body))
+        status = cast("_JsonObject", json.loads(body))
         return ReplicaStatus(
             id=str(status["id"]),
             is_leader=bool(status["is_leader"]),
             leader=str(status.get("leader_id", "")),
             term=int(status["term"]),
             can_sign=bool(status["can_sign"]),
-            last_signed=_place(status["last_sign_state"]) if "last_sign_state" in status else None,
-            chains=tuple(_chain(chain) for chain in status["chains"]),
+            last_signed=_parse_hrs(status["last_sign_state"]) if "last_sign_state" in status else None,
+            chains=tuple(_parse_chain(chain) for chain in status["chains"]),
             peers=tuple(PeerReport(peer["id"], bool(peer["connected"]), peer["detail"]) for peer in status["peers"]),
         )
     except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"no status of a replica: {error!r} in {body[:200]!r}") from error
+        raise ValueError(f"invalid replica status: {error!r} in {body[:200]!r}") from error
 
 
-def _chain(chain: _Object) -> ChainReport:
-    guard = cast("_Object", chain["guard"])
+def _parse_chain(chain: _JsonObject) -> ChainReport:
+    guard = cast("_JsonObject", chain["guard"])
     return ChainReport(
         chain_id=str(chain["chain_id"]),
         guard_state=str(guard["state"]),
         sequence=int(guard["sequence"]),
-        watermark=_place(guard),
+        watermark=_parse_hrs(guard),
         connections=tuple(
-            ConnectionReport(str(one["address"]), str(one["state"]), int(one["requests"]))
-            for one in chain["connections"]
+            ConnectionReport(str(connection["address"]), str(connection["state"]), int(connection["requests"]))
+            for connection in chain["connections"]
         ),
         waiting_for=str(chain["waiting_for"]),
         can_sign=bool(chain["can_sign"]),
     )
 
 
-def _place(entry: _Object) -> HRS:
+def _parse_hrs(entry: _JsonObject) -> HRS:
     return HRS(int(entry["height"]), int(entry["round"]), int(entry["step"]))

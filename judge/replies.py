@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from enum import Enum
+from typing import Final
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -26,7 +27,9 @@ from judge.wire import (
     decode_request,
 )
 
-__all__ = ["IssuedSignature", "Outcome", "Signed", "Unsigned", "describe", "read_answer", "verify_signature"]
+__all__ = ["IssuedSignature", "Outcome", "Signed", "Unsigned", "decode_observation", "describe", "verify_signature"]
+
+_SIGNATURE_BYTES: Final = 64
 
 
 class Outcome(Enum):
@@ -50,39 +53,40 @@ class IssuedSignature:
 class Signed:
     """A sign request and its signed reply.
 
-    `skips_extension` is True if the node asked the signer not to sign the vote extension.
+    `requested` and `returned` are the vote or proposal in the request and in the reply. `skips_extension` is True
+    if the node asked the signer not to sign the vote extension.
     """
 
-    seen: Observation
+    observation: Observation
     chain_id: str
-    asked: Vote | Proposal
-    answered: Vote | Proposal
+    requested: Vote | Proposal
+    returned: Vote | Proposal
     skips_extension: bool
 
     @property
-    def highest(self) -> HRS:
+    def highest_hrs(self) -> HRS:
         """The highest HRS that the signature could cover."""
-        return max(self.asked.hrs, self.answered.hrs)
+        return max(self.requested.hrs, self.returned.hrs)
 
-    def claimed(self) -> bytes:
+    def claimed_sign_bytes(self) -> bytes:
         """Return the sign-bytes a node would verify: the requested message with the reply's timestamp."""
-        return _sign_bytes(self.chain_id, self.asked, self.answered)
+        return _sign_bytes(self.chain_id, self.requested, self.returned)
 
-    def released(self) -> list[IssuedSignature]:
+    def issued_signatures(self) -> list[IssuedSignature]:
         """Return every message that the signature verifies against, or an empty list if it is invalid.
 
         The candidates are the claimed sign-bytes, the message as requested and the message in the reply.
         """
-        meanings = {
-            _sign_bytes(self.chain_id, self.answered, self.answered): self.answered.hrs,
-            _sign_bytes(self.chain_id, self.asked, self.asked): self.asked.hrs,
-            self.claimed(): self.asked.hrs,
+        candidates = {
+            _sign_bytes(self.chain_id, self.returned, self.returned): self.returned.hrs,
+            _sign_bytes(self.chain_id, self.requested, self.requested): self.requested.hrs,
+            self.claimed_sign_bytes(): self.requested.hrs,
         }
-        signature = self.answered.signature
+        signature = self.returned.signature
         return [
             IssuedSignature(hrs, sign_bytes, signature)
-            for sign_bytes, hrs in meanings.items()
-            if verify_signature(self.seen.pub_key, sign_bytes, signature)
+            for sign_bytes, hrs in candidates.items()
+            if verify_signature(self.observation.pub_key, sign_bytes, signature)
         ]
 
 
@@ -90,74 +94,75 @@ class Signed:
 class Unsigned:
     """A sign request that received no signed reply.
 
-    For an error reply, `leaked` holds any signatures it contained and `said` holds its description.
+    For an error reply, `leaked` holds any signatures it contained and `error` holds its description.
     """
 
-    seen: Observation
+    observation: Observation
     chain_id: str
-    asked: Vote | Proposal
+    requested: Vote | Proposal
     outcome: Outcome
     leaked: bytes = b""
-    said: str = ""
+    error: str = ""
 
     @property
-    def highest(self) -> HRS:
+    def highest_hrs(self) -> HRS:
         """The requested HRS."""
-        return self.asked.hrs
+        return self.requested.hrs
 
     def sign_bytes(self) -> bytes:
         """Return the sign-bytes of the requested message."""
-        return _sign_bytes(self.chain_id, self.asked, self.asked)
+        return _sign_bytes(self.chain_id, self.requested, self.requested)
 
-    def released(self) -> list[IssuedSignature]:
+    def issued_signatures(self) -> list[IssuedSignature]:
         """Return the requested message if the first leaked signature verifies against it, or an empty list."""
         sign_bytes = self.sign_bytes()
-        signature = self.leaked[:64]
-        if not signature or not verify_signature(self.seen.pub_key, sign_bytes, signature):
+        signature = self.leaked[:_SIGNATURE_BYTES]
+        if not signature or not verify_signature(self.observation.pub_key, sign_bytes, signature):
             return []
-        return [IssuedSignature(self.asked.hrs, sign_bytes, signature)]
+        return [IssuedSignature(self.requested.hrs, sign_bytes, signature)]
 
 
-def read_answer(seen: Observation) -> Signed | Unsigned | None:
+def decode_observation(observation: Observation) -> Signed | Unsigned | None:
     """Decode an observation, or return None if its request is not a sign request."""
     try:
-        request = decode_request(seen.request)
+        request = decode_request(observation.request)
     except BadReplyError:
         return None
     match request:
-        case SignVoteRequest(chain_id, vote, skips):
-            return _read_reply(seen, chain_id, vote, skips_extension=skips)
+        case SignVoteRequest(chain_id, vote, skips_extension):
+            return _pair_with_reply(observation, chain_id, vote, skips_extension=skips_extension)
         case SignProposalRequest(chain_id, proposal):
-            return _read_reply(seen, chain_id, proposal, skips_extension=False)
+            return _pair_with_reply(observation, chain_id, proposal, skips_extension=False)
         case _:
             return None
 
 
-def describe(seen: Observation) -> dict[str, object]:
+def describe(observation: Observation) -> dict[str, object]:
     """Return a searchable, JSON-compatible summary of an observation, with bytes in hex.
 
     It contains the chain, message type, HRS, sign-bytes, signatures and outcome. The sign-bytes are those that the
     reply claims, or those requested if there is no signature.
     """
-    answer = read_answer(seen)
-    if answer is None:
+    exchange = decode_observation(observation)
+    if exchange is None:
         return {"outcome": Outcome.UNREADABLE.value}
-    words: dict[str, object] = {
-        "chain": answer.chain_id,
-        "type": _type_name(answer.asked.type),
-        "hrs": str(answer.asked.hrs),
+    summary: dict[str, object] = {
+        "chain": exchange.chain_id,
+        "type": _type_name(exchange.requested.type),
+        "hrs": str(exchange.requested.hrs),
     }
-    if isinstance(answer, Unsigned):
-        said = {"error": answer.said} if answer.outcome is Outcome.REFUSED else {}
-        return {**words, "sign_bytes": answer.sign_bytes().hex(), "outcome": answer.outcome.value, **said}
-    extension = answer.answered.extension_signature if isinstance(answer.answered, Vote) else b""
-    return {
-        **words,
-        "sign_bytes": answer.claimed().hex(),
-        "signature": answer.answered.signature.hex(),
-        "extension_signature": extension.hex(),
-        "outcome": "signed",
-    }
+    if isinstance(exchange, Unsigned):
+        summary["sign_bytes"] = exchange.sign_bytes().hex()
+        summary["outcome"] = exchange.outcome.value
+        if exchange.outcome is Outcome.REFUSED:
+            summary["error"] = exchange.error
+        return summary
+    returned = exchange.returned
+    summary["sign_bytes"] = exchange.claimed_sign_bytes().hex()
+    summary["signature"] = returned.signature.hex()
+    summary["extension_signature"] = returned.extension_signature.hex() if isinstance(returned, Vote) else ""
+    summary["outcome"] = "signed"
+    return summary
 
 
 def verify_signature(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
@@ -169,33 +174,34 @@ def verify_signature(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> boo
     return True
 
 
-def _read_reply(
-    seen: Observation, chain_id: str, asked: Vote | Proposal, *, skips_extension: bool
+def _pair_with_reply(
+    observation: Observation, chain_id: str, requested: Vote | Proposal, *, skips_extension: bool
 ) -> Signed | Unsigned:
-    if seen.reply is None:
-        return Unsigned(seen, chain_id, asked, Outcome.UNANSWERED)
-    match _decoded(seen.reply):
+    if observation.reply is None:
+        return Unsigned(observation, chain_id, requested, Outcome.UNANSWERED)
+    match _try_decode(observation.reply):
         case VoteReply(vote):
-            return Signed(seen, chain_id, asked, vote, skips_extension)
+            return Signed(observation, chain_id, requested, vote, skips_extension)
         case ProposalReply(proposal):
-            return Signed(seen, chain_id, asked, proposal, skips_extension)
+            return Signed(observation, chain_id, requested, proposal, skips_extension)
         case ErrorReply() as error:
-            return Unsigned(seen, chain_id, asked, Outcome.REFUSED, error.leaked, error.description)
+            return Unsigned(observation, chain_id, requested, Outcome.REFUSED, error.leaked, error.description)
         case _:
-            return Unsigned(seen, chain_id, asked, Outcome.UNREADABLE)
+            return Unsigned(observation, chain_id, requested, Outcome.UNREADABLE)
 
 
-def _decoded(reply: bytes) -> Reply | None:
+def _try_decode(reply: bytes) -> Reply | None:
     try:
         return decode_reply(reply)
     except BadReplyError:
         return None
 
 
-def _sign_bytes(chain_id: str, message: Vote | Proposal, time_of: Vote | Proposal) -> bytes:
+def _sign_bytes(chain_id: str, message: Vote | Proposal, time_source: Vote | Proposal) -> bytes:
+    """Return the sign-bytes of `message` with the timestamp of `time_source`."""
     if isinstance(message, Vote):
-        return vote_sign_bytes(chain_id, replace(message, time=time_of.time))
-    return proposal_sign_bytes(chain_id, replace(message, time=time_of.time))
+        return vote_sign_bytes(chain_id, replace(message, time=time_source.time))
+    return proposal_sign_bytes(chain_id, replace(message, time=time_source.time))
 
 
 def _type_name(number: int) -> str:

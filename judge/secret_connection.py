@@ -52,11 +52,11 @@ class SecretConnection:
     def __init__(self, identity: Ed25519PrivateKey, ephemeral: X25519PrivateKey | None = None) -> None:
         self._identity = identity
         self._ephemeral = ephemeral or X25519PrivateKey.generate()
-        self._wire = bytearray()
+        self._incoming = bytearray()
         self._send_key: ChaCha20Poly1305 | None = None
         self._receive_key: ChaCha20Poly1305 | None = None
-        self._sent = 0
-        self._received = 0
+        self._frames_sent = 0
+        self._frames_received = 0
         self._challenge = b""
         self.plaintext = bytearray()
         self.remote_key: bytes | None = None
@@ -77,40 +77,44 @@ class SecretConnection:
             HandshakeError: On an invalid greeting, a low-order key, a frame that fails to decrypt or failed
                 authentication.
         """
-        self._wire += data
-        answer = b""
+        self._incoming += data
+        response = b""
         if self._receive_key is None:
-            if len(self._wire) < _HELLO_BYTES:
+            if len(self._incoming) < _HELLO_BYTES:
                 return b""
-            answer = self._agree(bytes(self._wire[:_HELLO_BYTES]))
-            del self._wire[:_HELLO_BYTES]
-        self._open_frames()
+            response = self._exchange_keys(bytes(self._incoming[:_HELLO_BYTES]))
+            del self._incoming[:_HELLO_BYTES]
+        self._decrypt_frames()
         if self.remote_key is None:
-            self._read_proof()
-        return answer
+            try:
+                self._authenticate_remote()
+            except BadReplyError as error:
+                raise HandshakeError(f"invalid authentication message: {error}") from error
+        return response
 
     def seal(self, data: bytes) -> bytes:
         """Encrypt `data` into frames with up to 1,024 bytes of payload each."""
         if self._send_key is None:
-            raise HandshakeError("nothing can be sealed before the keys are agreed on")
-        out = bytearray()
+            raise HandshakeError("cannot encrypt before the key exchange")
+        sealed = bytearray()
         for start in range(0, len(data), CHUNK_BYTES):
             chunk = data[start : start + CHUNK_BYTES]
             frame = (_LENGTH.pack(len(chunk)) + chunk).ljust(FRAME_BYTES, b"\0")
-            out += self._send_key.encrypt(_NONCE.pack(self._sent), frame, None)
-            self._sent += 1
-        return bytes(out)
+            sealed += self._send_key.encrypt(_NONCE.pack(self._frames_sent), frame, None)
+            self._frames_sent += 1
+        return bytes(sealed)
 
-    def _agree(self, hello: bytes) -> bytes:
+    def _exchange_keys(self, hello: bytes) -> bytes:
+        """Derive the session keys from the remote greeting, and return our encrypted authentication message."""
         if not hello.startswith(_HELLO_PREFIX):
-            raise HandshakeError(f"wrong hello: {hello[:3].hex()}, expected {_HELLO_PREFIX.hex()}")
-        theirs = hello[len(_HELLO_PREFIX) :]
-        mine = self._ephemeral.public_key().public_bytes_raw()
+            raise HandshakeError(f"invalid greeting: {hello[:3].hex()}, expected {_HELLO_PREFIX.hex()}")
+        remote = hello[len(_HELLO_PREFIX) :]
+        local = self._ephemeral.public_key().public_bytes_raw()
         try:
-            secret = self._ephemeral.exchange(X25519PublicKey.from_public_bytes(theirs))
+            secret = self._ephemeral.exchange(X25519PublicKey.from_public_bytes(remote))
         except ValueError as error:
-            raise HandshakeError("the other side's ephemeral key is of low order") from error
-        low, high = sorted((mine, theirs))
+            raise HandshakeError("the remote ephemeral key has low order") from error
+        low, high = sorted((local, remote))
         transcript = Transcript(_TRANSCRIPT_LABEL)
         transcript.append(b"EPHEMERAL_LOWER_PUBLIC_KEY", low)
         transcript.append(b"EPHEMERAL_UPPER_PUBLIC_KEY", high)
@@ -119,52 +123,54 @@ class SecretConnection:
         keys = HKDF(algorithm=SHA256(), length=96, salt=None, info=_KEYS_LABEL).derive(secret)
         first = ChaCha20Poly1305(keys[:32])
         second = ChaCha20Poly1305(keys[32:64])
-        self._receive_key, self._send_key = (first, second) if mine == low else (second, first)
-        return self.seal(delimited(self._proof()))
+        if local == low:
+            self._receive_key = first
+            self._send_key = second
+        else:
+            self._receive_key = second
+            self._send_key = first
+        return self.seal(delimited(self._auth_message()))
 
-    def _proof(self) -> bytes:
+    def _auth_message(self) -> bytes:
         """Encode `AuthSigMessage{pub_key = 1, sig = 2}` with our key and its signature of the challenge."""
         public_key = bytes_field(ED25519_TAG, self._identity.public_key().public_bytes_raw())
         return length_field(1, public_key) + bytes_field(2, self._identity.sign(self._challenge))
 
-    def _open_frames(self) -> None:
+    def _decrypt_frames(self) -> None:
         if self._receive_key is None:
             return
-        while len(self._wire) >= SEALED_FRAME_BYTES:
-            sealed = bytes(self._wire[:SEALED_FRAME_BYTES])
-            del self._wire[:SEALED_FRAME_BYTES]
+        while len(self._incoming) >= SEALED_FRAME_BYTES:
+            sealed = bytes(self._incoming[:SEALED_FRAME_BYTES])
+            del self._incoming[:SEALED_FRAME_BYTES]
             try:
-                frame = self._receive_key.decrypt(_NONCE.pack(self._received), sealed, None)
+                frame = self._receive_key.decrypt(_NONCE.pack(self._frames_received), sealed, None)
             except InvalidTag as error:
-                raise HandshakeError(f"frame {self._received} does not open") from error
-            self._received += 1
+                raise HandshakeError(f"frame {self._frames_received} failed to decrypt") from error
+            self._frames_received += 1
             (length,) = _LENGTH.unpack_from(frame)
             if length > CHUNK_BYTES:
-                raise HandshakeError(f"a frame says it holds {length} bytes, at most {CHUNK_BYTES} are allowed")
+                raise HandshakeError(f"frame payload is too long ({length} > {CHUNK_BYTES} bytes)")
             self.plaintext += frame[4 : 4 + length]
 
-    def _read_proof(self) -> None:
-        try:
-            self._check_proof()
-        except BadReplyError as error:
-            raise HandshakeError(f"wrong proof of the other side's key: {error}") from error
-
-    def _check_proof(self) -> None:
-        head = read_uvarint(self.plaintext)
-        if head is None:
+    def _authenticate_remote(self) -> None:
+        """Verify the remote authentication message and set `remote_key`, unless the message is still incomplete."""
+        prefix = read_uvarint(self.plaintext)
+        if prefix is None:
             return
-        length, start = head
+        length, start = prefix
         if length > _AUTH_LIMIT:
-            raise HandshakeError(f"a proof of {length} bytes, at most {_AUTH_LIMIT} are allowed")
+            raise HandshakeError(f"authentication message is too long ({length} > {_AUTH_LIMIT} bytes)")
         if len(self.plaintext) < start + length:
             return
-        parts = {field.number: field.raw() for field in fields(bytes(self.plaintext[start : start + length]))}
+        message = bytes(self.plaintext[start : start + length])
+        parts = {field.number: field.raw() for field in fields(message)}
         keys = {field.number: field.raw() for field in fields(parts.get(1, b""))}
+        signature = parts.get(2, b"")
         if list(keys) != [ED25519_TAG]:
-            raise HandshakeError("the other side's key is no Ed25519 key")
+            raise HandshakeError("the remote identity key is not an Ed25519 key")
         try:
-            Ed25519PublicKey.from_public_bytes(keys[ED25519_TAG]).verify(parts.get(2, b""), self._challenge)
+            Ed25519PublicKey.from_public_bytes(keys[ED25519_TAG]).verify(signature, self._challenge)
         except (InvalidSignature, ValueError) as error:
-            raise HandshakeError("the other side has not proven its key") from error
+            raise HandshakeError("the remote signature of the challenge is invalid") from error
         del self.plaintext[: start + length]
         self.remote_key = keys[ED25519_TAG]

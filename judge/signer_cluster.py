@@ -20,13 +20,14 @@ from judge.peer_proxies import PeerProxies
 from judge.replica_status import ReplicaStatus
 from judge.signer_process import CmkmsProcess, SignerProcessError, run_cmkms
 
-__all__ = ["CmkmsCluster", "HomesBy"]
+__all__ = ["CmkmsCluster", "HomeSetup"]
 
 _POLL_SECONDS: Final = 0.02
-_NOWHERE: Final = "127.0.0.77"
+_UNREACHABLE_HOST: Final = "127.0.0.77"
+"""A loopback address on which no replica listens."""
 
 
-class HomesBy(Enum):
+class HomeSetup(Enum):
     """How the homes are created: by `cmkms init` for each replica, or by one `cmkms cluster init`.
 
     `SHARES` also splits the key among the replicas.
@@ -54,25 +55,27 @@ class CmkmsCluster:
         validator_addrs: Sequence[str],
         *,
         replicas: int = 3,
-        homes_by: HomesBy = HomesBy.INIT,
+        home_setup: HomeSetup = HomeSetup.INIT,
         peer_proxies: bool = False,
     ) -> None:
         self.directory = directory
         self.chain_id = chain_id
         self.members = tuple(f"node-{number}" for number in range(replicas))
         self._validator_addrs = tuple(validator_addrs)
-        self._homes_by = homes_by
+        self._home_setup = home_setup
         self._replicas = {
             member: self.replica_type(directory / member, chain_id, validator_addrs, replica_id=member)
             for member in self.members
         }
-        addresses = {member: replica.raft_addr for member, replica in self._replicas.items()}
-        self._proxies = PeerProxies(addresses) if peer_proxies else None
-        for replica in self._replicas.values() if peer_proxies else ():
-            # With a host name here, the replica's own peer list entry may have a different address.
-            replica.raft_addr = replica.raft_addr.replace("127.0.0.1", "localhost")
+        self._proxies: PeerProxies | None = None
+        if peer_proxies:
+            self._proxies = PeerProxies({member: replica.raft_addr for member, replica in self._replicas.items()})
+            for replica in self._replicas.values():
+                # `_peer_address` gives each replica an unreachable address for itself. cmkms allows that to differ
+                # from the listen address if the listen address has a host name.
+                replica.raft_addr = replica.raft_addr.replace("127.0.0.1", "localhost")
         for replica in self._replicas.values():
-            replica.peers = self._peer_lines(replica.id)
+            replica.peers = self._peer_list(replica.id)
 
     def __enter__(self) -> Self:
         return self
@@ -84,25 +87,25 @@ class CmkmsCluster:
 
     # ------------------------------------------------------------------------------------------------------------ setup
 
-    def initialise(self, key_file: Path | None = None) -> bytes:
+    def initialize(self, key_file: Path | None = None) -> bytes:
         """Create every home, install the same key in each (or split it into shares), and return the public key."""
-        if self._homes_by is HomesBy.SHARES:
-            whole = CmkmsProcess(self.directory / "whole", self.chain_id, self._validator_addrs)
-            pub_key = whole.initialise(key_file)
-            self._cluster_init("--shares", "--key", str(whole.key_file))
+        if self._home_setup is HomeSetup.SHARES:
+            key_source = CmkmsProcess(self.directory / "whole", self.chain_id, self._validator_addrs)
+            pub_key = key_source.initialize(key_file)
+            self._cluster_init("--shares", "--key", str(key_source.key_file))
             return pub_key
-        self.make_homes()
-        return self.give_key(key_file)
+        self.create_homes()
+        return self.install_key(key_file)
 
-    def make_homes(self) -> None:
+    def create_homes(self) -> None:
         """Create every home, raising `SignerProcessError` on failure."""
-        if self._homes_by is HomesBy.CLUSTER_INIT:
+        if self._home_setup is HomeSetup.CLUSTER_INIT:
             self._cluster_init()
         else:
             with ThreadPoolExecutor(len(self.members)) as pool:
-                list(pool.map(CmkmsProcess.make_home, self._replicas.values()))
+                list(pool.map(CmkmsProcess.create_home, self._replicas.values()))
 
-    def give_key(self, key_file: Path | None = None) -> bytes:
+    def install_key(self, key_file: Path | None = None) -> bytes:
         """Install a consensus key on every replica and return its 32-byte public key.
 
         The key is read from `key_file`, in CometBFT's format, or else generated. Raises `SignerProcessError` on
@@ -113,9 +116,9 @@ class CmkmsCluster:
             first.command("key", "generate", "--home", str(first.home))
             key_file = first.key_file
         else:
-            first.take_key(key_file)
+            first.install_key(key_file)
         for replica in others:
-            replica.take_key(key_file)
+            replica.install_key(key_file)
         return first.pub_key()
 
     def start_all(self, *, never_signed: Iterable[str] | None = None) -> None:
@@ -124,10 +127,14 @@ class CmkmsCluster:
         By default, each replica gets `--never-signed` on its first start. If `never_signed` is given, only the replicas
         it names get the flag.
         """
-        told = None if never_signed is None else frozenset(never_signed)
+        flagged = None if never_signed is None else frozenset(never_signed)
         for replica in self._replicas.values():
-            if not replica.alive:
-                replica.start(never_signed=None if told is None else replica.id in told)
+            if replica.alive:
+                continue
+            if flagged is None:
+                replica.start(never_signed=None)
+            else:
+                replica.start(never_signed=replica.id in flagged)
 
     def wait_ready(self, seconds: float) -> None:
         """Wait until `ready` returns True.
@@ -135,24 +142,27 @@ class CmkmsCluster:
         Raises:
             SignerProcessError: If `seconds` elapse or a replica exits. The message includes the output of `logs`.
         """
-        living = self.alive
+        alive_at_start = self.alive
         deadline = time.monotonic() + seconds
         while not self.ready():
-            dead = set(living) - set(self.alive)
+            dead = set(alive_at_start) - set(self.alive)
             if dead or time.monotonic() > deadline:
-                raise SignerProcessError(f"the cluster cannot sign (ended: {', '.join(dead) or 'none'})\n{self.logs()}")
+                exited = ", ".join(dead) or "none"
+                raise SignerProcessError(f"the cluster cannot sign (exited: {exited})\n{self.logs()}")
             time.sleep(_POLL_SECONDS)
 
     def ready(self) -> bool:
         """Return True if all running replicas are connected to each other and report that they can sign."""
         alive = set(self.alive)
         statuses = self.statuses()
-        return bool(alive) and all(
-            (status := statuses.get(member)) is not None
-            and status.can_sign
-            and alive <= {member, *(peer.id for peer in status.peers if peer.connected)}
-            for member in alive
-        )
+        for member in alive:
+            status = statuses.get(member)
+            if status is None or not status.can_sign:
+                return False
+            connected_peers = {peer.id for peer in status.peers if peer.connected}
+            if not alive - {member} <= connected_peers:
+                return False
+        return bool(alive)
 
     def close(self) -> None:
         """Kill every replica with SIGKILL and close the proxies. This is idempotent."""
@@ -167,7 +177,7 @@ class CmkmsCluster:
     def proxies(self) -> PeerProxies:
         """The proxies between the replicas. Raises `SignerProcessError` unless `peer_proxies` was set."""
         if self._proxies is None:
-            raise SignerProcessError("these replicas reach each other directly: make the cluster with peer_proxies")
+            raise SignerProcessError("the cluster was created without peer_proxies")
         return self._proxies
 
     def replica(self, member: str) -> CmkmsProcess:
@@ -195,8 +205,8 @@ class CmkmsCluster:
 
     def leader(self) -> str | None:
         """Return the replica that claims to be the leader. If several do, the highest term wins."""
-        leading = [status for status in self.statuses().values() if status.is_leader]
-        return max(leading, key=lambda status: status.term).id if leading else None
+        leaders = [status for status in self.statuses().values() if status.is_leader]
+        return max(leaders, key=lambda status: status.term).id if leaders else None
 
     def connected_to(self, address: str) -> str | None:
         """Return the replica that is connected to the node at `address`, if any."""
@@ -207,8 +217,8 @@ class CmkmsCluster:
         deadline = time.monotonic() + seconds
         while (leader := self.leader()) is None or leader == other_than:
             if time.monotonic() > deadline:
-                besides = f" besides {other_than}" if other_than else ""
-                raise SignerProcessError(f"nobody{besides} leads after {seconds:g} s\n{self.logs()}")
+                exclusion = f" other than {other_than}" if other_than else ""
+                raise SignerProcessError(f"no leader{exclusion} after {seconds:g} s\n{self.logs()}")
             time.sleep(_POLL_SECONDS)
         return leader
 
@@ -219,8 +229,10 @@ class CmkmsCluster:
             statuses = self.statuses()
         parts: list[str] = []
         for member, replica in self._replicas.items():
-            waits = f"waits for: {statuses[member].waiting_for or 'nothing'}" if member in statuses else "no status"
-            parts.append(f"--- {member} (exit code {replica.exit_code}, {waits}):\n{replica.log_tail()}")
+            state = "no status"
+            if member in statuses:
+                state = f"waiting for: {statuses[member].waiting_for or 'nothing'}"
+            parts.append(f"--- {member} (exit code {replica.exit_code}, {state}):\n{replica.log_tail()}")
         return "\n".join(parts)
 
     def guard_files(self) -> dict[str, bytes | None]:
@@ -256,24 +268,26 @@ class CmkmsCluster:
 
     # ---------------------------------------------------------------------------------------------------------- helpers
 
-    def _peer_lines(self, member: str) -> tuple[str, ...]:
+    def _peer_list(self, member: str) -> tuple[str, ...]:
         """Return a replica's `--peer` values, or none if it is standalone or its config already lists the peers."""
-        if len(self.members) == 1 or (self._homes_by is not HomesBy.INIT and self._proxies is None):
+        if len(self.members) == 1:
             return ()
-        return tuple(f"{other}={self._address(member, other)}" for other in self.members)
+        if self._home_setup is not HomeSetup.INIT and self._proxies is None:
+            return ()
+        return tuple(f"{other}={self._peer_address(member, other)}" for other in self.members)
 
-    def _address(self, member: str, other: str) -> str:
+    def _peer_address(self, member: str, other: str) -> str:
         if self._proxies is None:
             return self._replicas[other].raft_addr
         if member == other:
             # Replicas advertise their own addresses, which would let peers bypass the proxies, so use a dead address.
-            return self._replicas[other].raft_addr.replace("localhost", _NOWHERE)
+            return self._replicas[other].raft_addr.replace("localhost", _UNREACHABLE_HOST)
         return self._proxies.address(member, other)
 
     def _cluster_init(self, *arguments: str) -> None:
         out = self.directory / "homes"
-        nodes = [f"--node={member}={replica.raft_addr}" for member, replica in self._replicas.items()]
+        replicas = [f"--replica={member}={replica.raft_addr}" for member, replica in self._replicas.items()]
         addresses = [f"--validator-addr={address}" for address in self._validator_addrs]
-        run_cmkms("cluster", "init", *nodes, "--chain-id", self.chain_id, *addresses, "--out", str(out), *arguments)
+        run_cmkms("cluster", "init", *replicas, "--chain-id", self.chain_id, *addresses, "--out", str(out), *arguments)
         for member, replica in self._replicas.items():
             replica.home = out / member

@@ -40,11 +40,11 @@ __all__ = [
 
 CMKMS: Final = (sys.executable, "-m", "cmkms")
 
-_NOTHING: Final = MappingProxyType(dict[str, str]())
+_EMPTY_ENV: Final = MappingProxyType(dict[str, str]())
 _COMMAND_SECONDS: Final = 90.0
 _STOP_SECONDS: Final = 5.0
 _HTTP_SECONDS: Final = 1.0
-_STATUS_BYTES: Final = 1 << 20
+_MAX_STATUS_BYTES: Final = 1 << 20
 """Size limit for a status response. A real response is only a few kilobytes."""
 _LOG_TAIL_LINES: Final = 30
 _POLL_SECONDS: Final = 0.01
@@ -58,7 +58,7 @@ _reserved: list[socket.socket] = []
 
 
 @atexit.register
-def _let_go() -> None:
+def _release_ports() -> None:
     for reserved in _reserved:
         reserved.close()
 
@@ -117,15 +117,15 @@ def launch(
     arguments: Sequence[str],
     out: IO[bytes],
     errors: IO[bytes],
-    more: Mapping[str, str] = _NOTHING,
+    extra_env: Mapping[str, str] = _EMPTY_ENV,
 ) -> RunningProgram:
-    """Start a program with `more` added to its environment. Tests replace this with a faster launcher."""
+    """Start a program with `extra_env` added to its environment. Tests substitute a faster launcher."""
     return subprocess.Popen(  # noqa: S603 - trusted programs, and no shell
         [*program, *arguments],
         stdin=subprocess.DEVNULL,
         stdout=out,
         stderr=errors,
-        env=environment() | more,
+        env=environment() | extra_env,
         process_group=0,
     )
 
@@ -135,27 +135,33 @@ def environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(("CMKMS_", "COMETKMS_"))}
 
 
-def run_cmkms(*arguments: str, **more: str) -> str:
+def run_cmkms(*arguments: str, **extra_env: str) -> str:
     """Run a `cmkms` command and return its stdout, raising `SignerProcessError` if it fails."""
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors:
-        process = launch(CMKMS, arguments, out, errors, more)
+        process = launch(CMKMS, arguments, out, errors, extra_env)
         try:
-            _ended(process, _COMMAND_SECONDS)
+            _wait_for_exit(process, _COMMAND_SECONDS)
         finally:
             process.kill()
         code = process.wait()
-        said, complained = (file.read().decode(errors="replace") for file in (out, errors) if not file.seek(0))
+        stdout = _read_output(out)
+        stderr = _read_output(errors)
     if code:
-        raise SignerProcessError(f"`cmkms {' '.join(arguments)}` ended with {code}\n{said}{complained}")
-    return said
+        raise SignerProcessError(f"`cmkms {' '.join(arguments)}` exited with code {code}\n{stdout}{stderr}")
+    return stdout
+
+
+def _read_output(file: IO[bytes]) -> str:
+    file.seek(0)
+    return file.read().decode(errors="replace")
 
 
 class CmkmsProcess:
     """One replica of one chain, with its `home` and `cmkms.log` in `directory`.
 
     `peers` holds the `--peer` values for `init` and `start`, including the replica's own. If it is empty, the config
-    file decides, and a new home is standalone. The replica runs with `--allow-unsafe` because tests and demos use
-    temporary directories, which may not be durable. Never do this for a real validator.
+    file decides, and a new home is standalone. The replica is told to accept an unsafe disk, because tests and demos
+    use temporary directories, which may not be durable. Never do this for a real validator.
     """
 
     def __init__(
@@ -173,7 +179,7 @@ class CmkmsProcess:
         self._directory = directory
         self._validator_addrs = tuple(validator_addrs)
         self._process: RunningProgram | None = None
-        self._activated = False
+        self._was_started = False
 
     @property
     def key_file(self) -> Path:
@@ -185,53 +191,59 @@ class CmkmsProcess:
         """The path of the chain's guard file."""
         return self.home / "data" / self.chain_id / "guard"
 
-    def initialise(self, key_file: Path | None = None) -> bytes:
+    def initialize(self, key_file: Path | None = None) -> bytes:
         """Create the home, install a consensus key and return its 32-byte public key.
 
         The key is read from `key_file`, in CometBFT's format, or else generated. Raises `SignerProcessError` on
         failure.
         """
-        self.make_home()
+        self.create_home()
         if key_file is None:
             self.command("key", "generate", "--home", str(self.home))
         else:
-            self.take_key(key_file)
+            self.install_key(key_file)
         return self.pub_key()
 
-    def make_home(self) -> None:
+    def create_home(self) -> None:
         """Run `cmkms init`, as a standalone replica if `peers` is empty. Raises `SignerProcessError` on failure."""
         self._directory.mkdir(parents=True, exist_ok=True)
-        addresses = [part for address in self._validator_addrs for part in ("--validator-addr", address)]
+        addresses = _repeat_flag("--validator-addr", self._validator_addrs)
+        membership = _repeat_flag("--peer", self.peers) if self.peers else ["--standalone"]
         self.command(
             *("init", "--home", str(self.home), "--id", self.id, "--raft-addr", self.raft_addr),
             *("--http-addr", self.http_addr, "--chain-id", self.chain_id, *addresses),
-            *(self._peer_flags() or ("--alone",)),
+            *membership,
         )
 
-    def take_key(self, key_file: Path) -> None:
+    def install_key(self, key_file: Path) -> None:
         """Copy a consensus key into the home."""
         self.key_file.touch(0o600)
         self.key_file.write_bytes(key_file.read_bytes())
 
     def pub_key(self) -> bytes:
         """Return the 32-byte public key from the key file in the home."""
-        return base64.b64decode(json.loads(self.key_file.read_text())["pub_key"]["value"])
+        key = json.loads(self.key_file.read_text())
+        return base64.b64decode(key["pub_key"]["value"])
 
     def start(self, *, never_signed: bool | None = None) -> None:
         """Start the replica, without waiting.
 
-        By default, only the first start passes `--never-signed`. Set `never_signed` to override that.
+        `--never-signed` activates the chain with a new key. By default, only the first start passes it. Set
+        `never_signed` to override that.
         """
         if self.alive:
-            raise SignerProcessError(f"{self.id} runs already")
-        said = (
-            ("--never-signed", self.chain_id) if (not self._activated if never_signed is None else never_signed) else ()
-        )
-        arguments = ("start", "--home", str(self.home), "--http-addr", self.http_addr, "--allow-unsafe", *said)
+            raise SignerProcessError(f"{self.id} is already running")
+        if never_signed is None:
+            never_signed = not self._was_started
+        # `program` may be an earlier build, which has `--allow-unsafe-disk` only under this older name.
+        arguments = ["start", "--home", str(self.home), "--http-addr", self.http_addr, "--allow-unsafe"]
+        if never_signed:
+            arguments += ["--never-signed", self.chain_id]
+        arguments += _repeat_flag("--peer", self.peers)
         self._directory.mkdir(parents=True, exist_ok=True)
         with self.log_file.open("ab") as log:
-            self._process = self._launch((*arguments, *self._peer_flags()), log)
-        self._activated = True
+            self._process = self._launch(arguments, log)
+        self._was_started = True
 
     def wait_healthy(self, seconds: float) -> None:
         """Wait for `/healthz` to succeed, or raise `SignerProcessError` with the log tail after `seconds`."""
@@ -273,14 +285,14 @@ class CmkmsProcess:
 
     def kill(self) -> None:
         """Simulate a crash with SIGKILL."""
-        self._end(signal.SIGKILL)
+        self._stop(signal.SIGKILL)
 
     def terminate(self) -> float:
         """Shut down gracefully with SIGTERM (SIGKILL after five seconds) and return the seconds it took."""
-        return self._end(signal.SIGTERM)
+        return self._stop(signal.SIGTERM)
 
     def pause(self) -> None:
-        """Freeze the process with SIGSTOP, leaving its sockets open."""
+        """Suspend the process with SIGSTOP, leaving its sockets open."""
         os.kill(self.pid, signal.SIGSTOP)
 
     def resume(self) -> None:
@@ -290,43 +302,46 @@ class CmkmsProcess:
 
     def log_tail(self) -> str:
         """Return the last lines of the log."""
-        lines = self.log_file.read_text(errors="replace").splitlines() if self.log_file.exists() else []
+        if not self.log_file.exists():
+            return ""
+        lines = self.log_file.read_text(errors="replace").splitlines()
         return "\n".join(lines[-_LOG_TAIL_LINES:])
 
     def command(self, *arguments: str) -> str:
         """Run a `cmkms` command and return its stdout, raising `SignerProcessError` if it fails."""
         return run_cmkms(*arguments)
 
-    def _peer_flags(self) -> tuple[str, ...]:
-        return tuple(part for peer in self.peers for part in ("--peer", peer))
-
     def _get(self, path: str) -> bytes | None:
         with (
             contextlib.suppress(OSError, HTTPException),
-            _HTTP.open(f"http://{self.http_addr}{path}", timeout=_HTTP_SECONDS) as answer,
+            _HTTP.open(f"http://{self.http_addr}{path}", timeout=_HTTP_SECONDS) as response,
         ):
-            body = bytes(answer.read(_STATUS_BYTES))
+            body = bytes(response.read(_MAX_STATUS_BYTES))
             # If the replica dies mid-response, `read(n)` returns a truncated body without raising an error.
-            return None if answer.length else body
+            return None if response.length else body
         return None
 
     def _launch(self, arguments: Sequence[str], log: IO[bytes]) -> RunningProgram:
         return launch(self.program, arguments, log, log)
 
-    def _end(self, number: signal.Signals) -> float:
-        begun = time.monotonic()
+    def _stop(self, stop_signal: signal.Signals) -> float:
+        started_at = time.monotonic()
         process = self._process  # another thread may restart the replica
         if process is None:
             return 0.0
         if process.poll() is None:
-            process.send_signal(number)
-        if not _ended(process, _STOP_SECONDS):
+            process.send_signal(stop_signal)
+        if not _wait_for_exit(process, _STOP_SECONDS):
             process.kill()
         process.wait()
-        return time.monotonic() - begun
+        return time.monotonic() - started_at
 
 
-def _ended(process: RunningProgram, seconds: float) -> bool:
+def _repeat_flag(flag: str, values: Sequence[str]) -> list[str]:
+    return [part for value in values for part in (flag, value)]
+
+
+def _wait_for_exit(process: RunningProgram, seconds: float) -> bool:
     """Wait up to `seconds` for a process to exit, and return whether it did.
 
     We poll, because `Popen.wait` with a timeout is only accurate to 50 ms and some Pythons lack `os.pidfd_open`.

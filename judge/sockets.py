@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-__all__ = ["ListenAddress", "accept", "arrived", "listen", "peer_pid", "receive", "send_all"]
+__all__ = ["ListenAddress", "accept", "drain", "listen", "peer_pid", "receive", "send_all"]
 
 _BACKLOG: Final = 128
 _RECEIVE_BYTES: Final = 65536
@@ -50,6 +50,20 @@ class ListenAddress:
             raise ValueError(f"listen address {text!r}: expected tcp://host:port or unix:///path")
         return cls(host=host.strip("[]"), port=int(port))
 
+    def resolved(self, listener: socket.socket) -> ListenAddress:
+        """Return the address that `listener` is bound to, which has the assigned port if port 0 was requested."""
+        if self.path:
+            return self
+        host, port = listener.getsockname()[:2]
+        return ListenAddress(host=host, port=port)
+
+    @property
+    def family(self) -> socket.AddressFamily:
+        """The socket family for this address."""
+        if self.path:
+            return socket.AF_UNIX
+        return socket.AF_INET6 if ":" in self.host else socket.AF_INET
+
     def __str__(self) -> str:
         return f"unix://{self.path}" if self.path else f"tcp://{self.host}:{self.port}"
 
@@ -60,9 +74,8 @@ def listen(address: ListenAddress) -> socket.socket:
         path = Path(address.path)
         if path.is_socket():
             path.unlink(missing_ok=True)  # The signer may remove it at the same moment.
-        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    else:
-        listener = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET, socket.SOCK_STREAM)
+    listener = socket.socket(address.family, socket.SOCK_STREAM)
+    if not address.path:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
         listener.bind(address.path or (address.host, address.port))
@@ -81,7 +94,7 @@ async def accept(listener: socket.socket, seconds: float) -> socket.socket:
             try:
                 connection, _ = listener.accept()
             except BlockingIOError:
-                await _readable(listener)
+                await _wait_readable(listener)
                 continue
             connection.settimeout(0)
             if connection.family != socket.AF_UNIX:
@@ -96,22 +109,22 @@ async def receive(connection: socket.socket, seconds: float) -> bytes:
             try:
                 return connection.recv(_RECEIVE_BYTES)
             except BlockingIOError:
-                await _readable(connection)
+                await _wait_readable(connection)
 
 
-def arrived(connection: socket.socket) -> bytes:
-    """Drain the kernel's receive buffer without waiting, ignoring errors and EOF."""
+def drain(connection: socket.socket) -> bytes:
+    """Return the contents of the kernel's receive buffer without waiting, ignoring errors and EOF."""
     data = b""
     with contextlib.suppress(OSError):
-        while more := connection.recv(_RECEIVE_BYTES):
-            data += more
+        while chunk := connection.recv(_RECEIVE_BYTES):
+            data += chunk
     return data
 
 
 def peer_pid(connection: socket.socket) -> int:
     """Return the PID of the process that connected to a Unix socket (`SO_PEERCRED`)."""
-    noted = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-    pid: int = _CREDENTIALS.unpack(noted)[0]
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    pid: int = _CREDENTIALS.unpack(credentials)[0]
     return pid
 
 
@@ -123,20 +136,20 @@ async def send_all(connection: socket.socket, data: bytes, seconds: float) -> No
             try:
                 view = view[connection.send(view) :]
             except BlockingIOError:
-                await _writable(connection)
+                await _wait_writable(connection)
 
 
-async def _readable(sock: socket.socket) -> None:
+async def _wait_readable(sock: socket.socket) -> None:
     loop = asyncio.get_running_loop()
-    await _ready(lambda wake: loop.add_reader(sock, wake), lambda: loop.remove_reader(sock))
+    await _wait_for_event(lambda wake: loop.add_reader(sock, wake), lambda: loop.remove_reader(sock))
 
 
-async def _writable(sock: socket.socket) -> None:
+async def _wait_writable(sock: socket.socket) -> None:
     loop = asyncio.get_running_loop()
-    await _ready(lambda wake: loop.add_writer(sock, wake), lambda: loop.remove_writer(sock))
+    await _wait_for_event(lambda wake: loop.add_writer(sock, wake), lambda: loop.remove_writer(sock))
 
 
-async def _ready(watch: Callable[[Callable[[], None]], object], unwatch: Callable[[], object]) -> None:
+async def _wait_for_event(watch: Callable[[Callable[[], None]], object], unwatch: Callable[[], object]) -> None:
     ready = asyncio.Event()
     watch(ready.set)
     try:

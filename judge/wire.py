@@ -36,7 +36,7 @@ __all__ = [
 
 
 class Kind(IntEnum):
-    """Request tags in the outer oneof (`proto/tendermint/privval/types.proto`). Add one for the reply's tag."""
+    """Request tags in the outer oneof (`proto/tendermint/privval/types.proto`). A reply's tag is one higher."""
 
     PUB_KEY = 1
     SIGN_VOTE = 3
@@ -120,8 +120,8 @@ ED25519_TAG: Final = 1
 _ERROR_FIELD: Final = 2
 """The field number of the `RemoteSignerError` in a reply."""
 
-_VOTE_SIGNATURE: Final = 8
-_PROPOSAL_SIGNATURE: Final = 7
+_VOTE_SIGNATURE_FIELD: Final = 8
+_PROPOSAL_SIGNATURE_FIELD: Final = 7
 
 _SKIP_FIELD: Final = 3
 """The field number of `skip_extension_signing`, which v1 and v2 nodes send."""
@@ -145,14 +145,14 @@ def encode_request(request: Request) -> bytes:
 def decode_request(message: bytes) -> Request:
     """Decode a request as a signer does, raising `BadReplyError` if it is invalid."""
     tag, body = _only_field(message)
-    parts = {field.number: field for field in fields(body)}
+    parts = _fields_by_number(body)
     match tag:
         case Kind.PUB_KEY:
-            return PubKeyRequest(_text(parts, 1))
+            return PubKeyRequest(_get_text(parts, 1))
         case Kind.SIGN_VOTE:
-            return SignVoteRequest(_text(parts, 2), _decode_vote(_sub(parts, 1)), _SKIP_FIELD in parts)
+            return SignVoteRequest(_get_text(parts, 2), _decode_vote(_get_bytes(parts, 1)), _SKIP_FIELD in parts)
         case Kind.SIGN_PROPOSAL:
-            return SignProposalRequest(_text(parts, 2), _decode_proposal(_sub(parts, 1)))
+            return SignProposalRequest(_get_text(parts, 2), _decode_proposal(_get_bytes(parts, 1)))
         case Kind.PING:
             return PingRequest()
         case _:
@@ -174,9 +174,9 @@ def encode_reply(reply: Reply) -> bytes:
             return length_field(Kind.PING + 1, b"")
         case ErrorReply(kind, code, description, leaked):
             error = length_field(_ERROR_FIELD, int_field(1, code) + bytes_field(2, description.encode()))
-            signature_field = _VOTE_SIGNATURE if kind is Kind.SIGN_VOTE else _PROPOSAL_SIGNATURE
-            carried = length_field(1, bytes_field(signature_field, leaked)) if leaked else b""
-            return length_field(kind + 1, carried + error)
+            signature_field = _VOTE_SIGNATURE_FIELD if kind is Kind.SIGN_VOTE else _PROPOSAL_SIGNATURE_FIELD
+            message = length_field(1, bytes_field(signature_field, leaked)) if leaked else b""
+            return length_field(kind + 1, message + error)
 
 
 def decode_reply(message: bytes) -> Reply:
@@ -186,53 +186,63 @@ def decode_reply(message: bytes) -> Reply:
         BadReplyError: If the message is malformed or is not exactly one known reply.
     """
     tag, body = _only_field(message)
-    parts = {field.number: field for field in fields(body)}
-    if tag in {Kind.PUB_KEY + 1, Kind.SIGN_VOTE + 1, Kind.SIGN_PROPOSAL + 1} and _ERROR_FIELD in parts:
-        error = {field.number: field for field in fields(parts[_ERROR_FIELD].raw())}
-        code = error[1].signed(32) if 1 in error else 0
-        return ErrorReply(Kind(tag - 1), code, _text(error, 2), _leaked(tag, _sub(parts, 1)))
-    match tag:
-        case 2:
-            return PubKeyReply(_decode_public_key(_sub(parts, 1)), _sub(parts, 3), _text(parts, 4))
-        case 4:
-            return VoteReply(_decode_vote(_sub(parts, 1)))
-        case 6:
-            return ProposalReply(_decode_proposal(_sub(parts, 1)))
-        case 8:
+    parts = _fields_by_number(body)
+    request_tag = tag - 1
+    if request_tag in {Kind.PUB_KEY, Kind.SIGN_VOTE, Kind.SIGN_PROPOSAL} and _ERROR_FIELD in parts:
+        error = _fields_by_number(parts[_ERROR_FIELD].raw())
+        code = _get_int(error, 1, 32)
+        kind = Kind(request_tag)
+        return ErrorReply(kind, code, _get_text(error, 2), _leaked_signatures(kind, _get_bytes(parts, 1)))
+    match request_tag:
+        case Kind.PUB_KEY:
+            return PubKeyReply(_decode_public_key(_get_bytes(parts, 1)), _get_bytes(parts, 3), _get_text(parts, 4))
+        case Kind.SIGN_VOTE:
+            return VoteReply(_decode_vote(_get_bytes(parts, 1)))
+        case Kind.SIGN_PROPOSAL:
+            return ProposalReply(_decode_proposal(_get_bytes(parts, 1)))
+        case Kind.PING:
             return PingReply()
         case _:
-            raise BadReplyError(f"a message of kind {tag} is no reply")
+            raise BadReplyError(f"unknown reply of kind {tag}")
 
 
-def _leaked(tag: int, body: bytes) -> bytes:
+def _leaked_signatures(kind: Kind, body: bytes) -> bytes:
     """Return any signatures in the vote or proposal of an error reply."""
-    if tag == Kind.SIGN_VOTE + 1:
+    if kind is Kind.SIGN_VOTE:
         vote = _decode_vote(body)
         return vote.signature + vote.extension_signature
-    return _decode_proposal(body).signature if tag == Kind.SIGN_PROPOSAL + 1 else b""
+    if kind is Kind.SIGN_PROPOSAL:
+        return _decode_proposal(body).signature
+    return b""
 
 
 def _only_field(message: bytes) -> tuple[int, bytes]:
     found = list(fields(message))
     if len(found) != 1:
-        raise BadReplyError(f"a privval message holds one field, this one {len(found)} ({len(message)} bytes)")
+        raise BadReplyError(f"expected one field in a privval message, got {len(found)} ({len(message)} bytes)")
     return found[0].number, found[0].raw()
 
 
-def _sub(parts: dict[int, Field], number: int) -> bytes:
+def _fields_by_number(data: bytes) -> dict[int, Field]:
+    """Index a message's fields by number. If a field is repeated, the last one wins."""
+    return {field.number: field for field in fields(data)}
+
+
+def _get_bytes(parts: dict[int, Field], number: int) -> bytes:
     return parts[number].raw() if number in parts else b""
 
 
-def _text(parts: dict[int, Field], number: int) -> str:
-    return _sub(parts, number).decode("utf-8", "replace")
+def _get_text(parts: dict[int, Field], number: int) -> str:
+    return _get_bytes(parts, number).decode("utf-8", "replace")
 
 
 def _decode_public_key(data: bytes) -> bytes:
-    for field in fields(data):
-        if field.number == ED25519_TAG:
-            return field.raw()
-        raise BadReplyError(f"public key of kind {field.number}, expected Ed25519 (1)")
-    return b""
+    key = next(fields(data), None)
+    if key is None:
+        return b""
+    if key.number != ED25519_TAG:
+        raise BadReplyError(f"public key of kind {key.number}, expected Ed25519 (1)")
+    return key.raw()
 
 
 def _encode_vote(vote: Vote) -> bytes:
@@ -244,7 +254,7 @@ def _encode_vote(vote: Vote) -> bytes:
         + length_field(5, time_bytes(vote.time))
         + bytes_field(6, vote.validator_address)
         + int_field(7, vote.validator_index)
-        + bytes_field(_VOTE_SIGNATURE, vote.signature)
+        + bytes_field(_VOTE_SIGNATURE_FIELD, vote.signature)
         + bytes_field(9, vote.extension)
         + bytes_field(10, vote.extension_signature)
     )
@@ -258,40 +268,40 @@ def _encode_proposal(proposal: Proposal) -> bytes:
         + int_field(4, proposal.pol_round)
         + length_field(5, block_id_bytes(proposal.block_id))
         + length_field(6, time_bytes(proposal.time))
-        + bytes_field(_PROPOSAL_SIGNATURE, proposal.signature)
+        + bytes_field(_PROPOSAL_SIGNATURE_FIELD, proposal.signature)
     )
 
 
 def _decode_vote(data: bytes) -> Vote:
-    parts = {field.number: field for field in fields(data)}
+    parts = _fields_by_number(data)
     return Vote(
-        type=_number(parts, 1, 32),
-        height=_number(parts, 2),
-        round=_number(parts, 3, 32),
+        type=_get_int(parts, 1, 32),
+        height=_get_int(parts, 2),
+        round=_get_int(parts, 3, 32),
         block_id=_decode_block_id(parts, 4),
         time=_decode_time(parts, 5),
-        validator_address=_sub(parts, 6),
-        validator_index=_number(parts, 7, 32),
-        signature=_sub(parts, _VOTE_SIGNATURE),
-        extension=_sub(parts, 9),
-        extension_signature=_sub(parts, 10),
+        validator_address=_get_bytes(parts, 6),
+        validator_index=_get_int(parts, 7, 32),
+        signature=_get_bytes(parts, _VOTE_SIGNATURE_FIELD),
+        extension=_get_bytes(parts, 9),
+        extension_signature=_get_bytes(parts, 10),
     )
 
 
 def _decode_proposal(data: bytes) -> Proposal:
-    parts = {field.number: field for field in fields(data)}
+    parts = _fields_by_number(data)
     return Proposal(
-        type=_number(parts, 1, 32),
-        height=_number(parts, 2),
-        round=_number(parts, 3, 32),
-        pol_round=_number(parts, 4, 32),
+        type=_get_int(parts, 1, 32),
+        height=_get_int(parts, 2),
+        round=_get_int(parts, 3, 32),
+        pol_round=_get_int(parts, 4, 32),
         block_id=_decode_block_id(parts, 5),
         time=_decode_time(parts, 6),
-        signature=_sub(parts, _PROPOSAL_SIGNATURE),
+        signature=_get_bytes(parts, _PROPOSAL_SIGNATURE_FIELD),
     )
 
 
-def _number(parts: dict[int, Field], number: int, bits: int = 64) -> int:
+def _get_int(parts: dict[int, Field], number: int, bits: int = 64) -> int:
     return parts[number].signed(bits) if number in parts else 0
 
 
@@ -299,14 +309,14 @@ def _decode_time(parts: dict[int, Field], number: int) -> Time:
     """Decode a timestamp. A missing field is Go's zero time (year 1), and an empty field is the Unix epoch."""
     if number not in parts:
         return ZERO_TIME
-    inner = {field.number: field for field in fields(parts[number].raw())}
-    return Time(_number(inner, 1), _number(inner, 2, 32))
+    inner = _fields_by_number(parts[number].raw())
+    return Time(_get_int(inner, 1), _get_int(inner, 2, 32))
 
 
 def _decode_block_id(parts: dict[int, Field], number: int) -> BlockID:
     if number not in parts:
         return NIL_BLOCK
-    inner = {field.number: field for field in fields(parts[number].raw())}
-    header = {field.number: field for field in fields(_sub(inner, 2))}
+    inner = _fields_by_number(parts[number].raw())
+    header = _fields_by_number(_get_bytes(inner, 2))
     total = header[1].unsigned() & 0xFFFFFFFF if 1 in header else 0
-    return BlockID(_sub(inner, 1), total, _sub(header, 2))
+    return BlockID(_get_bytes(inner, 1), total, _get_bytes(header, 2))
