@@ -20,7 +20,7 @@ from judge.chain import block_id
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import free_port
 from judge.values import MessageType, Time, Vote
 from tests.support.releases import unpack
@@ -99,13 +99,13 @@ async def signing(*, shares: bool, has_proxies: bool) -> AsyncIterator[Validator
     oracle = Oracle([CHAIN], extensions=False)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        homes_by = HomesBy.SHARES if shares else HomesBy.CLUSTER_INIT
-        cluster = stack.enter_context(CmkmsCluster(directory, CHAIN, [address], homes_by=homes_by))
+        home_setup = HomeSetup.SHARES if shares else HomeSetup.CLUSTER_INIT
+        cluster = stack.enter_context(CmkmsCluster(directory, CHAIN, [address], home_setup=home_setup))
         listening = {replica: replica.raft_addr for replica in map(cluster.replica, cluster.members) if has_proxies}
         proxies = [stack.enter_context(closing(TcpProxy(target))) for target in listening.values()]
         for replica, proxy in zip(listening, proxies, strict=True):
             replica.raft_addr = proxy.address  # The peer lists name the proxies.
-        cluster.initialise()
+        cluster.initialize()
         for replica, target in listening.items():
             config = replica.home / "config.toml"
             config.write_text(f'raft_addr = "{target}"\n{config.read_text()}')

@@ -178,7 +178,7 @@ async def run(wanted: argparse.Namespace, console: Console) -> dict[Case, list[B
         address = "tcp://127.0.0.1:0" if wanted.transport == "tcp" else f"unix://{folder}/node.sock"
         async with SimulatedNode(address, CHAIN_ID, witness=oracle) as node:
             with CmkmsCluster(Path(folder), CHAIN_ID, [node.address], replicas=wanted.replicas) as cluster:
-                node.knows(await asyncio.to_thread(cluster.initialise))
+                node.knows(await asyncio.to_thread(cluster.initialize))
                 cluster.start_all()
                 await asyncio.to_thread(cluster.wait_ready, READY_SECONDS)
                 drill = Drill(cluster, node, random.Random(wanted.seed))

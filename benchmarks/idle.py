@@ -30,7 +30,7 @@ def main() -> None:
             before = [cpu_seconds(pid) for pid in cluster.pids]
             begun = time.monotonic()
             while time.monotonic() < begun + wanted.seconds:
-                node.ask(encode_request(PingRequest()))
+                node.request(encode_request(PingRequest()))
                 time.sleep(PING_SECONDS)
             took = time.monotonic() - begun
             memory = max(map(resident_megabytes, cluster.pids))

@@ -48,11 +48,11 @@ def measure(contender: Contender, heights: int) -> tuple[Distribution, Distribut
             votes = list[float]()
             for number, vote in enumerate(requests(1, WARM_UP_HEIGHTS + heights)):
                 if number % VOTES == 0:
-                    reply, begun, ended = node.ask(compact_block())
+                    reply, begun, ended = node.request(compact_block())
                     if not reply.startswith(SIGNED):
                         raise SystemExit(f"{contender.name} did not sign the raw bytes: {reply!r}")
                     raw.append((ended - begun) * 1e3)
-                _, begun, ended = node.ask(vote)
+                _, begun, ended = node.request(vote)
                 votes.append((ended - begun) * 1e3)
             return Distribution.of(raw[WARM_UP_HEIGHTS:]), Distribution.of(votes[VOTES * WARM_UP_HEIGHTS :])
         finally:

@@ -198,7 +198,7 @@ def _ping(lines: list[Line]) -> None:
     """Keep the waiting signers from closing their connections."""
     for line in lines:
         for node in line.nodes:
-            node.ask(encode_request(PingRequest()))
+            node.request(encode_request(PingRequest()))
 
 
 def table(lines: list[Line], title: str) -> Table:

@@ -19,7 +19,7 @@ from rich.console import Console
 from judge.blocking import BlockingNode
 from judge.chain import block_id
 from judge.errors import NodeSideError
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import CMKMS, CmkmsProcess
 from judge.values import MessageType, Time, Vote
 from judge.wire import PingRequest, PubKeyRequest, SignVoteRequest, encode_request
@@ -104,7 +104,7 @@ class Alone:
 
     def start(self, directory: Path, address: str) -> bytes:
         self._process = CmkmsProcess(directory, CHAIN_ID, [address])
-        pub_key = self._process.initialise()
+        pub_key = self._process.initialize()
         self._process.start()
         return pub_key
 
@@ -143,7 +143,7 @@ class Three:
         self.name = f"{kind} {release.commit}".strip()
         self.release = release
         self._at_leader = at_leader
-        self._homes_by = HomesBy.SHARES if shares else HomesBy.INIT
+        self._homes_by = HomeSetup.SHARES if shares else HomeSetup.INIT
 
     def start(self, directory: Path, address: str) -> bytes:
         addresses = [address]
@@ -151,10 +151,10 @@ class Three:
             self._sentry = BlockingNode("tcp://127.0.0.1:0")
             self._over = threading.Event()
             addresses.append(self._sentry.address)
-        self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, homes_by=self._homes_by)
+        self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, home_setup=self._homes_by)
         self._address = address
         try:
-            pub_key = self._cluster.initialise()
+            pub_key = self._cluster.initialize()
             for member in self._cluster.members:
                 self._cluster.replica(member).program = self.release.command
             self._cluster.start_all()
@@ -167,7 +167,7 @@ class Three:
         """Accept connections until the node is connected to the right replica."""
         # A node that accepts no replica for too long appears to be using another signer.
         node.accept(CONNECT_SECONDS)
-        node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
+        node.request(encode_request(PubKeyRequest(CHAIN_ID)))
         self._cluster.wait_ready(READY_SECONDS)
         if self._sentry is not None:
             self._accept(self._sentry, self._sentry.address, at_leader=True)
@@ -177,7 +177,7 @@ class Three:
     def _accept(self, node: BlockingNode, address: str, *, at_leader: bool) -> None:
         for _ in range(4 * len(self._cluster.members)):
             node.accept(CONNECT_SECONDS)
-            node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
+            node.request(encode_request(PubKeyRequest(CHAIN_ID)))
             deadline = time.monotonic() + NOTICED_SECONDS
             while (serving := self._cluster.connected_to(address)) is None and time.monotonic() < deadline:
                 time.sleep(POLL_SECONDS)
@@ -189,7 +189,7 @@ class Three:
         past = encode_request(SignVoteRequest(CHAIN_ID, Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time.now())))
         with contextlib.suppress(OSError, NodeSideError):  # the sentry was closed
             while not over.wait(SENTRY_SECONDS):
-                sentry.ask(past)
+                sentry.request(past)
 
     def confirm(self) -> None:
         serving = self._cluster.connected_to(self._address)
@@ -243,7 +243,7 @@ class RelayedCluster:
             ]
             relay_addresses = [relay.address for relay in self._relays]
             self._cluster = cleanup.enter_context(CmkmsCluster(directory, CHAIN_ID, relay_addresses))
-            pub_key = self._cluster.initialise()
+            pub_key = self._cluster.initialize()
             for relay in self._relays:
                 self._set_up(relay)
                 relay.start()
@@ -255,7 +255,7 @@ class RelayedCluster:
     def _set_up(self, relay: Relay) -> None:
         """Create the relay's home, and pin its new ID in the settings of every replica."""
         unpinned_address = relay.address
-        relay.initialise(self._cluster.homes)
+        relay.initialize(self._cluster.homes)
         for home in self._cluster.homes.values():
             config = home / "config.toml"
             config.write_text(config.read_text().replace(unpinned_address, relay.address))
@@ -271,10 +271,10 @@ class RelayedCluster:
                 logs = [self._cluster.logs(), *(relay.logs() for relay in self._relays)]
                 raise UnsettledError("\n".join([f"{self.name}: the replicas did not become ready", *logs]))
             for each_node in nodes:
-                each_node.ask(encode_request(PingRequest()))
+                each_node.request(encode_request(PingRequest()))
             time.sleep(POLL_SECONDS)
         for each_node in nodes:
-            each_node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
+            each_node.request(encode_request(PubKeyRequest(CHAIN_ID)))
 
     def confirm(self) -> None:
         if not self._is_fully_connected():
@@ -310,7 +310,7 @@ class Program:
 
     def start(self, directory: Path, address: str) -> bytes:
         keys = CmkmsProcess(directory, CHAIN_ID, [address])
-        pub_key = keys.initialise()
+        pub_key = keys.initialize()
         arguments = self._arguments(directory, address, keys.key_file)
         with (directory / "log").open("wb") as log:
             self._process = subprocess.Popen(

@@ -57,7 +57,7 @@ def measure(starts: int) -> dict[str, list[float]]:
     seconds: dict[str, list[float]] = {"healthy": [], "first signature": [], "library imports": []}
     with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder, BlockingNode("tcp://127.0.0.1:0") as node:
         replica = CmkmsProcess(Path(folder), CHAIN_ID, [node.address])
-        replica.initialise()
+        replica.initialize()
         start_once(replica, node, 1)
         for height in range(2, starts + 2):
             for name, taken in zip(seconds, (*start_once(replica, node, height), import_once()), strict=True):

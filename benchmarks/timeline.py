@@ -98,7 +98,7 @@ def measure(directory: Path, heights: int) -> dict[str, list[float]]:
         cluster.start(directory, node.address)
         try:
             cluster.serve(node)
-            exchanges = [node.ask(message)[1:] for message in [*requests(1, WARM_UP_HEIGHTS + heights)]]
+            exchanges = [node.request(message)[1:] for message in [*requests(1, WARM_UP_HEIGHTS + heights)]]
             cluster.confirm()
             cluster.shut_down()
         finally:

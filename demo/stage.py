@@ -64,14 +64,14 @@ class Stage:
         cluster = CmkmsCluster(self.directory, self.chain_id, [address], replicas=self.replicas)
         self._cluster = cluster
         self._address = address
-        await asyncio.to_thread(cluster.make_homes)
+        await asyncio.to_thread(cluster.create_homes)
         each = (
             f"--peer ID=HOST:PORT ..., for each of {', '.join(cluster.members)}"
             if self.replicas > 1
             else "--standalone"
         )
         story.tell(f"cmkms init {each}")
-        pub_key = await asyncio.to_thread(cluster.give_key, key_file)
+        pub_key = await asyncio.to_thread(cluster.install_key, key_file)
         if key_file is None:
             story.tell("cmkms key generate" + ("; every replica gets a copy" if self.replicas > 1 else ""))
         else:

@@ -152,7 +152,7 @@ async def test_earlier_release_signs_through_current_relay(node, oracle, start, 
     program = command_of("5953896", tmp_path_factory.mktemp("earlier"))
     relay = Relay(tmp_path / "relay", node.address)
     homes = {home.name: home for home in await asyncio.to_thread(make_homes, program, tmp_path, relay.address, 3)}
-    await asyncio.to_thread(relay.initialise, homes)
+    await asyncio.to_thread(relay.initialize, homes)
     running = {name: start(program, home, "--never-signed", CHAIN) for name, home in homes.items()}
     request.addfinalizer(relay.kill_9)
     relay.start()

@@ -170,7 +170,7 @@ async def signer(request, tmp_path_factory):
         node = await stack.enter_async_context(SimulatedNode(address, CHAIN, timings=TIMINGS, witness=oracle))
         cluster = CmkmsCluster(folder, CHAIN, [node.address], replicas=1)
         stack.enter_context(cluster)
-        node.knows(await asyncio.to_thread(cluster.initialise))
+        node.knows(await asyncio.to_thread(cluster.initialize))
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         await node.endpoint.wait_served(READY)

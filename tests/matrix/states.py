@@ -8,7 +8,7 @@ import os
 import shutil
 
 from cmkms.config.settings import KEY_STORES
-from judge.signer_cluster import HomesBy
+from judge.signer_cluster import HomeSetup
 from judge.signer_process import CMKMS, run_cmkms
 from tests.support.fork_server import FaultyCluster, launch
 from tests.support.guard_records import SIGNERS
@@ -126,7 +126,7 @@ def _cluster(at, replicas, **more):
 def waiting(at):
     """Three running replicas that have not been activated."""
     with _cluster(at, 3) as cluster:
-        cluster.initialise()
+        cluster.initialize()
         cluster.start_all(never_signed=())
         cluster.wait_leader(within(20))
         yield cluster.homes["node-0"]
@@ -142,7 +142,7 @@ def signing_alone(at):
 
 
 def signing_with_shares(at):
-    yield from _signing(at, homes_by=HomesBy.SHARES)
+    yield from _signing(at, home_setup=HomeSetup.SHARES)
 
 
 def started_by_flags(at):
@@ -166,7 +166,7 @@ def started_by_flags(at):
 def removed(at):
     """A stopped replica that was removed from its cluster and never saw the change complete."""
     with _cluster(at, 3) as cluster:
-        cluster.initialise()
+        cluster.initialize()
         cluster.start_all()
         cluster.wait_ready(within(20))
         for other in ("node-1", "node-2"):
@@ -176,7 +176,7 @@ def removed(at):
 
 def _signing(at, replicas=3, **more):
     with _cluster(at, replicas, **more) as cluster:
-        cluster.initialise()
+        cluster.initialize()
         cluster.start_all()
         cluster.wait_ready(within(20))
         yield cluster.homes["node-0"]

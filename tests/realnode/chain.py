@@ -35,7 +35,7 @@ def replicas_for(*nodes, made_of=CmkmsCluster, addresses=(), **how):
     first = nodes[0]
     dialled = addresses or [node.laddr for node in nodes]
     cluster = made_of(first.directory / "replicas", first.chain_id, dialled, **how)
-    cluster.initialise(first.key_file)
+    cluster.initialize(first.key_file)
     return cluster
 
 

@@ -24,7 +24,7 @@ class Move:
     The `other` validator has `other_stake` times our stake, and serves as the sentry.
     """
 
-    def __init__(self, directory, ended, homes_by, *, other_stake=4, has_extensions=False):
+    def __init__(self, directory, ended, home_setup, *, other_stake=4, has_extensions=False):
         binary_or_skip(MINID)
         self._ended = ended
         self.other, self.old, self.new = nodes = [SdkNode(directory / name) for name in ("other", "old", "new")]
@@ -39,9 +39,9 @@ class Move:
         self.addresses = {json.loads(self.old.key_file.read_text())["address"]}
         """The addresses of the validator's keys."""
         self.cluster = ended.enter_context(
-            CmkmsCluster(directory / "kms", CHAIN_ID, [self.old.laddr], homes_by=homes_by)
+            CmkmsCluster(directory / "kms", CHAIN_ID, [self.old.laddr], home_setup=home_setup)
         )
-        self.cluster.initialise(self.old.key_file)
+        self.cluster.initialize(self.old.key_file)
         self.old_relay = self.install_relay(self.old)
         self.old_address = self.old_relay.address
         self.new_relay = None
@@ -62,7 +62,7 @@ class Move:
 
     def start_relay(self, relay):
         """Start a relay with a new home, and so with a new ID."""
-        relay.initialise(self.cluster.homes, self.old.key_file)
+        relay.initialize(self.cluster.homes, self.old.key_file)
         relay.start()
         wait_until(lambda: "relay is up" in relay.logs(), READY_SECONDS, "the relay starts", relay.logs)
         return relay

@@ -253,7 +253,7 @@ async def open_stage(directory, *, relayed):
         relay = Relay(directory / "relay", nodes.ours.laddr, host=NODES) if relayed else None
         address = relay.address if relay else nodes.ours.laddr
         cluster = stack.enter_context(DistantCluster(directory, CHAIN, [address], hosts))
-        await asyncio.to_thread(cluster.initialise, nodes.ours.key_file)
+        await asyncio.to_thread(cluster.initialize, nodes.ours.key_file)
         dials = {member: FaultControls(directory / f"dials-{member}") for member in cluster.members}
         for member in cluster.members:
             program = (sys.executable, "-m", "tests.support.network.fault_controls", f"{directory}/dials-{member}")
@@ -261,7 +261,7 @@ async def open_stage(directory, *, relayed):
         await asyncio.to_thread(cluster.start_all)
         if relay:
             stack.callback(relay.kill_9)
-            await asyncio.to_thread(relay.initialise, cluster.homes)
+            await asyncio.to_thread(relay.initialize, cluster.homes)
             await asyncio.to_thread(relay.start)
         stage = Stage(cluster, network, nodes, hosts, dials, relay)
         await asyncio.to_thread(cluster.wait_ready, _PATIENCE)

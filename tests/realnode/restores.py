@@ -52,7 +52,7 @@ class RestoreHarness:
         relay = Relay(self.first.directory / "relay", self.first.laddr, node_rpc=self.first.rpc) if has_relay else None
         self.cluster = ended.enter_context(replicas_for(self.first, addresses=[relay.address] if relay else ()))
         if relay:
-            relay.initialise(self.cluster.homes)
+            relay.initialize(self.cluster.homes)
             ended.callback(relay.kill_9)
             relay.start()
             # A node exits unless its signer connects within 3 s.

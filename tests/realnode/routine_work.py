@@ -200,7 +200,7 @@ class Validator:
         return Relay(node.directory / "relay", node.laddr, node_rpc=node.rpc, program=self._program)
 
     def _start_relay(self, relay):
-        relay.initialise(self._homes)
+        relay.initialize(self._homes)
         self._ended.callback(relay.kill_9)
         relay.start()
         wait_until(lambda: "relay is up" in relay.logs(), SECONDS, "the relay starts", relay.logs)

@@ -16,7 +16,7 @@ import yaml
 from judge.chain import block_id
 from judge.guard_files import read_watermark
 from judge.node import SimulatedNode
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import environment
 from judge.values import MessageType, Time, Vote
 from tests.realnode.chain import READY_SECONDS
@@ -39,7 +39,7 @@ class Site:
     """Three replicas for our node, whose links to its only peer and to its sentry's RPC go through proxies."""
 
     def __init__(
-        self, chain, ended, *, homes_by=HomesBy.CLUSTER_INIT, has_relay=False, has_stray_node=False, has_link=False
+        self, chain, ended, *, home_setup=HomeSetup.CLUSTER_INIT, has_relay=False, has_stray_node=False, has_link=False
     ):
         self.chain = chain
         self.ended = ended
@@ -57,10 +57,10 @@ class Site:
         """A second address for the replicas to dial, where normally nothing listens."""
         self.link = self.proxy(ours.laddr.removeprefix("tcp://")) if has_link else None
         nodes = [f"tcp://{self.link.address}" if has_link else ours.laddr, *[self.stray_node] * has_stray_node]
-        self.cluster = ended.enter_context(CmkmsCluster(ours.directory / "kms", CHAIN_ID, nodes, homes_by=homes_by))
-        self.cluster.initialise(ours.key_file)
+        self.cluster = ended.enter_context(CmkmsCluster(ours.directory / "kms", CHAIN_ID, nodes, home_setup=home_setup))
+        self.cluster.initialize(ours.key_file)
         if self.relay:
-            self.relay.initialise(self.cluster.homes)
+            self.relay.initialize(self.cluster.homes)
             ended.callback(self.relay.kill_9)
         self.dials = {member: self._configure(member) for member in self.cluster.members}
         self.prometheus = self.kms = self._other_signer = None

@@ -10,7 +10,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import run_cmkms
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.sdk import BLOCKS_SECONDS, CHAIN_ID, SdkChain
@@ -29,7 +29,7 @@ _INITIAL_HEIGHT = 20_000_001
 class Site:
     """Three replicas that sign for our node, either directly or through a relay on a Unix socket."""
 
-    def __init__(self, directory, ended, *, has_relay, homes_by=HomesBy.CLUSTER_INIT):
+    def __init__(self, directory, ended, *, has_relay, home_setup=HomeSetup.CLUSTER_INIT):
         try:
             self.chain = chain = SdkChain(directory, ended, has_sentry=True)
         except Unavailable as reason:
@@ -41,12 +41,14 @@ class Site:
         chain.create_genesis(window=1000)
         ours.use_remote_signer()
         self.address = json.loads(ours.key_file.read_text())["address"]
-        self.cluster = ended.enter_context(CmkmsCluster(directory / "kms", CHAIN_ID, [ours.laddr], homes_by=homes_by))
-        self.cluster.initialise(ours.key_file)
+        self.cluster = ended.enter_context(
+            CmkmsCluster(directory / "kms", CHAIN_ID, [ours.laddr], home_setup=home_setup)
+        )
+        self.cluster.initialize(ours.key_file)
         self.validator_addr = ours.laddr
         if has_relay:
             self.relay = Relay(directory / "relay", ours.laddr, node_rpc=ours.rpc)
-            self.relay.initialise(self.cluster.homes, ours.key_file)
+            self.relay.initialize(self.cluster.homes, ours.key_file)
             ended.callback(self.relay.kill_9)
             self.relay.start()
             self.validator_addr = self.relay.address
@@ -94,10 +96,12 @@ class Site:
 
 
 @pytest.mark.parametrize(
-    ("has_relay", "homes_by"), [(True, HomesBy.SHARES), (False, HomesBy.CLUSTER_INIT)], ids=["relay-shares", "direct"]
+    ("has_relay", "home_setup"),
+    [(True, HomeSetup.SHARES), (False, HomeSetup.CLUSTER_INIT)],
+    ids=["relay-shares", "direct"],
 )
-def test_prepared_hard_fork_is_signed_from_its_first_block_and_can_be_abandoned(tmp_path, ended, has_relay, homes_by):
-    site = Site(tmp_path, ended, has_relay=has_relay, homes_by=homes_by)
+def test_prepared_hard_fork_is_signed_from_its_first_block_and_can_be_abandoned(tmp_path, ended, has_relay, home_setup):
+    site = Site(tmp_path, ended, has_relay=has_relay, home_setup=home_setup)
     site.start_chain()
     site.wait_until_signing()
     first = site.chain.height()

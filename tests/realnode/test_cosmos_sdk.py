@@ -13,7 +13,7 @@ from datetime import datetime
 import httpx
 import pytest
 
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import environment, run_cmkms
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.sdk import BLOCKS_SECONDS, CHAIN_ID, Record, SdkChain
@@ -32,11 +32,11 @@ _HEALTHY = {"", "node-votes-nil"}
 class Validator:
     """Three replicas that sign for our node and use the other node as their sentry."""
 
-    def __init__(self, chain, ended, key_file=None, homes_by=HomesBy.CLUSTER_INIT):
+    def __init__(self, chain, ended, key_file=None, home_setup=HomeSetup.CLUSTER_INIT):
         self.chain = chain
-        cluster = CmkmsCluster(chain.ours.directory / "replicas", CHAIN_ID, [chain.ours.laddr], homes_by=homes_by)
+        cluster = CmkmsCluster(chain.ours.directory / "replicas", CHAIN_ID, [chain.ours.laddr], home_setup=home_setup)
         self.cluster = ended.enter_context(cluster)
-        cluster.initialise(key_file)
+        cluster.initialize(key_file)
         for home in cluster.homes.values():
             config = home / "config.toml"
             config.write_text(f'rpc = "{chain.other.rpc}"\n{config.read_text()}')
@@ -135,9 +135,9 @@ def assert_agreement(chain, samples):
     return f"{len(lags)} samples, at most {max(lags)} blocks behind the chain"
 
 
-@pytest.mark.parametrize("homes_by", [HomesBy.CLUSTER_INIT, HomesBy.SHARES], ids=["whole-key", "shares"])
-def test_genesis_validator_signs_with_key_the_node_never_had(chain, ended, homes_by):
-    validator = Validator(chain, ended, homes_by=homes_by)
+@pytest.mark.parametrize("home_setup", [HomeSetup.CLUSTER_INIT, HomeSetup.SHARES], ids=["whole-key", "shares"])
+def test_genesis_validator_signs_with_key_the_node_never_had(chain, ended, home_setup):
+    validator = Validator(chain, ended, home_setup=home_setup)
     chain.create_genesis("--pubkey", json.dumps(validator.key["create_validator"]))
     chain.ours.configure("", priv_validator_laddr=chain.ours.laddr)
     validator.start()
@@ -261,9 +261,9 @@ def test_replica_without_its_guard_does_not_mistake_its_cluster_for_the_old_sign
     assert validator.status()["on_chain"]["window"] == 30
 
 
-@pytest.mark.parametrize("homes_by", [HomesBy.CLUSTER_INIT, HomesBy.SHARES], ids=["whole-key", "shares"])
-def test_status_matches_chain_through_outage_jail_rotation_and_tombstone(chain, ended, figure, homes_by):
-    validator = signing_validator(chain, ended, homes_by=homes_by)
+@pytest.mark.parametrize("home_setup", [HomeSetup.CLUSTER_INIT, HomeSetup.SHARES], ids=["whole-key", "shares"])
+def test_status_matches_chain_through_outage_jail_rotation_and_tombstone(chain, ended, figure, home_setup):
+    validator = signing_validator(chain, ended, home_setup=home_setup)
     signed_with_first_key = chain.height() - 1
     with sampled(validator) as samples:
         _outage(validator)

@@ -6,7 +6,7 @@ import subprocess
 import httpx
 import pytest
 
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import run_cmkms
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.node import set_value
@@ -82,13 +82,15 @@ def test_gno_node_keeps_signing_through_failover(tmp_path, ended, through_relay,
     laddr = f"unix://{tmp_path}/s" if through_relay else f"tcp://127.0.0.1:{free_port()}"
     relay = Relay(tmp_path / "relay", laddr) if through_relay else None
     dialled = [relay.address if relay else laddr]
-    cluster = ended.enter_context(CmkmsCluster(tmp_path / "replicas", _CHAIN, dialled, homes_by=HomesBy.CLUSTER_INIT))
-    cluster.initialise(node.secrets / "priv_validator_key.json")
+    cluster = ended.enter_context(
+        CmkmsCluster(tmp_path / "replicas", _CHAIN, dialled, home_setup=HomeSetup.CLUSTER_INIT)
+    )
+    cluster.initialize(node.secrets / "priv_validator_key.json")
     (node.secrets / "priv_validator_key.json").unlink()
     homes = [str(home) for home in cluster.homes.values()]
     node.listen_for(laddr, [run_cmkms("identity", "show", "--home", home).split("#")[1][:64] for home in homes])
     if relay:
-        relay.initialise(cluster.homes)
+        relay.initialize(cluster.homes)
         ended.callback(relay.kill_9)
         relay.start()
     cluster.start_all(never_signed=())

@@ -13,7 +13,7 @@ import time
 import httpx
 import pytest
 
-from judge.signer_cluster import HomesBy
+from judge.signer_cluster import HomeSetup
 from judge.signer_process import CmkmsProcess, run_cmkms
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
@@ -67,15 +67,15 @@ class Validators:
 class RotationHarness(Validators):
     """Four validators, the first of which signs through three replicas."""
 
-    def __init__(self, make_node, ended, *, relay_in=None, homes_by=HomesBy.INIT, **how):
+    def __init__(self, make_node, ended, *, relay_in=None, home_setup=HomeSetup.INIT, **how):
         self.nodes = four_validators(make_node, _CHAIN, **how)
         self.own = self.nodes[0]
         super().__init__(self.nodes[1], [_public_key(self.own.key_file)], [self.own.validator_address()])
         self.relay = None if relay_in is None else Relay(relay_in, self.own.laddr)
         addresses = () if self.relay is None else [self.relay.address]
-        self.cluster = ended.enter_context(replicas_for(self.own, addresses=addresses, homes_by=homes_by))
+        self.cluster = ended.enter_context(replicas_for(self.own, addresses=addresses, home_setup=home_setup))
         if self.relay is not None:
-            self.relay.initialise(self.cluster.homes)
+            self.relay.initialize(self.cluster.homes)
             ended.callback(self.relay.kill_9)
             self.relay.start()
         self.manner = lambda _path, body: body
@@ -146,7 +146,7 @@ def test_rotation_misses_no_precommit(make_node, ended, killed, figure):
 @pytest.mark.exclusive  # On an overloaded host, votes signed with shares come too late for their blocks.
 def test_rotation_to_shares_carries_over_to_the_next_key(make_node, ended, figure):
     # Shares are dealt only to replicas whose fingerprints are in the peer list.
-    chain = RotationHarness(make_node, ended, homes_by=HomesBy.CLUSTER_INIT)
+    chain = RotationHarness(make_node, ended, home_setup=HomeSetup.CLUSTER_INIT)
     chain.start()
     changes = []
     for options in (("--shares",), ()):
@@ -286,9 +286,9 @@ def test_new_host_joins_with_rotated_key(make_node, ended, tmp_path, name):
     first = chain.cluster.replica("node-0")
     added = CmkmsProcess(tmp_path / "added", name, [chain.own.laddr], replica_id="node-3")
     added.peers = (f"node-3={added.raft_addr}", next(line for line in first.peers if line.startswith("node-0")))
-    added.make_home()
+    added.create_home()
     (key,) = (first.home / "priv" / "keys").iterdir()
-    added.take_key(key)
+    added.install_key(key)
     ended.callback(added.kill)
     added.start(never_signed=False)
     added.wait_healthy(READY_SECONDS)

@@ -10,7 +10,7 @@ import pytest
 
 from cmkms.monitoring.miss_causes import MissCause, code_of, describe
 from cmkms.problems.manual import remedy_for
-from judge.signer_cluster import HomesBy
+from judge.signer_cluster import HomeSetup
 from tests.realnode import sdk_faults as faults
 from tests.realnode.sdk import SdkChain
 from tests.support.binaries import MINID, REFERENCE_SIGNER, Unavailable
@@ -55,11 +55,11 @@ def site(request, tmp_path, ended, setup):
         chain = SdkChain(tmp_path, ended)
     except Unavailable as reason:
         pytest.skip(str(reason))
-    homes_by = HomesBy.SHARES if setup == "shares" else HomesBy.CLUSTER_INIT
+    home_setup = HomeSetup.SHARES if setup == "shares" else HomeSetup.CLUSTER_INIT
     site = faults.Site(
         chain,
         ended,
-        homes_by=homes_by,
+        home_setup=home_setup,
         has_relay=setup == "relay",
         has_stray_node=setup == "stray-node",
         has_link=setup == "link",

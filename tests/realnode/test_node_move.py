@@ -8,19 +8,21 @@ import shutil
 import pytest
 
 from cmkms.diagnosis.views.tables import without_node_ids
-from judge.signer_cluster import HomesBy
+from judge.signer_cluster import HomeSetup
 from tests.realnode.node_move import PAGE, Move
 from tests.support.binaries import MINID
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 PROGRAMS = (MINID,)
 
-EITHER_KEY = pytest.mark.parametrize("homes_by", [HomesBy.CLUSTER_INIT, HomesBy.SHARES], ids=["whole key", "shares"])
+EITHER_KEY = pytest.mark.parametrize(
+    "home_setup", [HomeSetup.CLUSTER_INIT, HomeSetup.SHARES], ids=["whole key", "shares"]
+)
 
 
 @EITHER_KEY
-def test_planned_move_misses_no_block(tmp_path, ended, homes_by, figure):
-    move = Move(tmp_path, ended, homes_by)
+def test_planned_move_misses_no_block(tmp_path, ended, home_setup, figure):
+    move = Move(tmp_path, ended, home_setup)
     first = move.wait_for_votes(1)
     move.new_relay = move.install_relay(move.new)
     move.edit_replicas("OLD_ID")
@@ -38,8 +40,8 @@ def test_planned_move_misses_no_block(tmp_path, ended, homes_by, figure):
 
 
 @EITHER_KEY
-def test_new_node_replaces_a_lost_one_that_later_returns(tmp_path, ended, homes_by, figure):
-    move = Move(tmp_path, ended, homes_by)
+def test_new_node_replaces_a_lost_one_that_later_returns(tmp_path, ended, home_setup, figure):
+    move = Move(tmp_path, ended, home_setup)
     move.new.stop()  # It has to catch up after it is connected.
     move.lose_old_host()
     move.wait_for("the status shows the outage", lambda: move.status().startswith("MISSING BLOCKS"))
@@ -59,8 +61,8 @@ def test_new_node_replaces_a_lost_one_that_later_returns(tmp_path, ended, homes_
 
 
 @EITHER_KEY
-def test_new_node_at_the_same_address_resumes_a_chain_that_waits_for_it(tmp_path, ended, homes_by):
-    move = Move(tmp_path, ended, homes_by, other_stake=1)
+def test_new_node_at_the_same_address_resumes_a_chain_that_waits_for_it(tmp_path, ended, home_setup):
+    move = Move(tmp_path, ended, home_setup, other_stake=1)
     move.lose_old_host()
     move.wait_for("the status shows the outage", lambda: not move.status().startswith("CAN SIGN"))
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from judge.signer_cluster import HomesBy
+from judge.signer_cluster import HomeSetup
 from judge.signer_process import SignerProcessError
 from tests.realnode.chain import replicas_for
 from tests.realnode.node import Transport
@@ -47,9 +47,9 @@ def test_cometbft_1_validator_survives_failover(make_chain, key, figure):
     figure(goes_on_without_its_leader(chain))
 
 
-@pytest.mark.parametrize("homes_by", [HomesBy.INIT, HomesBy.SHARES])
-def test_noise_validator_survives_failover(make_chain, homes_by, figure):
-    chain = make_chain(COMETBFT_0_40, Transport.NOISE, homes_by=homes_by)
+@pytest.mark.parametrize("home_setup", [HomeSetup.INIT, HomeSetup.SHARES])
+def test_noise_validator_survives_failover(make_chain, home_setup, figure):
+    chain = make_chain(COMETBFT_0_40, Transport.NOISE, home_setup=home_setup)
     chain.start()
     figure(goes_on_without_its_leader(chain))
 

@@ -57,7 +57,7 @@ def test_live_cluster_moves_to_relay_and_back_without_missing_a_block(make_node,
     node = nodes[0]
     cluster = ended.enter_context(replicas_for(node))
     relay = Relay(tmp_path / "relay", node.laddr)
-    relay.initialise(cluster.homes)
+    relay.initialize(cluster.homes)
     ended.callback(relay.kill_9)
     cluster.start_all()
     cluster.wait_ready(READY_SECONDS)
@@ -108,7 +108,7 @@ def test_noise_node_accepts_relay_by_its_peer_id(make_node, ended, tmp_path, fig
     node = make_node(COMETBFT_0_40, "node", transport=Transport.NOISE, chain_id="noise-1")
     relay = Relay(tmp_path / "relay", node.laddr)
     cluster = ended.enter_context(replicas_for(node, addresses=[relay.address]))
-    relay.initialise(cluster.homes)
+    relay.initialize(cluster.homes)
     ended.callback(relay.kill_9)
     node.admit(relay.noise_id)
     relay.start()

@@ -27,7 +27,7 @@ def test_handover_loses_no_request(make_node, ended, tmp_path, figure, program, 
     node = make_node(program, "node", transport=transport, chain_id="handover-1", consensus=NO_ROUND_IS_LOST_BY_CHANCE)
     relay = Relay(tmp_path / "relay", node.laddr)
     cluster = ended.enter_context(replicas_for(node, addresses=[relay.address]))
-    relay.initialise(cluster.homes)
+    relay.initialize(cluster.homes)
     ended.callback(relay.kill_9)
     if relay.noise_id:
         node.admit(relay.noise_id)

@@ -43,7 +43,7 @@ def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, 
     settings = ["--chain-id", CHAIN, "--validator-addr", relay.address, "--key", own.key_file]
     settings += [f"--node={name}=127.0.0.1:{free_port()}" for name in REPLICAS] + ["--rpc", other.rpc] * has_sentry
     subprocess.run([*released, "cluster", "init", *settings, "--out", tmp_path / "homes"], check=True)
-    relay.initialise(homes)
+    relay.initialize(homes)
 
     def start(name, program, *options):
         if name == "relay":

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from judge.signer_cluster import HomesBy
+from judge.signer_cluster import HomeSetup
 from tests.realnode.node import Transport
 from tests.support.binaries import COMETBFT_0_38
 
@@ -20,7 +20,7 @@ _BACK = 30.0
 
 @pytest.mark.timeout(900)
 def test_chain_advances_through_leader_kills_and_share_renewals(make_chain, figure):
-    chain = make_chain(COMETBFT_0_38, Transport.TCP, homes_by=HomesBy.SHARES)
+    chain = make_chain(COMETBFT_0_38, Transport.TCP, home_setup=HomeSetup.SHARES)
     chain.start()
     pauses = []
     renewals = 0

@@ -110,7 +110,7 @@ def test_resources_stay_flat_and_no_precommit_is_missing(make_node, ended, tmp_p
     for home in cluster.homes.values():
         config = home / "config.toml"
         config.write_text(f'rpc = "{node.rpc}"\n{config.read_text()}')
-    relay.initialise(cluster.homes)
+    relay.initialize(cluster.homes)
     ended.callback(relay.kill_9)
     relay.start()
     cluster.start_all()

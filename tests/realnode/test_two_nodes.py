@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from judge.signer_cluster import HomesBy
+from judge.signer_cluster import HomeSetup
 from judge.signer_process import run_cmkms
 from tests.realnode.commits import Flag
 from tests.realnode.node_move import Move
@@ -19,7 +19,7 @@ PROGRAMS = (COMETBFT_0_38, MINID)
 REDUNDANT = "2 nodes are voting, so one node can fail"
 
 
-@pytest.fixture(params=[HomesBy.CLUSTER_INIT, HomesBy.SHARES], ids=["whole key", "shares"])
+@pytest.fixture(params=[HomeSetup.CLUSTER_INIT, HomeSetup.SHARES], ids=["whole key", "shares"])
 def site(request, tmp_path, ended):
     site = Move(tmp_path, ended, request.param, has_extensions=True)
     site.new_relay = site.install_relay(site.new)

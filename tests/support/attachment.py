@@ -130,7 +130,7 @@ async def attached(directory, *addresses, replicas=1):
         ]
         cluster = CmkmsCluster(directory, CHAIN, [node.address for node in nodes], replicas=replicas)
         stack.callback(cluster.close)
-        pub_key = await asyncio.to_thread(cluster.initialise)
+        pub_key = await asyncio.to_thread(cluster.initialize)
         cluster.start_all()
         for node in nodes:
             await node.endpoint.wait_served(UP_SECONDS)

@@ -29,11 +29,11 @@ class Relay:
         self._arguments = ("relay", "--home", str(self.home), *(("--node-rpc", node_rpc) if node_rpc else ()))
         self._child, self._standby = (self._process(directory / f"{name}.log") for name in ("relay", "standby"))
         self.address = f"tcp://{self._listen}"
-        """The address that replicas dial, which includes the relay's ID after `initialise`."""
+        """The address that replicas dial, which includes the relay's ID after `initialize`."""
         self.noise_id = None
-        """The ID by which a `noise://` node knows the relay, set by `initialise`."""
+        """The ID by which a `noise://` node knows the relay, set by `initialize`."""
 
-    def initialise(self, homes, key_file=None):
+    def initialize(self, homes, key_file=None):
         """Create the relay's home. `homes` maps each replica ID to that replica's home."""
         key = json.loads((key_file or next(iter(homes.values())) / "priv" / "priv_validator_key.json").read_text())
         said = run_cmkms(
@@ -123,7 +123,7 @@ class Relay:
 def behind_relay(cluster, node, admitted, program=CMKMS):
     """Start a stopped cluster behind a relay that lists the `admitted` members."""
     relay = Relay(cluster.directory / "relay", node.address, program=program)
-    relay.initialise({member: cluster.homes[member] for member in admitted})
+    relay.initialize({member: cluster.homes[member] for member in admitted})
     for home in cluster.homes.values():
         config = home / "config.toml"
         config.write_text(config.read_text().replace(node.address, relay.address))

@@ -33,7 +33,7 @@ def make_cluster(
     for member, address in (own or {}).items():
         cluster.replica(member)._validator_addrs = (address,)
     try:
-        cluster.initialise()
+        cluster.initialize()
     except BaseException:
         cluster.close()
         raise

@@ -22,7 +22,7 @@ class Machine(CmkmsProcess):
     home_flags = ()
     listed = frozenset()
 
-    def make_home(self):
+    def create_home(self):
         """Run `cmkms init` without configuring any peers."""
         self._directory.mkdir(parents=True, exist_ok=True)
         addresses = [part for address in self._validator_addrs for part in ("--validator-addr", address)]
@@ -94,7 +94,7 @@ class Machines:
             directory = self._directory / name
             address = [self._validator_addr]
             self._by_name[name] = self._machine_type(directory, self._chain_id, address, replica_id=replica_id or name)
-        self._on_each(names, lambda machine: machine.initialise(key_file))
+        self._on_each(names, lambda machine: machine.initialize(key_file))
 
     def write_peer(self, members, *, on):
         """Set `peer` to the lines of `members` on each of the hosts in `on`."""

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from tests.support.key_stores import SOFTHSM, OpenBao, make_token
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote, warnings
 from tests.support.screens import unwrapped
@@ -82,7 +82,10 @@ async def test_status_on_leader_reports_failed_hsm_of_a_follower(cluster, node, 
 @pytest.mark.slow
 @pytest.mark.timeout(180)
 async def test_replicas_with_encrypted_shares_wait_for_a_rejected_credential(tmp_path, node):
-    with closing(OpenBao()) as vault, CmkmsCluster(tmp_path, CHAIN, [node.address], homes_by=HomesBy.SHARES) as cluster:
+    with (
+        closing(OpenBao()) as vault,
+        CmkmsCluster(tmp_path, CHAIN, [node.address], home_setup=HomeSetup.SHARES) as cluster,
+    ):
 
         async def run(member, *words):
             await asyncio.to_thread(cluster.replica(member).command, *words, "--home", str(cluster.homes[member]))
@@ -90,7 +93,7 @@ async def test_replicas_with_encrypted_shares_wait_for_a_rejected_credential(tmp
         def rejected():
             return [(home / "data" / "@rejected-vault").exists() for home in cluster.homes.values()]
 
-        node.knows(await asyncio.to_thread(cluster.initialise))
+        node.knows(await asyncio.to_thread(cluster.initialize))
         vault.allow({"secret/data/*": ["create", "read"]})
         for member in cluster.members:
             configure(cluster, member, vault, [vault.url])

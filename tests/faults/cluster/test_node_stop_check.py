@@ -46,9 +46,9 @@ async def test_node_may_be_stopped_only_while_the_other_one_votes(tmp_path, orac
         first, second = (relay.address for relay in relays)
         write_key_file(key_file := tmp_path / "key.json", KEY)
         cluster = stack.enter_context(CmkmsCluster(tmp_path / "kms", CHAIN, [first, second]))
-        await asyncio.to_thread(cluster.initialise, key_file)
+        await asyncio.to_thread(cluster.initialize, key_file)
         for relay in relays:
-            await asyncio.to_thread(relay.initialise, cluster.homes, key_file)
+            await asyncio.to_thread(relay.initialize, cluster.homes, key_file)
             stack.callback(relay.kill_9)
             relay.start()
         cluster.start_all()

@@ -29,7 +29,7 @@ async def operator(tmp_path, node, oracle, relay):
         await asyncio.to_thread(machines.make, *FOUNDERS[:1])
         await asyncio.to_thread(machines.make, *FOUNDERS[1:])
         await asyncio.to_thread(machines.write_peer, FOUNDERS, on=FOUNDERS)
-        relay.initialise({name: machines[name].home for name in FOUNDERS})
+        relay.initialize({name: machines[name].home for name in FOUNDERS})
         relay.start()
         machines.start(*FOUNDERS, never_signed=True)
         await accepted_by(node, relay)

@@ -12,7 +12,7 @@ from cmkms.problems.commands import NodeRunsOtherChain
 from cmkms.replica.control.requests import GetMachines, SetPeers
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import run_cmkms
 from tests.support.replica_processes import CHAIN, READY, eventually, vote
 
@@ -24,8 +24,8 @@ FORK = "testnet-2"
 @pytest.fixture
 async def shared(tmp_path, node, oracle):
     """A cluster with key shares that has signed height 1. Teardown checks that no replica has restarted."""
-    with CmkmsCluster(tmp_path, CHAIN, [node.address], homes_by=HomesBy.SHARES) as cluster:
-        node.knows(await asyncio.to_thread(cluster.initialise))
+    with CmkmsCluster(tmp_path, CHAIN, [node.address], home_setup=HomeSetup.SHARES) as cluster:
+        node.knows(await asyncio.to_thread(cluster.initialize))
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         await node.sign_vote(vote(1))

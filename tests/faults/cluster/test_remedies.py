@@ -284,7 +284,7 @@ async def test_recreated_peer_is_accepted_once_its_old_identity_is_forgotten(ope
     await eventually(lambda: kept.sees_all, machines.logs, READY)
     recreated.kill()
     shutil.rmtree(recreated.home)
-    await asyncio.to_thread(recreated.initialise, kept.key_file)
+    await asyncio.to_thread(recreated.initialize, kept.key_file)
     recreated.write_peer(unpinned)
     machines.start("node-1")
     await status_shows(kept, "the identity of node-1 has changed")

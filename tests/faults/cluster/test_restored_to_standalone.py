@@ -30,7 +30,7 @@ async def operator(tmp_path, node, oracle, relay):
         await asyncio.to_thread(machines.make, "node-0")
         restored = machines["node-0"]
         await asyncio.to_thread(machines.write_peer, ["node-0"], on=["node-0"])
-        relay.initialise({"node-0": restored.home})
+        relay.initialize({"node-0": restored.home})
         relay.start()
         machines.start("node-0", never_signed=True)
         await accepted_by(node, relay)

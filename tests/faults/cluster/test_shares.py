@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from tests.faults.cluster.machines import Machine, Machines
 from tests.faults.cluster.operator import Operator
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote
@@ -20,8 +20,8 @@ class SharingMachine(Machine):
 
     home_flags = ("--shares",)
 
-    def initialise(self, _key_file=None):
-        self.make_home()
+    def initialize(self, _key_file=None):
+        self.create_home()
         return b""
 
     def type_key(self, key):
@@ -146,8 +146,8 @@ def test_new_host_accepts_threshold_before_it_is_added(operator):
 
 @pytest.mark.parametrize("has_consumer", [False, True], ids=["one chain", "another chain has the same key"])
 async def test_running_cluster_splits_its_key(tmp_path, node, oracle, has_consumer):
-    with CmkmsCluster(tmp_path, CHAIN, [node.address], homes_by=HomesBy.CLUSTER_INIT) as cluster:
-        node.knows(await asyncio.to_thread(cluster.initialise))
+    with CmkmsCluster(tmp_path, CHAIN, [node.address], home_setup=HomeSetup.CLUSTER_INIT) as cluster:
+        node.knows(await asyncio.to_thread(cluster.initialize))
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         await signed(node, vote(1))

@@ -21,7 +21,7 @@ from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
 from judge.node import SimulatedNode
 from judge.oracle import Oracle
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import run_cmkms
 from tests.support.replica_processes import CHAIN, READY, eventually, make_cluster, vote
 
@@ -193,8 +193,10 @@ async def test_chain_with_locked_shares_does_not_stop_a_chain_with_a_whole_key_a
             chain: await stack.enter_async_context(SimulatedNode("tcp://127.0.0.1:0", chain, witness=oracle))
             for chain in CHAINS
         }
-        cluster = stack.enter_context(CmkmsCluster(tmp_path, shared, [nodes[shared].address], homes_by=HomesBy.SHARES))
-        nodes[shared].knows(await asyncio.to_thread(cluster.initialise))
+        cluster = stack.enter_context(
+            CmkmsCluster(tmp_path, shared, [nodes[shared].address], home_setup=HomeSetup.SHARES)
+        )
+        nodes[shared].knows(await asyncio.to_thread(cluster.initialize))
         nodes[whole].knows(KEYS[whole].pub_key)
         homes = [("--home", str(home)) for home in cluster.homes.values()]
         for home in homes:

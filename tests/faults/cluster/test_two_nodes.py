@@ -16,7 +16,7 @@ from cmkms.nodes.relay.late_copies import REPORT_SECONDS
 from judge.chain import block_id
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import CMKMS, environment, run_cmkms
 from judge.values import NIL_BLOCK, MessageType
 from tests.support.key_stores import OpenBao
@@ -61,12 +61,12 @@ class Site:
         url = stack.enter_context(sentry((), others=lambda: self.other_power))
         self.sentry = self._tunnel(url)
 
-    def create(self, homes_by=HomesBy.CLUSTER_INIT):
+    def create(self, home_setup=HomeSetup.CLUSTER_INIT):
         key_file = self.directory / "key.json"
         write_key_file(key_file, KEY)
-        cluster = CmkmsCluster(self.directory / "kms", CHAIN, [self.relays[0].address], homes_by=homes_by)
+        cluster = CmkmsCluster(self.directory / "kms", CHAIN, [self.relays[0].address], home_setup=home_setup)
         self.cluster = self._stack.enter_context(cluster)
-        cluster.initialise(key_file)
+        cluster.initialize(key_file)
         self.addresses = {
             member: [f"tcp://{self._tunnel(relay.address).address}" for relay in self.relays]
             for member in cluster.members
@@ -76,7 +76,7 @@ class Site:
             config.write_text(f'rpc = "http://{self.sentry.address}"\n{config.read_text()}')
         self.list_nodes(0, 1)
         for relay in self.relays:
-            relay.initialise(cluster.homes, key_file)
+            relay.initialize(cluster.homes, key_file)
             self._stack.callback(relay.kill_9)
             relay.start()
 
@@ -136,9 +136,9 @@ async def site(tmp_path, oracle):
     assert oracle.double_signs == 0
 
 
-@pytest.mark.parametrize("homes_by", [HomesBy.CLUSTER_INIT, pytest.param(HomesBy.SHARES, marks=pytest.mark.slow)])
-async def test_nodes_share_the_lock_and_disagree_without_a_warning(site, homes_by):
-    await asyncio.to_thread(site.create, homes_by)
+@pytest.mark.parametrize("home_setup", [HomeSetup.CLUSTER_INIT, pytest.param(HomeSetup.SHARES, marks=pytest.mark.slow)])
+async def test_nodes_share_the_lock_and_disagree_without_a_warning(site, home_setup):
+    await asyncio.to_thread(site.create, home_setup)
     await site.start()
     first, second = site.nodes
     await site.shows("2 nodes are voting, so one node can fail")

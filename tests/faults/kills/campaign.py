@@ -79,7 +79,7 @@ async def stage(directory, *, forgets_after=0):
             for name in ("first", "second")
         ]
         cluster = stack.enter_context(FaultyCluster(directory, CHAIN, [node.address for node in nodes]))
-        pub_key = await asyncio.to_thread(cluster.initialise)
+        pub_key = await asyncio.to_thread(cluster.initialize)
         for member in cluster.members:
             cluster.replica(member).forgets_after = forgets_after
         for node in nodes:

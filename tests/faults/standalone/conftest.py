@@ -65,7 +65,7 @@ async def other(oracle):
 def relay(replica, node):
     """A running relay for the node, which the replica is configured to dial."""
     relay = Relay(replica.folder / "relay", node.address)
-    relay.initialise({"node-0": replica.home}, replica.key_file(CHAIN))
+    relay.initialize({"node-0": replica.home}, replica.key_file(CHAIN))
     relay.start()
     replica.chains = {CHAIN: [relay.address]}
     replica.configure()

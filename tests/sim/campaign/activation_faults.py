@@ -20,7 +20,7 @@ def make_a_home_anew(world, random):
     """
     name = random.choice(world.names)
     stored = world.cluster.hosts[name].stored
-    bound = stored is not None and stored.generation > 0
+    bound = stored is not None and stored.roster_number > 0
     if not _nothing_is_armed(world) or (bound and len(world.broken) >= world.most_broken):
         return
     if bound:
@@ -128,12 +128,12 @@ def _nothing_is_armed(world):
 def _is_armed(world, name):
     """Return True if the guard is active or will be at its next start."""
     host = world.cluster.hosts[name]
-    return (host.stored is not None and host.stored.armed) or host.home.activation_marker(CHAIN).exists()
+    return (host.stored is not None and host.stored.active) or host.home.activation_marker(CHAIN).exists()
 
 
 def _nothing_is_bound(world):
     stored = [host.stored for host in world.cluster.hosts.values()]
-    return _nothing_is_armed(world) and all(mark is None or mark.generation == 0 for mark in stored)
+    return _nothing_is_armed(world) and all(mark is None or mark.roster_number == 0 for mark in stored)
 
 
 def _forget(world, name):

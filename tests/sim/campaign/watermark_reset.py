@@ -49,7 +49,7 @@ def _try(world, height, begun):
     """
     cluster = world.cluster
     stored = [host.stored for host in cluster.hosts.values()]
-    if begun and all(mark is not None and mark.armed and mark.generation >= begun for mark in stored):
+    if begun and all(mark is not None and mark.active and mark.roster_number >= begun for mark in stored):
         world.tell("all", "the chain begins anew")
         cluster.sentries[0].chain.restart_pending(HRS(height + 1, 0, Step.PROPOSE))
         for sentry in cluster.sentries:

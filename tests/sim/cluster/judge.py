@@ -123,7 +123,7 @@ class Judge:
     def _learn_members(self, name, stored):
         """Check that operators approved the members of a guard's roster."""
         generation, members = self.members_of(name)
-        if stored.generation < 2 or stored.generation_hash in self._members or generation != stored.generation_hash:
+        if stored.roster_number < 2 or stored.roster_hash in self._members or generation != stored.roster_hash:
             return
         known = {frozenset(members) for members in self._members.values()} | {frozenset(self._all)}
         if frozenset(members) not in self._allowed | known:
@@ -156,50 +156,50 @@ class Judge:
         before = book.last
         hrs = stored.hrs
         book.last = stored
-        self._numbers[stored.generation_hash] = stored.generation
+        self._numbers[stored.roster_hash] = stored.roster_number
         if stored.member != name or stored.chain_id != CHAIN:
             self.condemn(f"{name} keeps a record of {stored.member} for {stored.chain_id}")
-        if not stored.armed:
+        if not stored.active:
             return
         self._learn_members(name, stored)
-        if stored.generation >= self._newest and stored.generation_hash in self._members:
-            self._newest = stored.generation
-            self._names = self._members[stored.generation_hash]
+        if stored.roster_number >= self._newest and stored.roster_hash in self._members:
+            self._newest = stored.roster_number
+            self._names = self._members[stored.roster_hash]
             self._size = len(self._names)
-        if stored.generation > self._newest_seen and stored.hrs.height in self._anew:
-            self._restart(stored.generation)
-        self._newest_seen = max(self._newest_seen, stored.generation)
-        book.files.setdefault(stored.nonce, stored.generation)
+        if stored.roster_number > self._newest_seen and stored.hrs.height in self._anew:
+            self._restart(stored.roster_number)
+        self._newest_seen = max(self._newest_seen, stored.roster_number)
+        book.files.setdefault(stored.nonce, stored.roster_number)
         same_file = before is not None and before.nonce == stored.nonce
         if self.watches_guards and same_file and before is not None and not book.rolled_back:
-            if hrs < before.hrs or stored.sequence < before.sequence or stored.generation < before.generation:
+            if hrs < before.hrs or stored.sequence < before.sequence or stored.roster_number < before.roster_number:
                 self.condemn(f"the guard of {name} went from {before.hrs} back to {hrs}")
-            if before.generation == stored.generation != 0 and before.generation_hash != stored.generation_hash:
+            if before.roster_number == stored.roster_number != 0 and before.roster_hash != stored.roster_hash:
                 self.condemn(f"the guard of {name} changed its members, and not its generation")
         self._check_seal(name, stored)
         if stored.sign_bytes is None:
             return
-        book.accepted.setdefault(hrs, {}).setdefault(stored.generation_hash, stored.sign_bytes)
+        book.accepted.setdefault(hrs, {}).setdefault(stored.roster_hash, stored.sign_bytes)
         # The next roster may start from the vote that a majority accepted here, rather than from this guard's own.
-        place = hrs, stored.nonce, stored.generation_hash
+        place = hrs, stored.nonce, stored.roster_hash
         if book.by_file.setdefault(place, stored.sign_bytes) != stored.sign_bytes:
             self.condemn(f"the guard of {name} accepted two messages at {hrs}")
 
     def _check_seal(self, name, stored):
         """Check that a guard cannot accept anything new at or below a signature from an earlier roster."""
-        first = self._life(stored.generation)
-        numbers = [number for number in self._highest_of if first <= number < stored.generation]
+        first = self._life(stored.roster_number)
+        numbers = [number for number in self._highest_of if first <= number < stored.roster_number]
         former = [self._highest_of[number] for number in numbers if not self._went_on(number, stored)]
         # It may hold the last signed vote, so that the same signature can be issued again.
         if not former or stored.hrs > max(former):
             return
         if stored.hrs == max(former) and stored.sign_bytes in {None, self._signed.get(stored.hrs)}:
             return
-        self.condemn(f"{name} answers for generation {stored.generation} at {stored.hrs}, signed was {max(former)}")
+        self.condemn(f"{name} answers for generation {stored.roster_number} at {stored.hrs}, signed was {max(former)}")
 
     def _went_on(self, number, stored):
         """Return True if the same guard files were members of roster `number`, and so kept their own watermarks."""
-        books = [self._books.get(name) for name in self._members.get(stored.generation_hash, self._all)]
+        books = [self._books.get(name) for name in self._members.get(stored.roster_hash, self._all)]
         return len(books) == len(self._all) and all(
             book is not None and book.last is not None and book.files.get(book.last.nonce, math.inf) <= number
             for book in books
@@ -219,7 +219,7 @@ class Judge:
         return [None if mark is None or self._is_of_a_former_life(mark) else mark for mark in last]
 
     def _is_of_a_former_life(self, mark):
-        return mark.generation < self._lives[-1]
+        return mark.roster_number < self._lives[-1]
 
     @property
     def highest(self):
@@ -306,7 +306,7 @@ class Judge:
         number = self._numbers[generation]
         self._highest_of[number] = max(self._highest_of.get(number, hrs), hrs)
         for name, book in self._books.items():
-            if book.last is not None and book.last.armed:
+            if book.last is not None and book.last.active:
                 self._check_seal(name, book.last)
 
     def _extension(self, name, sign_bytes):
@@ -394,7 +394,9 @@ class Judge:
         highest = self.highest
         if highest is None:
             return
-        there = {name: mark for name, mark in stored.items() if name in self._names and mark is not None and mark.armed}
+        there = {
+            name: mark for name, mark in stored.items() if name in self._names and mark is not None and mark.active
+        }
         above = [name for name, mark in there.items() if mark.hrs >= highest and not self._is_of_a_former_life(mark)]
         if len(above) <= self._size // 2:
             self.condemn(f"{highest} was signed, and only {above} of {self._size} guards stand there or above")

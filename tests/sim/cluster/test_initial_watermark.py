@@ -135,7 +135,7 @@ def test_state_file_of_offline_replica_raises_all_inactive_guards(tmp_path, oper
     _up(cluster, at=-1)
     cluster.run(1)
     cluster.kill(*(process.host.name for process in cluster.running))
-    stored = [(host.stored.generation, host.stored.armed) for host in cluster.hosts.values() if host.stored]
+    stored = [(host.stored.roster_number, host.stored.active) for host in cluster.hosts.values() if host.stored]
     assert stored == [(1, False)] * 3
     for host in cluster.hosts.values():
         host.disk.kill_at = 0

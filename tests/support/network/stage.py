@@ -16,7 +16,7 @@ from pathlib import Path
 
 from judge.node import SimulatedNode, witnesses
 from judge.oracle import Oracle
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import CmkmsProcess
 from tests.support.network.namespaces import Host, own_host
 from tests.support.network.wire import Network
@@ -52,7 +52,7 @@ class DistantCluster(CmkmsCluster):
     """A cluster with one replica (`node-0`, `node-1`, ...) on each of the given hosts."""
 
     def __init__(self, directory, chain_id, validator_addrs, hosts):
-        super().__init__(directory, chain_id, validator_addrs, replicas=len(hosts), homes_by=HomesBy.CLUSTER_INIT)
+        super().__init__(directory, chain_id, validator_addrs, replicas=len(hosts), home_setup=HomeSetup.CLUSTER_INIT)
         self._replicas = {
             member: DistantReplica(directory / member, chain_id, validator_addrs, replica_id=member, host=hosts[member])
             for member in self.members
@@ -106,7 +106,7 @@ async def open_stage(directory, seed, programs, disk_bytes):
         stack.callback(network.close)
         node = await stack.enter_async_context(SimulatedNode(NODE, CHAIN, witness=witnesses(oracle, seen.append)))
         cluster = stack.enter_context(DistantCluster(directory, CHAIN, [NODE], hosts))
-        node.knows(await asyncio.to_thread(cluster.initialise))
+        node.knows(await asyncio.to_thread(cluster.initialize))
         for member, program in programs.items():
             replica = cluster.replica(member)
             replica.program = program

@@ -68,7 +68,7 @@ async def check_cluster(cmkms, directory):
     oracle = Oracle([CHAIN])
     async with SimulatedNode("tcp://127.0.0.1:0", CHAIN, witness=oracle) as node:
         with CustomCluster(directory, CHAIN, [node.address], cmkms=cmkms) as cluster:
-            public_key = await asyncio.to_thread(cluster.initialise)
+            public_key = await asyncio.to_thread(cluster.initialize)
             cluster.start_all()
             await asyncio.to_thread(cluster.wait_ready, CLUSTER_UP_SECONDS)
             await node.endpoint.wait_served(CLUSTER_UP_SECONDS)

@@ -92,7 +92,7 @@ class PowerCutHarness:
 
     async def __aenter__(self):
         try:
-            self._pub_key = await asyncio.to_thread(self.cluster.initialise)
+            self._pub_key = await asyncio.to_thread(self.cluster.initialize)
             await self.attach()
             self.cluster.start_all()
             await self.sign_next()

@@ -67,8 +67,8 @@ FAULTY_BY_RULE = {
             replace(exchange((1, 2), prevote(5, block=B)), node="other", replica="pid:2"),
         ],
         "two sentries on hosts with clocks of their own": [
-            exchange((0, 1), prevote(5)).on("here"),
-            exchange((0, 1), prevote(5, block=B)).on("there"),
+            exchange((0, 1), prevote(5)).with_clock("here"),
+            exchange((0, 1), prevote(5, block=B)).with_clock("there"),
         ],
         "long after, as a repeat of something lower would come": seen(prevote(5), prevote(9), prevote(5, block=B)),
         "another time hidden by a false claim": seen(

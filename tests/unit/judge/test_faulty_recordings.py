@@ -78,7 +78,10 @@ RIGHT = {
         )
     ],
     "an empty extension": seen(precommit(5, extension=b"")),
-    "another clock": [exchange((8, 9), prevote(5)).on("here"), exchange((10, 11), prevote(4)).on("there")],
+    "another clock": [
+        exchange((8, 9), prevote(5)).with_clock("here"),
+        exchange((10, 11), prevote(4)).with_clock("there"),
+    ],
     "Go's zero time and a time with nanoseconds": seen(
         replace(prevote(5), time=replace(at(0), nanos=999_999_999)), Vote(2, 5, 0, NIL_BLOCK)
     ),

@@ -33,9 +33,9 @@ def test_faulty_recording_exits_1_and_names_the_violation(name, tmp_path, capsys
 
     assert main([*map(str, files), "--chain", CHAIN, "--at-least", "0"]) == 1
     output = capsys.readouterr().out
-    assert f"broken: {rule.name}" in output
+    assert f"violated: {rule.name}" in output
     assert rule.value in output
-    assert output.endswith("NOT GOOD\n")
+    assert output.endswith("FAILED\n")
 
 
 def test_files_of_several_validators_are_judged_together(tmp_path):
