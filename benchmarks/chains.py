@@ -34,6 +34,8 @@ from tests.support.process_usage import cpu_seconds, resident_megabytes
 READY_SECONDS = 180.0
 SETTLE_SECONDS = 4.0
 """Time for a replica to load its HTTP server, and for leadership to move to the replica that serves the nodes."""
+MAX_STAGGER_SECONDS = 0.05
+"""The longest pause between the first votes of two nodes, which keeps a run with few chains short."""
 VOTES_DURING_CHANGE = 20.0
 """The total vote rate during the membership change. The full rate would leave too little of two shared cores for it."""
 HEADINGS = (
@@ -121,33 +123,65 @@ async def measure(chains: int, per_second: float, seconds: float) -> Result:
         await asyncio.to_thread(cluster.wait_until_connected)
 
         voters = [Voter(node) for node in nodes]
-        first_votes = []
-        for voter in voters:  # Independent nodes do not all time out and reconnect at the same instant.
-            first_votes.append(asyncio.create_task(voter.vote()))
-            await asyncio.sleep(min(nodes[0].timings.read_write / chains, 0.05))
-        activation, *_ = await asyncio.gather(asyncio.to_thread(cluster.activate), *first_votes)
-        await vote_until(asyncio.create_task(asyncio.sleep(SETTLE_SECONDS)), voters, per_second)
+        activation = await _activate(cluster, voters, nodes[0].timings.read_write)
+        await _vote_for(SETTLE_SECONDS, voters, per_second)
 
-        before = cpu_seconds(*cluster.pids)
-        waits = await vote_until(asyncio.create_task(asyncio.sleep(seconds)), voters, per_second)
-        cpu = (cpu_seconds(*cluster.pids) - before) / len(MEMBERS) / len(waits) * 1000
+        cpu_before = cpu_seconds(*cluster.pids)
+        waits = await _vote_for(seconds, voters, per_second)
+        cpu_per_replica = (cpu_seconds(*cluster.pids) - cpu_before) / len(MEMBERS)
         memory = median(map(resident_megabytes, cluster.pids))
-        latency = Distribution.of(wait * 1000 for wait in waits)
 
         leader = await asyncio.to_thread(cluster.leader)
-        killed_at = time.monotonic()
-        cluster.kill(leader)
-        await vote_at_once(voters)
-        failover = time.monotonic() - killed_at
-
-        replacing = asyncio.create_task(asyncio.to_thread(cluster.replace, leader))
-        longest_wait = max(await vote_until(replacing, voters, VOTES_DURING_CHANGE))
-        await vote_at_once(voters)
+        failover = await _fail_over(cluster, leader, voters)
+        replacement, longest_wait = await _replace(cluster, leader, voters)
     if oracle.violations or oracle.refused:
         raise SystemExit(f"{len(oracle.violations)} violations, {oracle.refused} requests refused")
-    rate = len(waits) / seconds
-    replacement = replacing.result()
-    return Result(chains, activation, rate, latency.p50, latency.p99, cpu, memory, failover, replacement, longest_wait)
+    latency = Distribution.of(wait * 1000 for wait in waits)
+    return Result(
+        chains=chains,
+        activation=activation,
+        votes=len(waits) / seconds,
+        p50=latency.p50,
+        p99=latency.p99,
+        cpu=cpu_per_replica / len(waits) * 1000,
+        memory=memory,
+        failover=failover,
+        replacement=replacement,
+        longest_wait=longest_wait,
+    )
+
+
+async def _activate(cluster: ChainCluster, voters: list[Voter], node_timeout: float) -> float:
+    """Activate the cluster while every node waits for its first vote, and return the seconds that the command took."""
+    # Stagger the votes, because independent nodes do not all time out and reconnect at the same instant.
+    stagger = min(node_timeout / len(voters), MAX_STAGGER_SECONDS)
+    first_votes = []
+    for voter in voters:
+        first_votes.append(asyncio.create_task(voter.vote()))
+        await asyncio.sleep(stagger)
+    seconds, *_ = await asyncio.gather(asyncio.to_thread(cluster.activate), *first_votes)
+    return seconds
+
+
+async def _vote_for(seconds: float, voters: list[Voter], per_second: float) -> list[float]:
+    timer = asyncio.create_task(asyncio.sleep(seconds))
+    return await vote_until(timer, voters, per_second)
+
+
+async def _fail_over(cluster: ChainCluster, leader: str, voters: list[Voter]) -> float:
+    """Kill the leader, and return the seconds until every chain has signed again."""
+    killed_at = time.monotonic()
+    cluster.kill(leader)
+    await vote_at_once(voters)
+    return time.monotonic() - killed_at
+
+
+async def _replace(cluster: ChainCluster, member: str, voters: list[Voter]) -> tuple[float, float]:
+    """Replace a replica while the nodes vote, and return the seconds that took and the longest wait for a vote."""
+    replacing = asyncio.create_task(asyncio.to_thread(cluster.replace, member))
+    waits = await vote_until(replacing, voters, VOTES_DURING_CHANGE)
+    await vote_at_once(voters)
+    return replacing.result(), max(waits)
 
 
 async def _seconds_until_dialled(address: str, delay: float) -> float:

@@ -7,7 +7,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from benchmarks.signers import Three
+from benchmarks.signers import DirectCluster
 from judge.blocking import BlockingNode
 from judge.wire import PingRequest, encode_request
 from tests.support.process_usage import cpu_seconds, resident_megabytes
@@ -21,7 +21,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=33.0)
     wanted = parser.parse_args()
-    cluster = Three(at_leader=True)
+    cluster = DirectCluster(at_leader=True)
     with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder, BlockingNode("tcp://127.0.0.1:0") as node:
         cluster.start(Path(folder), node.address)
         try:

@@ -16,7 +16,7 @@ from rich import box
 from rich.table import Table
 
 from benchmarks.sign_latency import WARM_UP_HEIGHTS, requests
-from benchmarks.signers import CHAIN_ID, Alone, Contender, Three, wide_console
+from benchmarks.signers import CHAIN_ID, Contender, DirectCluster, Standalone, wide_console
 from judge.blocking import BlockingNode
 from judge.latency import Distribution
 from judge.protobuf import length_field
@@ -69,7 +69,7 @@ def main(argv: list[str]) -> int:
     table = Table(header_style="bold", box=box.SIMPLE_HEAD)
     for heading in ("signer", "raw p50", "raw p99", "votes p50", "votes p99"):
         table.add_column(heading, justify="left" if heading == "signer" else "right")
-    for contender in (Alone(), Three(at_leader=True), Three(at_leader=True, shares=True)):
+    for contender in (Standalone(), DirectCluster(at_leader=True), DirectCluster(at_leader=True, shares=True)):
         raw, votes = measure(contender, wanted.heights)
         table.add_row(contender.name, *(f"{value:.2f}" for value in (raw.p50, raw.p99, votes.p50, votes.p99)))
     wide_console().print(table)

@@ -28,12 +28,12 @@ from benchmarks.signers import (
     CHAIN_ID,
     CHECKOUT,
     REFERENCE,
-    Alone,
     Contender,
+    DirectCluster,
     PrivValServer,
     RelayedCluster,
     Release,
-    Three,
+    Standalone,
     Tmkms,
     UnsettledError,
     wide_console,
@@ -61,7 +61,7 @@ Step = dict[BlockingNode, bytes]
 
 
 @dataclass(slots=True)
-class Line:
+class Measurement:
     """One signer on one transport, its nodes, and the totals of its turns.
 
     Attributes:
@@ -83,7 +83,7 @@ class Line:
     @property
     def latency(self) -> Distribution:
         """The latency distribution in milliseconds."""
-        return Distribution.of(wait * 1e3 for wait in self.waits)
+        return Distribution.of(seconds * 1e3 for seconds in self.waits)
 
     @property
     def per_second(self) -> float:
@@ -99,24 +99,24 @@ class Line:
         steps = _requests_by_step(self.nodes, first_height, heights)
         pids = self.contender.pids
         cpu_before = cpu_seconds(*pids)
-        begun = time.monotonic()
+        started_at = time.monotonic()
         for number, step in enumerate(steps):
             if per_second:
-                time.sleep(max(0.0, begun + number / per_second - time.monotonic()))
+                time.sleep(max(0.0, started_at + number / per_second - time.monotonic()))
             exchanges = _request_together(step, self.pub_key)
             self.observations += exchanges
             self.waits.append(exchanges[-1].answered_at - exchanges[0].asked_at)
-        self.seconds += time.monotonic() - begun
+        self.seconds += time.monotonic() - started_at
         self.cpu_seconds += cpu_seconds(*pids) - cpu_before
         self.memory = max(map(resident_megabytes, pids))
 
     def verify(self) -> None:
         """Exit unless every request got a valid signature."""
-        verdict = judge(self.observations, [CHAIN_ID], extensions=self.contender.extends)
-        asked = len(self.observations)
-        if verdict.violations or verdict.signed != asked:
+        verdict = judge(self.observations, [CHAIN_ID], extensions=self.contender.signs_extensions)
+        requested = len(self.observations)
+        if verdict.violations or verdict.signed != requested:
             first = str(verdict.violations[0]) if verdict.violations else "not every request was signed"
-            raise SystemExit(f"{verdict.signed} of {asked} signed, {len(verdict.violations)} violations: {first}")
+            raise SystemExit(f"{verdict.signed} of {requested} signed, {len(verdict.violations)} violations: {first}")
 
 
 def requests(first_height: int, heights: int) -> Iterator[bytes]:
@@ -151,36 +151,36 @@ def _request_together(step: Step, pub_key: bytes) -> list[Observation]:
     return [node.observe_reply(message, sent_at[node], pub_key) for node, message in step.items()]
 
 
-def measure(contenders: list[Contender], transport: str, wanted: argparse.Namespace) -> list[Line]:
+def measure(contenders: list[Contender], transport: str, options: argparse.Namespace) -> list[Measurement]:
     """Measure the signers on one transport, retrying if a cluster does not stay in the required state."""
     for _ in range(ATTEMPTS - 1):
         with suppress(UnsettledError):
-            return _measure(contenders, transport, wanted)
-    return _measure(contenders, transport, wanted)
+            return _measure(contenders, transport, options)
+    return _measure(contenders, transport, options)
 
 
-def _measure(contenders: list[Contender], transport: str, wanted: argparse.Namespace) -> list[Line]:
-    lines: list[Line] = []
+def _measure(contenders: list[Contender], transport: str, options: argparse.Namespace) -> list[Measurement]:
+    measurements: list[Measurement] = []
     with ExitStack() as stack:
         for contender in contenders:
             with ThreadPoolExecutor(1) as pool:
                 starting = pool.submit(_start, contender, transport, stack)
                 while wait([starting], PING_SECONDS).not_done:
-                    _ping(lines)
-            lines.append(starting.result())
-        for number in range(wanted.rounds):
-            for line in lines if number % 2 == 0 else reversed(lines):
-                first_height = WARM_UP_HEIGHTS + 1 + number * wanted.heights
-                line.take_turn(first_height, wanted.heights, wanted.paced)
-                _ping(lines)
+                    _ping(measurements)
+            measurements.append(starting.result())
+        for number in range(options.rounds):
+            for measurement in measurements if number % 2 == 0 else reversed(measurements):
+                first_height = WARM_UP_HEIGHTS + 1 + number * options.heights
+                measurement.take_turn(first_height, options.heights, options.paced)
+                _ping(measurements)
         for contender in contenders:
             contender.confirm()
-    for line in lines:
-        line.verify()
-    return lines
+    for measurement in measurements:
+        measurement.verify()
+    return measurements
 
 
-def _start(contender: Contender, transport: str, stack: ExitStack) -> Line:
+def _start(contender: Contender, transport: str, stack: ExitStack) -> Measurement:
     """Start a signer in a new home and warm it up. It runs until `stack` is closed."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-bench-")))
     address = "tcp://127.0.0.1:0" if transport == "tcp" else f"unix://{directory}/node.sock"
@@ -191,55 +191,55 @@ def _start(contender: Contender, transport: str, stack: ExitStack) -> Line:
     nodes = [node, contender.second_node] if contender.second_node else [node]
     for step in _requests_by_step(nodes, 1, WARM_UP_HEIGHTS):
         _request_together(step, pub_key)
-    return Line(contender, transport, nodes, pub_key)
+    return Measurement(contender, transport, nodes, pub_key)
 
 
-def _ping(lines: list[Line]) -> None:
+def _ping(measurements: list[Measurement]) -> None:
     """Keep the waiting signers from closing their connections."""
-    for line in lines:
-        for node in line.nodes:
+    for measurement in measurements:
+        for node in measurement.nodes:
             node.request(encode_request(PingRequest()))
 
 
-def table(lines: list[Line], title: str) -> Table:
+def table(measurements: list[Measurement], title: str) -> Table:
     """Return a table with a row per signer and transport, including its p50 relative to baselines."""
     out = Table(title=title, title_justify="left", header_style="bold", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     out.add_column("signer", no_wrap=True)
     for heading in ("p50", "p90", "p99", "max", "sig/s", "CPU", "RSS", "/go", "/x1", "/x3"):
         out.add_column(heading, justify="right", no_wrap=True)
-    for line in lines:
-        latency = line.latency
+    for measurement in measurements:
+        latency = measurement.latency
         out.add_row(
-            f"{line.contender.name} {line.transport}",
+            f"{measurement.contender.name} {measurement.transport}",
             *(f"{value:.3f}" for value in (latency.p50, latency.p90, latency.p99)),
             f"{latency.max:.1f}",
-            f"{line.per_second:.0f}",
-            f"{line.cpu:.2f}",
-            f"{line.memory:.0f}",
-            _ratio(line, lines, REFERENCE),
-            _ratio(line, lines, Alone.name),
-            _ratio(line, lines, _whole_key(line.contender)),
+            f"{measurement.per_second:.0f}",
+            f"{measurement.cpu:.2f}",
+            f"{measurement.memory:.0f}",
+            _ratio(measurement, measurements, REFERENCE),
+            _ratio(measurement, measurements, Standalone.name),
+            _ratio(measurement, measurements, _baseline_name(measurement.contender)),
         )
     return out
 
 
-def _whole_key(contender: Contender) -> str:
+def _baseline_name(contender: Contender) -> str:
     """Return the name of the three-replica baseline, which runs the same release as `contender`."""
-    return Three(at_leader=True, release=contender.release if isinstance(contender, Three) else CHECKOUT).name
+    release = contender.release if isinstance(contender, DirectCluster) else CHECKOUT
+    return DirectCluster(at_leader=True, release=release).name
 
 
-def _ratio(line: Line, lines: list[Line], name: str) -> str:
+def _ratio(measurement: Measurement, measurements: list[Measurement], name: str) -> str:
     """Return the ratio of this p50 to another signer's on the same transport, if both were measured."""
-    others = (one for one in lines if one.contender.name == name and one.transport == line.transport)
-    other = next(others, None)
-    return "" if other is None or other is line else f"{line.latency.p50 / other.latency.p50:.2f}"
+    for other in measurements:
+        if other is not measurement and other.contender.name == name and other.transport == measurement.transport:
+            return f"{measurement.latency.p50 / other.latency.p50:.2f}"
+    return ""
 
 
-def reference_signer(named: Path | None, console: Console, *, wanted: bool) -> list[Contender]:
+def reference_signer(path: Path | None, console: Console) -> list[Contender]:
     """Find the reference signer: the given path, a cached build, one on PATH, or a new build if Go is available."""
-    found = named or cached(PRIV_VAL_SERVER) or shutil.which(REFERENCE)
-    if not wanted:
-        return []
+    found = path or cached(PRIV_VAL_SERVER) or shutil.which(REFERENCE)
     if found is None:
         try:
             console.print(f"building {PRIV_VAL_SERVER} ...")
@@ -250,23 +250,23 @@ def reference_signer(named: Path | None, console: Console, *, wanted: bool) -> l
     return [PrivValServer(Path(found))]
 
 
-def as_json(lines: list[Line]) -> str:
+def as_json(measurements: list[Measurement]) -> str:
     """Serialize the results as JSON."""
     runs = [
         {
-            "signer": line.contender.name,
-            "transport": line.transport,
-            **{name: getattr(line.latency, name) for name in ("count", "p50", "p90", "p99", "max")},
-            "per_second": line.per_second,
-            "cpu_ms_per_signature": line.cpu,
-            "resident_mb": line.memory,
+            "signer": measurement.contender.name,
+            "transport": measurement.transport,
+            **{name: getattr(measurement.latency, name) for name in ("count", "p50", "p90", "p99", "max")},
+            "per_second": measurement.per_second,
+            "cpu_ms_per_signature": measurement.cpu,
+            "resident_mb": measurement.memory,
         }
-        for line in lines
+        for measurement in measurements
     ]
     return json.dumps(provenance("latency.json") | {"signers": runs}, indent=2) + "\n"
 
 
-def arguments(argv: list[str]) -> argparse.Namespace:
+def parse_arguments(argv: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Compare the signing latency of cmkms and other signers.")
     parser.add_argument("--heights", type=int, default=20, help="heights per turn, three signatures each (default: 20)")
     parser.add_argument("--rounds", type=int, default=50, help="turns per signer, in alternating order (default: 50)")
@@ -288,25 +288,29 @@ def arguments(argv: list[str]) -> argparse.Namespace:
 
 def main(argv: list[str]) -> int:
     """Run the benchmark and return the exit code."""
-    wanted = arguments(argv)
+    options = parse_arguments(argv)
     with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as source:
-        earlier = [Release(wanted.against, command_of(wanted.against, source))] if wanted.against else []
-        compare(wanted, [CHECKOUT, *earlier])
+        earlier = [Release(options.against, command_of(options.against, source))] if options.against else []
+        compare(options, [CHECKOUT, *earlier])
     return 0
 
 
-def compare(wanted: argparse.Namespace, releases: list[Release]) -> None:
+def compare(options: argparse.Namespace, releases: list[Release]) -> None:
     """Measure the signers in turn and print the results."""
     console = wide_console()
-    reference = reference_signer(wanted.with_go, console, wanted=not wanted.without_go)
-    clusters = [Three(at_leader=True, shares=shares, release=one) for shares in (False, True) for one in releases]
-    relayed = [RelayedCluster(two_nodes=False), RelayedCluster(two_nodes=True)]
-    others = [*reference, *([Tmkms(wanted.tmkms)] if wanted.tmkms else [])]
-    contenders: list[Contender] = [*relayed, *clusters, Three(at_leader=False), Alone(), *others]
+    reference = [] if options.without_go else reference_signer(options.with_go, console)
+    contenders: list[Contender] = [RelayedCluster(two_nodes=False), RelayedCluster(two_nodes=True)]
+    for shares in (False, True):
+        contenders += [DirectCluster(at_leader=True, shares=shares, release=release) for release in releases]
+    contenders += [DirectCluster(at_leader=False), Standalone(), *reference]
+    if options.tmkms:
+        contenders.append(Tmkms(options.tmkms))
+    measurements: list[Measurement] = []
     with console.status("measuring", refresh_per_second=1):
-        lines = [line for kind in wanted.transport or ["tcp", "unix"] for line in measure(contenders, kind, wanted)]
-    pace = f"{wanted.paced:g} per second" if wanted.paced else "back to back"
-    console.print(table(lines, f"{wanted.rounds} rounds of {wanted.heights * 3} signatures, {pace}"))
+        for transport in options.transport or ["tcp", "unix"]:
+            measurements += measure(contenders, transport, options)
+    pace = f"{options.paced:g} per second" if options.paced else "back to back"
+    console.print(table(measurements, f"{options.rounds} rounds of {options.heights * 3} signatures, {pace}"))
     for note in (
         "x3: three cmkms replicas, with the node connected to the leader or to a follower. x1: one replica.",
         "x3 shares: like x3 at leader, but with 2-of-3 key shares.",
@@ -315,8 +319,8 @@ def compare(wanted: argparse.Namespace, releases: list[Release]) -> None:
         f"/go, /x1, /x3: p50 relative to {REFERENCE}, one replica and x3 at leader of the same release.",
     ):
         console.print(note, style="dim", highlight=False)
-    if wanted.json:
-        wanted.json.write_text(as_json(lines))
+    if options.json:
+        options.json.write_text(as_json(measurements))
 
 
 if __name__ == "__main__":

@@ -40,7 +40,7 @@ WIDTH = 120
 SENTRY_SECONDS = 3.0
 """Interval between the sentry's requests. A leader whose node is silent for 10 s transfers leadership."""
 
-NOTICED_SECONDS = 2.0
+STATUS_LAG_SECONDS = 2.0
 """How far a replica's status may lag behind what the node observes."""
 
 
@@ -65,10 +65,10 @@ class UnsettledError(RuntimeError):
 
 
 class Contender(Protocol):
-    """A signer under test. `extends` is True if it also signs vote extensions."""
+    """A signer under test."""
 
     name: str
-    extends: bool
+    signs_extensions: bool
     second_node: BlockingNode | None
     """Another node of the same validator, which must also request every vote."""
 
@@ -94,11 +94,11 @@ class Contender(Protocol):
         ...
 
 
-class Alone:
+class Standalone:
     """A standalone cmkms replica, set up with `cmkms init`, `key generate` and `start`."""
 
     name = "x1"
-    extends = True
+    signs_extensions = True
     second_node = None
     _process: CmkmsProcess
 
@@ -122,24 +122,29 @@ class Alone:
         self._process.terminate()
 
 
-class Three:
-    """A three-replica cluster, with the node connected either to the leader or to a follower that forwards.
+class DirectCluster:
+    """A three-replica cluster without a relay, whose node connects to the leader or to a follower that forwards.
 
     Leadership follows the node unless the leader is serving another one. The forwarding case therefore adds a sentry
     that keeps the leader busy with occasional requests for an old height.
     """
 
-    extends = True
+    signs_extensions = True
     second_node = None
 
     _cluster: CmkmsCluster
     _address: str
     _sentry: BlockingNode | None = None
-    _over: threading.Event
+    _stopping: threading.Event
 
     def __init__(self, *, at_leader: bool, shares: bool = False, release: Release = CHECKOUT) -> None:
         """Configure the cluster. With `shares`, it uses 2-of-3 key shares."""
-        kind = "x3 shares" if shares else "x3 at leader" if at_leader else "x3 forwarded"
+        if shares:
+            kind = "x3 shares"
+        elif at_leader:
+            kind = "x3 at leader"
+        else:
+            kind = "x3 forwarded"
         self.name = f"{kind} {release.commit}".strip()
         self.release = release
         self._at_leader = at_leader
@@ -149,7 +154,7 @@ class Three:
         addresses = [address]
         if not self._at_leader:
             self._sentry = BlockingNode("tcp://127.0.0.1:0")
-            self._over = threading.Event()
+            self._stopping = threading.Event()
             addresses.append(self._sentry.address)
         self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, home_setup=self._homes_by)
         self._address = address
@@ -171,29 +176,41 @@ class Three:
         self._cluster.wait_ready(READY_SECONDS)
         if self._sentry is not None:
             self._accept(self._sentry, self._sentry.address, at_leader=True)
-            threading.Thread(target=self._keep_the_leader, args=(self._sentry, self._over), daemon=True).start()
+            threading.Thread(target=self._keep_leader_busy, args=(self._sentry, self._stopping), daemon=True).start()
         self._accept(node, self._address, at_leader=self._at_leader)
 
     def _accept(self, node: BlockingNode, address: str, *, at_leader: bool) -> None:
         for _ in range(4 * len(self._cluster.members)):
             node.accept(CONNECT_SECONDS)
             node.request(encode_request(PubKeyRequest(CHAIN_ID)))
-            deadline = time.monotonic() + NOTICED_SECONDS
-            while (serving := self._cluster.connected_to(address)) is None and time.monotonic() < deadline:
-                time.sleep(POLL_SECONDS)
-            if serving is not None and (serving == self._cluster.leader()) is at_leader:
+            if self._has_role(self._wait_for_connection(address), leader=at_leader):
                 return
         raise UnsettledError(f"{self.name}: could not establish the required connection\n{self._cluster.logs()}")
 
-    def _keep_the_leader(self, sentry: BlockingNode, over: threading.Event) -> None:
-        past = encode_request(SignVoteRequest(CHAIN_ID, Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time.now())))
+    def _wait_for_connection(self, address: str) -> str | None:
+        """Return the replica whose status shows a connection to `address`, or None if none does in time."""
+        deadline = time.monotonic() + STATUS_LAG_SECONDS
+        while (member := self._cluster.connected_to(address)) is None and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+        return member
+
+    def _has_role(self, member: str | None, *, leader: bool) -> bool:
+        """Return True if `member` is the leader or a follower, as specified."""
+        if member is None:
+            return False
+        is_leader = member == self._cluster.leader()
+        return is_leader == leader
+
+    def _keep_leader_busy(self, sentry: BlockingNode, stopping: threading.Event) -> None:
+        old_vote = Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time.now())
+        message = encode_request(SignVoteRequest(CHAIN_ID, old_vote))
         with contextlib.suppress(OSError, NodeSideError):  # the sentry was closed
-            while not over.wait(SENTRY_SECONDS):
-                sentry.request(past)
+            while not stopping.wait(SENTRY_SECONDS):
+                sentry.request(message)
 
     def confirm(self) -> None:
         serving = self._cluster.connected_to(self._address)
-        if serving is None or (serving == self._cluster.leader()) is not self._at_leader:
+        if not self._has_role(serving, leader=self._at_leader):
             raise UnsettledError(f"{self.name}: the leader or the connection changed during the measurement")
 
     @property
@@ -207,7 +224,7 @@ class Three:
 
     def stop(self) -> None:
         if self._sentry is not None:
-            self._over.set()
+            self._stopping.set()
             self._sentry.close()
             self._sentry = None
         self._cluster.close()
@@ -219,7 +236,7 @@ class RelayedCluster:
     As in production, the relays choose a replica and the cluster places its leader, so no route is enforced.
     """
 
-    extends = True
+    signs_extensions = True
     second_node: BlockingNode | None = None
 
     _cluster: CmkmsCluster
@@ -297,11 +314,11 @@ def _sibling_address(address: str) -> str:
     return f"{address}.2" if address.startswith("unix://") else "tcp://127.0.0.1:0"
 
 
-class Program:
+class ExternalSigner:
     """A third-party signer that runs as one process, using a key generated by cmkms."""
 
     name: str
-    extends = True
+    signs_extensions = True
     second_node = None
     _process: subprocess.Popen[bytes]
 
@@ -344,7 +361,7 @@ class Program:
             self._process.wait()
 
 
-class PrivValServer(Program):
+class PrivValServer(ExternalSigner):
     """CometBFT's FilePV behind a socket, which is the signer that most validators run inside their node."""
 
     name = REFERENCE
@@ -355,11 +372,11 @@ class PrivValServer(Program):
         return [f"-addr={address}", f"-chain-id={CHAIN_ID}", f"-priv-key={key}", f"-priv-state={state}"]
 
 
-class Tmkms(Program):
+class Tmkms(ExternalSigner):
     """Iqlusion's tmkms with a key file. It does not sync its state to disk."""
 
     name = "tmkms"
-    extends = False
+    signs_extensions = False
 
     def _arguments(self, directory: Path, address: str, key: Path) -> list[str]:
         return configure_tmkms(directory, CHAIN_ID, address, key)

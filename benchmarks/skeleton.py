@@ -27,7 +27,7 @@ IDENTITIES: Final = tuple(Identity.from_seed(bytes([number]) * 32) for number in
 """The identities of the leader and then the two followers."""
 
 
-class Counted(asyncio.Protocol):
+class FixedSizeProtocol(asyncio.Protocol):
     """A protocol that splits the incoming stream into fixed-size messages."""
 
     transport: asyncio.Transport
@@ -40,25 +40,25 @@ class Counted(asyncio.Protocol):
         self.transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Call `arrived` for each complete message."""
-        before = self._received // self._size
+        """Call `message_received` for each complete message."""
+        handled = self._received // self._size
         self._received += len(data)
-        for _ in range(before, self._received // self._size):
-            self.arrived()
+        for _ in range(handled, self._received // self._size):
+            self.message_received()
 
-    def arrived(self) -> None:
+    def message_received(self) -> None:
         """Handle one complete message."""
         raise NotImplementedError
 
 
-class Follower(Counted):
+class Follower(FixedSizeProtocol):
     """A follower, which writes to disk and acknowledges each message from the leader."""
 
     def __init__(self, slots: Slots) -> None:
         super().__init__(ACCEPT_BYTES)
         self._slots = slots
 
-    def arrived(self) -> None:
+    def message_received(self) -> None:
         self._slots.write()
         self.transport.write(bytes(ANSWER_BYTES))
 
@@ -69,49 +69,49 @@ class Leader:
     _node: asyncio.Transport
 
     def __init__(self, slots: Slots) -> None:
-        self.followers: list[Followed] = []
+        self.followers: list[FollowerConnection] = []
         self._slots = slots
-        self._asked = self._signed = 0
+        self._requested = self._signed = 0
         _, self._secret_key = crypto_sign_seed_keypair(bytes(32))
 
-    def ask(self, node: asyncio.Transport) -> None:
-        """Handle a request from the node."""
+    def handle_request(self, node: asyncio.Transport) -> None:
+        """Forward a request from the node to the followers, and write it to disk."""
         self._node = node
-        self._asked += 1
+        self._requested += 1
         for follower in self.followers:
             follower.transport.write(bytes(ACCEPT_BYTES))
         # uvloop flushes writes after this callback returns, so defer the local disk write until then.
         asyncio.get_running_loop().call_soon(self._slots.write)
 
-    def answered(self, follower: Followed) -> None:
-        """Handle an acknowledgment from a follower."""
-        if follower.answers == self._asked > self._signed:
+    def handle_acknowledgment(self, follower: FollowerConnection) -> None:
+        """Sign if this is the first acknowledgment of the current request."""
+        if follower.acknowledged == self._requested and self._signed < self._requested:
             self._signed += 1
             self._node.write(crypto_sign(bytes(SIGN_BYTES), self._secret_key))
 
 
-class Followed(Counted):
+class FollowerConnection(FixedSizeProtocol):
     """The leader's connection to a follower."""
 
     def __init__(self, leader: Leader) -> None:
         super().__init__(ANSWER_BYTES)
         self._leader = leader
-        self.answers = 0
+        self.acknowledged = 0
 
-    def arrived(self) -> None:
-        self.answers += 1
-        self._leader.answered(self)
+    def message_received(self) -> None:
+        self.acknowledged += 1
+        self._leader.handle_acknowledgment(self)
 
 
-class Asked(Counted):
+class NodeConnection(FixedSizeProtocol):
     """The leader's connection from the node."""
 
     def __init__(self, leader: Leader) -> None:
         super().__init__(REQUEST_BYTES)
         self._leader = leader
 
-    def arrived(self) -> None:
-        self._leader.ask(self.transport)
+    def message_received(self) -> None:
+        self._leader.handle_request(self.transport)
 
 
 async def _follow(listener: socket.socket, number: int, path: Path, sync: bool) -> None:
@@ -119,23 +119,29 @@ async def _follow(listener: socket.socket, number: int, path: Path, sync: bool) 
     slots = Slots(path, sync=sync)
     tls = TlsCredentials(IDENTITIES[number]).accepting([IDENTITIES[0].public_key])
     server = await asyncio.get_running_loop().create_server(lambda: Follower(slots), sock=listener, ssl=tls)
-    await _forever(server)
+    await _serve_forever(server)
 
 
-async def _lead(listener: socket.socket, others: Sequence[tuple[str, int]], path: Path, sync: bool) -> None:
+async def _lead(listener: socket.socket, follower_addresses: Sequence[tuple[str, int]], path: Path, sync: bool) -> None:
     """Serve the node until the process is terminated."""
     loop = asyncio.get_running_loop()
     leader = Leader(Slots(path, sync=sync))
-    for (host, port), identity in zip(others, IDENTITIES[1:], strict=True):
+    for (host, port), identity in zip(follower_addresses, IDENTITIES[1:], strict=True):
         tls = TlsCredentials(IDENTITIES[0]).dialing(identity.public_key)
-        _, followed = await loop.create_connection(
-            lambda: Followed(leader), host, port, ssl=tls, server_hostname="", ssl_handshake_timeout=CONNECT_SECONDS
+        _, connection = await loop.create_connection(
+            lambda: FollowerConnection(leader),
+            host,
+            port,
+            ssl=tls,
+            server_hostname="",
+            ssl_handshake_timeout=CONNECT_SECONDS,
         )
-        leader.followers.append(followed)
-    await _forever(await loop.create_server(lambda: Asked(leader), sock=listener))
+        leader.followers.append(connection)
+    server = await loop.create_server(lambda: NodeConnection(leader), sock=listener)
+    await _serve_forever(server)
 
 
-async def _forever(server: asyncio.Server) -> None:
+async def _serve_forever(server: asyncio.Server) -> None:
     gc.collect()
     gc.freeze()
     await server.serve_forever()
@@ -146,9 +152,9 @@ def follow(listener: socket.socket, number: int, path: Path, sync: bool) -> None
     uvloop.run(_follow(listener, number, path, sync))
 
 
-def lead(listener: socket.socket, others: Sequence[tuple[str, int]], path: Path, sync: bool) -> None:
+def lead(listener: socket.socket, follower_addresses: Sequence[tuple[str, int]], path: Path, sync: bool) -> None:
     """Run the leader process."""
-    uvloop.run(_lead(listener, others, path, sync))
+    uvloop.run(_lead(listener, follower_addresses, path, sync))
 
 
 SKELETON: Final = Shape(follow, lead)

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks.sign_latency import WARM_UP_HEIGHTS, requests
-from benchmarks.signers import Release, Three
+from benchmarks.signers import DirectCluster, Release
 from judge.blocking import BlockingNode
 
 
@@ -93,7 +93,7 @@ def durations(stamps: Stamps, asked_at: float, answered_at: float) -> Iterator[t
 def measure(directory: Path, heights: int) -> dict[str, list[float]]:
     """Return the durations of each stage, for `heights` back-to-back heights."""
     command = sys.executable, "-m", "benchmarks.timeline", AS_REPLICA, str(directory)
-    cluster = Three(at_leader=True, release=Release("", command))
+    cluster = DirectCluster(at_leader=True, release=Release("", command))
     with BlockingNode("tcp://127.0.0.1:0") as node:
         cluster.start(directory, node.address)
         try:
