@@ -120,7 +120,7 @@ async def play(stage: Stage, story: Story, address: str, executable: Path) -> No
 async def _watch(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> None:
     """Follow the chain while the script runs."""
 
-    async def strike(member: str) -> None:
+    async def kill_replica(member: str) -> None:
         # The current block, and possibly the next, may already be signed. The one after that cannot be.
         height = await _height(node)
         stage.crash(story, member, f"at height {height}", resumes_at=height + 3)
@@ -131,7 +131,7 @@ async def _watch(node: _Node, stage: Stage, story: Story, pub_key: bytes) -> Non
     try:
         async for height in _heights(node, stage, story, pub_key):
             if height and not tasks:
-                tasks = [asyncio.create_task(one) for one in script.all_of_it(stage, story, strike)]
+                tasks = [asyncio.create_task(job) for job in script.background_tasks(stage, story, kill_replica)]
             if script.is_over(story, tasks):
                 return
     finally:

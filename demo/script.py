@@ -12,22 +12,22 @@ from typing import Final
 from demo.stage import Stage
 from demo.story import Story, Tone
 
-__all__ = ["Strike", "all_of_it", "is_over"]
+__all__ = ["KillReplica", "background_tasks", "is_over"]
 
 _KILL_AT: Final = 0.2
 _STOP_AT: Final = 0.55
 """The fractions of the demo after which the leader is killed and another replica is stopped."""
 
-_ABSENCE: Final = 0.1
+_DOWNTIME: Final = 0.1
 """The fraction of the demo for which a replica stays down while the chain continues without it."""
 
-Strike = Callable[[str], Awaitable[None]]
+KillReplica = Callable[[str], Awaitable[None]]
 """Kills the named replica at a suitable moment, and returns once the effect on the chain is known."""
 
 
-def all_of_it(stage: Stage, story: Story, strike: Strike) -> tuple[Coroutine[None, None, None], ...]:
+def background_tasks(stage: Stage, story: Story, kill_replica: KillReplica) -> tuple[Coroutine[None, None, None], ...]:
     """Return the tasks to run alongside the chain from its first block: the script and the status watcher."""
-    return _perform(stage, story, strike), stage.watch(story)
+    return _run_schedule(stage, story, kill_replica), stage.watch(story)
 
 
 def is_over(story: Story, tasks: Sequence[asyncio.Task[None]]) -> bool:
@@ -38,27 +38,27 @@ def is_over(story: Story, tasks: Sequence[asyncio.Task[None]]) -> bool:
     return bool(tasks) and tasks[0].done() and story.progress > 1
 
 
-async def _perform(stage: Stage, story: Story, strike: Strike) -> None:
+async def _run_schedule(stage: Stage, story: Story, kill_replica: KillReplica) -> None:
     """Run the script, raising SignerProcessError if a replica does not restart."""
-    await _until(story, _KILL_AT)
+    await _sleep_until(story, _KILL_AT)
     await stage.look(story)
     killed = await stage.leader()
-    await strike(killed)
+    await kill_replica(killed)
     if stage.replicas == 1:
         await stage.restart(story, killed)
         return
-    await asyncio.sleep(_ABSENCE * story.length)
+    await asyncio.sleep(_DOWNTIME * story.length)
     await stage.restart(story, killed)
-    await _until(story, _STOP_AT)
+    await _sleep_until(story, _STOP_AT)
     await stage.look(story)
-    stopped = await _another(stage, killed)
+    stopped = await _choose_replica_to_stop(stage, killed)
     await stage.stop(story, stopped)
-    await asyncio.sleep(_ABSENCE * story.length)
+    await asyncio.sleep(_DOWNTIME * story.length)
     await stage.restart(story, stopped)
     story.tell(f"all {stage.replicas} replicas are up again", Tone.GOOD)
 
 
-async def _another(stage: Stage, killed: str) -> str:
+async def _choose_replica_to_stop(stage: Stage, killed: str) -> str:
     """Choose a replica other than `killed` to stop, preferring the one that serves the node, then the leader."""
     for member in (await stage.served_by(), await stage.leader(), *stage.cluster.members):
         if member is not None and member != killed:
@@ -66,5 +66,5 @@ async def _another(stage: Stage, killed: str) -> str:
     return killed
 
 
-async def _until(story: Story, share: float) -> None:
-    await asyncio.sleep(max(0.0, (share - story.progress) * story.length))
+async def _sleep_until(story: Story, progress: float) -> None:
+    await asyncio.sleep(max(0.0, (progress - story.progress) * story.length))

@@ -46,28 +46,30 @@ async def play(stage: Stage, story: Story, address: str) -> None:
             "the node is connected and requests a proposal, a prevote and a precommit for every height", Tone.GOOD
         )
         story.signing_since = time.monotonic()
-        blow = _Blow(stage, story, node)
-        tasks = [asyncio.create_task(one) for one in script.all_of_it(stage, story, blow.strike)]
+        kill = _ScheduledKill(stage, story, node)
+        tasks = [asyncio.create_task(job) for job in script.background_tasks(stage, story, kill.schedule)]
         try:
-            await _run(node, story, oracle, blow, tasks)
+            await _run(node, story, oracle, kill, tasks)
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _run(node: SimulatedNode, story: Story, oracle: Oracle, blow: _Blow, tasks: list[asyncio.Task[None]]) -> None:
+async def _run(
+    node: SimulatedNode, story: Story, oracle: Oracle, kill: _ScheduledKill, tasks: list[asyncio.Task[None]]
+) -> None:
     """Run the chain until the script has finished and the time is up."""
     async with aclosing(run_chain(node, _PLAN)) as chain:
         async for step in chain:
             _note(story, step, oracle)
             if step.hrs.step == _PREVOTE_STEP:
-                await blow.fall(step)
+                await kill.run_if_scheduled(step)
             if script.is_over(story, tasks) and step.hrs.step > _PREVOTE_STEP:
                 return
 
 
-class _Blow:
+class _ScheduledKill:
     """Kills a replica at the worst moment, immediately after a prevote has been signed."""
 
     def __init__(self, stage: Stage, story: Story, node: SimulatedNode) -> None:
@@ -75,24 +77,24 @@ class _Blow:
         self._story = story
         self._node = node
         self._victim: str | None = None
-        self._fallen = asyncio.Event()
+        self._done = asyncio.Event()
 
-    async def strike(self, victim: str) -> None:
+    async def schedule(self, victim: str) -> None:
         """Schedule the kill for after the next prevote, and wait for it."""
         self._victim = victim
-        await self._fallen.wait()
+        await self._done.wait()
 
-    async def fall(self, signed: StepSigned) -> None:
+    async def run_if_scheduled(self, signed: StepSigned) -> None:
         """If a kill is scheduled, carry it out and then request a conflicting prevote."""
-        if self._victim is None or self._fallen.is_set():
+        if self._victim is None or self._done.is_set():
             return
         self._stage.crash(self._story, self._victim, f"after the prevote at {signed.hrs}")
         if self._stage.replicas == 1:
             self._stage.cluster.start(self._victim)
-        await self._tempt(signed)
-        self._fallen.set()
+        await self._request_conflicting_vote(signed)
+        self._done.set()
 
-    async def _tempt(self, signed: StepSigned) -> None:
+    async def _request_conflicting_vote(self, signed: StepSigned) -> None:
         """Request a conflicting prevote, which would be a double-sign if it were signed."""
         other = block_id(signed.hrs.height, _ANOTHER_ROUND)
         asked = "the survivors are" if self._stage.replicas > 1 else "after restarting, it is"
