@@ -76,47 +76,55 @@ def _options(step: str, *arguments: Iterable[object]) -> str:
 
 
 def _quorum_instance(generations: tuple[Generation, ...], hrs: int, values: int, flags: tuple[str, ...]) -> str:
-    numbers: list[int] = []
-    for number, one in enumerate(generations):
-        numbers.append(0 if number == 0 else numbers[one.after] + 1)
+    generation_numbers = [0]
+    for generation in generations[1:]:
+        generation_numbers.append(generation_numbers[generation.after] + 1)
+    member_masks = [sum(1 << file for file in generation.members) for generation in generations]
     changes = range(1, len(generations))
-    at = range(1, hrs + 1)
-    say = range(1, values + 1)
-    breaks = _options("report", changes) if "BREAK_REPORT" in flags else ""
-    breaks += _options("stored", at, say) if "BREAK_STORED" in flags else ""
-    # When a guard is replaced, the new file takes the old one's member ID.
-    stands = "((f) == 0 -> 3 : (f))" if generations == REPLACED else "(f)"
-    defined = {
-        "FILES": 1 + max(file for one in generations for file in one.members),
+    every_hrs = range(1, hrs + 1)
+    every_value = range(1, values + 1)
+
+    change_steps = ""
+    if changes:
+        change_steps = f"{_options('move', changes)} {_options('seal', changes, range(hrs + 1))}"
+    faulty_steps = ""
+    if "BREAK_REPORT" in flags:
+        faulty_steps += _options("report", changes)
+    if "BREAK_STORED" in flags:
+        faulty_steps += _options("stored", every_hrs, every_value)
+    # When a guard is replaced, the new file takes the old one's member ID, so a response from file 0 counts for file 3.
+    counted_file = "((f) == 0 -> 3 : (f))" if generations == REPLACED else "(f)"
+    macros = {
+        "FILES": 1 + max(file for generation in generations for file in generation.members),
         "GENERATIONS": len(generations),
         "HRS": hrs,
         "VALUES": values,
         "LOSSES": 1,
-        "MEMBERS(k)": _table([sum(1 << file for file in one.members) for one in generations]),
-        "PARENT(k)": _table([one.after for one in generations]),
-        "NUMBER(k)": _table(numbers),
-        "STANDS(f, k)": stands,
-        "EVERY_ACCEPT": _options("accept", at, say),
-        "EVERY_CHANGE": f"{_options('move', changes)} {_options('seal', changes, range(hrs + 1))}" if changes else "",
-        "EVERY_BREAK": breaks,
+        "MEMBERS(k)": _table(member_masks),
+        "PARENT(k)": _table([generation.after for generation in generations]),
+        "NUMBER(k)": _table(generation_numbers),
+        "STANDS(f, k)": counted_file,
+        "EVERY_ACCEPT": _options("accept", every_hrs, every_value),
+        "EVERY_CHANGE": change_steps,
+        "EVERY_BREAK": faulty_steps,
     }
-    return _defines(defined, flags)
+    return _defines(macros, flags)
 
 
 def _takeover_instance(guards: int, flags: tuple[str, ...]) -> str:
     # The old leader requests only v1; the new leader may request either value.
-    questions = ("1, false", "1, true", "2, true")
-    defined = {
+    requests = ("1, false", "1, true", "2, true")
+    macros = {
         "GUARDS": guards,
         "EVERY_PEEK": _options("peek", range(guards)),
         "EVERY_ANSWER": _options("hear", range(guards)),
-        "EVERY_QUESTION": _options("reach", range(guards), questions),
+        "EVERY_QUESTION": _options("reach", range(guards), requests),
     }
-    return _defines(defined, flags)
+    return _defines(macros, flags)
 
 
-def _defines(defined: Mapping[str, object], flags: tuple[str, ...]) -> str:
-    lines = [f"#define {name} {text}" for name, text in defined.items()]
+def _defines(macros: Mapping[str, object], flags: tuple[str, ...]) -> str:
+    lines = [f"#define {name} {text}" for name, text in macros.items()]
     return "\n".join([*lines, *(f"#define {flag}" for flag in flags), ""])
 
 
@@ -130,8 +138,8 @@ def _quorum(
     quick: bool = False,
 ) -> Case:
     shape = " / ".join(
-        ("" if number == 0 else f"after {one.after}: ") + " ".join(f"g{file + 1}" for file in one.members)
-        for number, one in enumerate(generations)
+        ("" if number == 0 else f"after {generation.after}: ") + " ".join(f"g{file + 1}" for file in generation.members)
+        for number, generation in enumerate(generations)
     )
     instance = _quorum_instance(generations, hrs, values, flags)
     size = f"{hrs} HRS, {values} values" + (", page cache" if "PAGE_CACHE" in flags else "")
