@@ -38,6 +38,11 @@ SUMMARIES = {
 _COUNTED = frozenset({"failed", "violations", "missed", "cases", "decoders"})
 """Fields that may hold a collection, of which the summary shows the length."""
 
+_INVARIANT_ROW = re.compile(r"\| (?P<states>[\d,]+) \|[^|]+\|[^|]+\| holds \|$", re.MULTILINE)
+"""The last cells of a case whose invariant holds: states, depth, seconds and result."""
+_MUTATION_COMMAND = re.compile(r"by (`.+?`)")
+_MUTATION_SCORE = re.compile(r"\*\*(\d+ of \d+) bugs")
+
 
 def result(name: str) -> dict[str, Any]:
     """Return the contents of a result file."""
@@ -85,14 +90,23 @@ def _campaigns() -> Rows:
         fields = result(name)
         counts = {key: len(fields[key]) for key in _COUNTED & fields.keys() if not isinstance(fields[key], int)}
         yield f"({name}.json)", [f"`{fields['command']}`", summary.format_map(fields | counts)]
+    yield "results.md", _model_checking()
+    yield "mutations.md", _mutations()
 
-    model = (DOCS / "spec/results.md").read_text(encoding="utf-8")
-    states = [int(count.replace(",", "")) for count in re.findall(r"(?m)\| ([\d,]+) \|[^|]+\|[^|]+\| holds \|$", model)]
-    holds = f"{len(states)} configurations, {sum(states):,} states"
-    yield "results.md", ["`make spec`", f"{holds}; {model.count('| VIOLATED |')} variants without one rule fail"]
 
-    mutations = (DOCS / "proof/mutations.md").read_text(encoding="utf-8")
-    yield "mutations.md", [re.findall(pattern, mutations)[0] for pattern in (r"by (`.+?`)", r"\*\*(\d+ of \d+) bugs")]
+def _model_checking() -> list[str]:
+    """Summarize the page that `make spec` generates, which is the only record of its results."""
+    page = (DOCS / "spec/results.md").read_text(encoding="utf-8")
+    states = [int(row["states"].replace(",", "")) for row in _INVARIANT_ROW.finditer(page)]
+    violations = page.count("| VIOLATED |")
+    summary = f"{len(states)} configurations, {sum(states):,} states; {violations} variants without one rule fail"
+    return ["`make spec`", summary]
+
+
+def _mutations() -> list[str]:
+    """Return the command and the score from the page that the mutation campaign generates."""
+    page = (DOCS / "proof/mutations.md").read_text(encoding="utf-8")
+    return [_MUTATION_COMMAND.findall(page)[0], _MUTATION_SCORE.findall(page)[0]]
 
 
 def _soak() -> Rows:
