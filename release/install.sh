@@ -171,19 +171,33 @@ make_key_server() {
     echo "Copy that file to $settings/kms.toml on each server, and start them with: systemctl enable --now kms-server"
 }
 
-case $#${1:-} in
-0 | 1--upgrade | *--relay | 3--kms-server) ;;
-1-h | 1--help)
-    sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
-    exit
-    ;;
-1 | 1-* | 1upgrade | [!1]*) fail "usage: install.sh [--upgrade | --relay USER OPTIONS... | --kms-server NUMBER URL | DIR]" ;;
-*)
+usage() {
+    fail "usage: install.sh [--upgrade | --relay USER OPTIONS... | --kms-server NUMBER URL | DIR]"
+}
+
+install_to_directory() {
     if [ -e "$1" ] && [ ! -L "$1" ]; then fail "$1 already exists; specify a new directory"; fi
     mkdir -p "$(dirname "$1")"
     program=$(cd "$(dirname "$1")" && pwd)/$(basename "$1")
     install_program "$program-$version"
     turn_link "$program-$version" "$program"
+}
+
+# Check the arguments, and handle the forms that do not need root.
+case ${1:-} in
+"") [ $# = 0 ] || usage ;;
+--upgrade) [ $# = 1 ] || usage ;;
+--relay) ;;
+--kms-server) [ $# = 3 ] || usage ;;
+-h | --help)
+    [ $# = 1 ] || usage
+    sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
+    exit
+    ;;
+-* | upgrade) usage ;; # A mistyped option must not become the name of a directory.
+*)
+    [ $# = 1 ] || usage
+    install_to_directory "$1"
     exit
     ;;
 esac
