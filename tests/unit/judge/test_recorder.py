@@ -45,7 +45,7 @@ def test_corrupt_line_in_the_middle_is_an_error(tmp_path):
             file.write('{"node":"node-\n')
         recorder(seen(0, 1))
 
-    with pytest.raises(ValueError, match="line 3: no observation"):
+    with pytest.raises(ValueError, match="line 3: invalid observation"):
         read_recording(path)
 
 
