@@ -141,9 +141,8 @@ class SimulatedNode:
             RemoteSignerError: If the signer refuses. Refusals are not retried.
             NodeSideError: If every attempt fails. It describes the last failure.
         """
-        return await self._request(
-            VoteReply, SignVoteRequest(self._chain_or_default(chain_id), vote, skip_extension_signing)
-        )
+        request = SignVoteRequest(self._chain_or_default(chain_id), vote, skip_extension_signing)
+        return await self._request(VoteReply, request)
 
     async def sign_proposal(self, proposal: Proposal, *, chain_id: str | None = None) -> TimedReply[ProposalReply]:
         """Request a signed proposal. Retries and errors are the same as for `sign_vote`."""

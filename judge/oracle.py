@@ -150,9 +150,8 @@ class Oracle:
                 self.unreadable += 1
         if exchange.outcome is not Outcome.REFUSED:
             tracker = self._tracker_for(exchange)
-            changes = tracker.record_unanswered(
-                exchange.requested.hrs, exchange.sign_bytes(), exchange.observation.asked_at
-            )
+            asked_at = exchange.observation.asked_at
+            changes = tracker.record_unanswered(exchange.requested.hrs, exchange.sign_bytes(), asked_at)
             self._apply(changes, tracker, exchange)
         if not exchange.leaked:
             return []
@@ -218,9 +217,8 @@ class Oracle:
         for message, higher in changes.detected.items():
             same_round = (message.hrs.height, message.hrs.round) == (higher.height, higher.round)
             rule = Rule.AFTER_PRECOMMIT if same_round and higher.step == _PRECOMMIT_STEP else Rule.WENT_BACK
-            violation = _violation(
-                rule, exchange, f"{higher} had been answered before this was first requested", message.hrs
-            )
+            detail = f"{higher} had been answered before this was first requested"
+            violation = _violation(rule, exchange, detail, message.hrs)
             self._order_violations[tracker, message] = violation
             found.append(violation)
         return found
