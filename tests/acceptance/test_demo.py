@@ -136,9 +136,12 @@ def test_demo_reports_failure_if_node_cannot_start(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(2 * PATIENCE + CLEARED_SECONDS)
 def test_latency_benchmark_reports_every_configuration(tmp_path):
     arguments = ("--without-go", "--transport", "tcp", "--heights", "20", "--rounds", "1")
-    done = run(tmp_path, "benchmarks/sign_latency.py", *arguments, "--json", str(tmp_path / "runs.json"))
+    done = run(
+        tmp_path, "benchmarks/sign_latency.py", *arguments, "--json", str(tmp_path / "runs.json"), seconds=2 * PATIENCE
+    )
 
     assert done.returncode == 0, done.stdout + done.stderr
     signers = ("x3 relay", "x3 two relays", "x3 at leader", "x3 shares", "x3 forwarded", "x1")
