@@ -148,7 +148,7 @@ class DirectCluster:
         self.name = f"{kind} {release.commit}".strip()
         self.release = release
         self._at_leader = at_leader
-        self._homes_by = HomeSetup.SHARES if shares else HomeSetup.INIT
+        self._home_setup = HomeSetup.SHARES if shares else HomeSetup.INIT
 
     def start(self, directory: Path, address: str) -> bytes:
         addresses = [address]
@@ -156,7 +156,7 @@ class DirectCluster:
             self._sentry = BlockingNode("tcp://127.0.0.1:0")
             self._stopping = threading.Event()
             addresses.append(self._sentry.address)
-        self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, home_setup=self._homes_by)
+        self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, home_setup=self._home_setup)
         self._address = address
         try:
             pub_key = self._cluster.initialize()
