@@ -16,7 +16,7 @@ from rich import box
 from rich.table import Table
 
 from benchmarks.sign_latency import WARM_UP_HEIGHTS, requests
-from benchmarks.signers import CHAIN_ID, Alone, Contender, Three, wide_console
+from benchmarks.signers import CHAIN_ID, Contender, DirectCluster, Standalone, wide_console
 from judge.blocking import BlockingNode
 from judge.latency import Distribution
 from judge.protobuf import length_field
@@ -48,11 +48,11 @@ def measure(contender: Contender, heights: int) -> tuple[Distribution, Distribut
             votes = list[float]()
             for number, vote in enumerate(requests(1, WARM_UP_HEIGHTS + heights)):
                 if number % VOTES == 0:
-                    reply, begun, ended = node.ask(compact_block())
+                    reply, begun, ended = node.request(compact_block())
                     if not reply.startswith(SIGNED):
                         raise SystemExit(f"{contender.name} did not sign the raw bytes: {reply!r}")
                     raw.append((ended - begun) * 1e3)
-                _, begun, ended = node.ask(vote)
+                _, begun, ended = node.request(vote)
                 votes.append((ended - begun) * 1e3)
             return Distribution.of(raw[WARM_UP_HEIGHTS:]), Distribution.of(votes[VOTES * WARM_UP_HEIGHTS :])
         finally:
@@ -69,7 +69,7 @@ def main(argv: list[str]) -> int:
     table = Table(header_style="bold", box=box.SIMPLE_HEAD)
     for heading in ("signer", "raw p50", "raw p99", "votes p50", "votes p99"):
         table.add_column(heading, justify="left" if heading == "signer" else "right")
-    for contender in (Alone(), Three(at_leader=True), Three(at_leader=True, shares=True)):
+    for contender in (Standalone(), DirectCluster(at_leader=True), DirectCluster(at_leader=True, shares=True)):
         raw, votes = measure(contender, wanted.heights)
         table.add_row(contender.name, *(f"{value:.2f}" for value in (raw.p50, raw.p99, votes.p50, votes.p99)))
     wide_console().print(table)

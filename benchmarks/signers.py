@@ -1,4 +1,4 @@
-"""The signers that the benchmarks compare: standalone cmkms, a cmkms cluster, CometBFT's signer and tmkms.
+"""The signers that the benchmarks compare: cmkms in several setups, CometBFT's signer and tmkms.
 
 Each starts with a new key and no history, and receives requests over the same kind of connection.
 """
@@ -19,10 +19,11 @@ from rich.console import Console
 from judge.blocking import BlockingNode
 from judge.chain import block_id
 from judge.errors import NodeSideError
-from judge.signer_cluster import CmkmsCluster, HomesBy
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import CMKMS, CmkmsProcess
 from judge.values import MessageType, Time, Vote
-from judge.wire import PubKeyRequest, SignVoteRequest, encode_request
+from judge.wire import PingRequest, PubKeyRequest, SignVoteRequest, encode_request
+from tests.support.relay_process import Relay
 
 CHAIN_ID = "arabica-0"
 """A Celestia testnet ID, so that the generated homes also sign raw bytes."""
@@ -39,7 +40,7 @@ WIDTH = 120
 SENTRY_SECONDS = 3.0
 """Interval between the sentry's requests. A leader whose node is silent for 10 s transfers leadership."""
 
-NOTICED_SECONDS = 2.0
+STATUS_LAG_SECONDS = 2.0
 """How far a replica's status may lag behind what the node observes."""
 
 
@@ -64,10 +65,12 @@ class UnsettledError(RuntimeError):
 
 
 class Contender(Protocol):
-    """A signer under test. `extends` is True if it also signs vote extensions."""
+    """A signer under test."""
 
     name: str
-    extends: bool
+    signs_extensions: bool
+    second_node: BlockingNode | None
+    """Another node of the same validator, which must also request every vote."""
 
     def start(self, directory: Path, address: str) -> bytes:
         """Start the signer with a new key and no history, and return the public key."""
@@ -91,16 +94,17 @@ class Contender(Protocol):
         ...
 
 
-class Alone:
+class Standalone:
     """A standalone cmkms replica, set up with `cmkms init`, `key generate` and `start`."""
 
     name = "x1"
-    extends = True
+    signs_extensions = True
+    second_node = None
     _process: CmkmsProcess
 
     def start(self, directory: Path, address: str) -> bytes:
         self._process = CmkmsProcess(directory, CHAIN_ID, [address])
-        pub_key = self._process.initialise()
+        pub_key = self._process.initialize()
         self._process.start()
         return pub_key
 
@@ -118,38 +122,44 @@ class Alone:
         self._process.terminate()
 
 
-class Three:
-    """A three-replica cluster, with the node connected either to the leader or to a follower that forwards.
+class DirectCluster:
+    """A three-replica cluster without a relay, whose node connects to the leader or to a follower that forwards.
 
     Leadership follows the node unless the leader is serving another one. The forwarding case therefore adds a sentry
     that keeps the leader busy with occasional requests for an old height.
     """
 
-    extends = True
+    signs_extensions = True
+    second_node = None
 
     _cluster: CmkmsCluster
     _address: str
     _sentry: BlockingNode | None = None
-    _over: threading.Event
+    _stopping: threading.Event
 
     def __init__(self, *, at_leader: bool, shares: bool = False, release: Release = CHECKOUT) -> None:
         """Configure the cluster. With `shares`, it uses 2-of-3 key shares."""
-        kind = "x3 shares" if shares else "x3 at leader" if at_leader else "x3 forwarded"
+        if shares:
+            kind = "x3 shares"
+        elif at_leader:
+            kind = "x3 at leader"
+        else:
+            kind = "x3 forwarded"
         self.name = f"{kind} {release.commit}".strip()
         self.release = release
         self._at_leader = at_leader
-        self._homes_by = HomesBy.SHARES if shares else HomesBy.INIT
+        self._home_setup = HomeSetup.SHARES if shares else HomeSetup.INIT
 
     def start(self, directory: Path, address: str) -> bytes:
         addresses = [address]
         if not self._at_leader:
             self._sentry = BlockingNode("tcp://127.0.0.1:0")
-            self._over = threading.Event()
+            self._stopping = threading.Event()
             addresses.append(self._sentry.address)
-        self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, homes_by=self._homes_by)
+        self._cluster = CmkmsCluster(directory, CHAIN_ID, addresses, home_setup=self._home_setup)
         self._address = address
         try:
-            pub_key = self._cluster.initialise()
+            pub_key = self._cluster.initialize()
             for member in self._cluster.members:
                 self._cluster.replica(member).program = self.release.command
             self._cluster.start_all()
@@ -162,33 +172,45 @@ class Three:
         """Accept connections until the node is connected to the right replica."""
         # A node that accepts no replica for too long appears to be using another signer.
         node.accept(CONNECT_SECONDS)
-        node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
+        node.request(encode_request(PubKeyRequest(CHAIN_ID)))
         self._cluster.wait_ready(READY_SECONDS)
         if self._sentry is not None:
             self._accept(self._sentry, self._sentry.address, at_leader=True)
-            threading.Thread(target=self._keep_the_leader, args=(self._sentry, self._over), daemon=True).start()
+            threading.Thread(target=self._keep_leader_busy, args=(self._sentry, self._stopping), daemon=True).start()
         self._accept(node, self._address, at_leader=self._at_leader)
 
     def _accept(self, node: BlockingNode, address: str, *, at_leader: bool) -> None:
         for _ in range(4 * len(self._cluster.members)):
             node.accept(CONNECT_SECONDS)
-            node.ask(encode_request(PubKeyRequest(CHAIN_ID)))
-            deadline = time.monotonic() + NOTICED_SECONDS
-            while (serving := self._cluster.connected_to(address)) is None and time.monotonic() < deadline:
-                time.sleep(POLL_SECONDS)
-            if serving is not None and (serving == self._cluster.leader()) is at_leader:
+            node.request(encode_request(PubKeyRequest(CHAIN_ID)))
+            if self._has_role(self._wait_for_connection(address), leader=at_leader):
                 return
         raise UnsettledError(f"{self.name}: could not establish the required connection\n{self._cluster.logs()}")
 
-    def _keep_the_leader(self, sentry: BlockingNode, over: threading.Event) -> None:
-        past = encode_request(SignVoteRequest(CHAIN_ID, Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time.now())))
+    def _wait_for_connection(self, address: str) -> str | None:
+        """Return the replica whose status shows a connection to `address`, or None if none does in time."""
+        deadline = time.monotonic() + STATUS_LAG_SECONDS
+        while (member := self._cluster.connected_to(address)) is None and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+        return member
+
+    def _has_role(self, member: str | None, *, leader: bool) -> bool:
+        """Return True if `member` is the leader or a follower, as specified."""
+        if member is None:
+            return False
+        is_leader = member == self._cluster.leader()
+        return is_leader == leader
+
+    def _keep_leader_busy(self, sentry: BlockingNode, stopping: threading.Event) -> None:
+        old_vote = Vote(MessageType.PREVOTE, 1, 0, block_id(1, 0), Time.now())
+        message = encode_request(SignVoteRequest(CHAIN_ID, old_vote))
         with contextlib.suppress(OSError, NodeSideError):  # the sentry was closed
-            while not over.wait(SENTRY_SECONDS):
-                sentry.ask(past)
+            while not stopping.wait(SENTRY_SECONDS):
+                sentry.request(message)
 
     def confirm(self) -> None:
         serving = self._cluster.connected_to(self._address)
-        if serving is None or (serving == self._cluster.leader()) is not self._at_leader:
+        if not self._has_role(serving, leader=self._at_leader):
             raise UnsettledError(f"{self.name}: the leader or the connection changed during the measurement")
 
     @property
@@ -202,17 +224,102 @@ class Three:
 
     def stop(self) -> None:
         if self._sentry is not None:
-            self._over.set()
+            self._stopping.set()
             self._sentry.close()
             self._sentry = None
         self._cluster.close()
 
 
-class Program:
+class RelayedCluster:
+    """A three-replica cluster that reaches each of one or two nodes through that node's own `cmkms relay` process.
+
+    As in production, the relays choose a replica and the cluster places its leader, so no route is enforced.
+    """
+
+    signs_extensions = True
+    second_node: BlockingNode | None = None
+
+    _cluster: CmkmsCluster
+    _relays: list[Relay]
+    _cleanup: contextlib.ExitStack
+
+    def __init__(self, *, two_nodes: bool) -> None:
+        self.name = "x3 two relays" if two_nodes else "x3 relay"
+        self._two_nodes = two_nodes
+
+    def start(self, directory: Path, address: str) -> bytes:
+        with contextlib.ExitStack() as cleanup:
+            node_addresses = [address]
+            if self._two_nodes:
+                self.second_node = cleanup.enter_context(BlockingNode(_sibling_address(address)))
+                node_addresses.append(self.second_node.address)
+            # The simulated nodes have no RPC endpoint, and the default address could belong to a real node.
+            self._relays = [
+                Relay(directory / f"relay-{number}", node_address, node_rpc="none")
+                for number, node_address in enumerate(node_addresses)
+            ]
+            relay_addresses = [relay.address for relay in self._relays]
+            self._cluster = cleanup.enter_context(CmkmsCluster(directory, CHAIN_ID, relay_addresses))
+            pub_key = self._cluster.initialize()
+            for relay in self._relays:
+                self._set_up(relay)
+                relay.start()
+                cleanup.callback(relay.kill_9)
+            self._cluster.start_all()
+            self._cleanup = cleanup.pop_all()
+        return pub_key
+
+    def _set_up(self, relay: Relay) -> None:
+        """Create the relay's home, and pin its new ID in the settings of every replica."""
+        unpinned_address = relay.address
+        relay.initialize(self._cluster.homes)
+        for home in self._cluster.homes.values():
+            config = home / "config.toml"
+            config.write_text(config.read_text().replace(unpinned_address, relay.address))
+
+    def serve(self, node: BlockingNode) -> None:
+        """Accept each node's relay, and wait until every replica is connected to it."""
+        nodes = [node, self.second_node] if self.second_node else [node]
+        for each_node in nodes:
+            each_node.accept(READY_SECONDS)
+        deadline = time.monotonic() + READY_SECONDS
+        while not (self._cluster.ready() and self._is_fully_connected()):
+            if time.monotonic() > deadline:
+                logs = [self._cluster.logs(), *(relay.logs() for relay in self._relays)]
+                raise UnsettledError("\n".join([f"{self.name}: the replicas did not become ready", *logs]))
+            for each_node in nodes:
+                each_node.request(encode_request(PingRequest()))
+            time.sleep(POLL_SECONDS)
+        for each_node in nodes:
+            each_node.request(encode_request(PubKeyRequest(CHAIN_ID)))
+
+    def confirm(self) -> None:
+        if not self._is_fully_connected():
+            raise UnsettledError(f"{self.name}: a relay lost a replica during the measurement")
+
+    def _is_fully_connected(self) -> bool:
+        return all(len(relay.connected()) == len(self._cluster.members) for relay in self._relays)
+
+    @property
+    def pids(self) -> tuple[int, ...]:
+        replicas = map(self._cluster.replica, self._cluster.members)
+        return tuple(process.pid for process in (*replicas, *self._relays))
+
+    def stop(self) -> None:
+        self._cleanup.close()
+
+
+def _sibling_address(address: str) -> str:
+    """Return a listen address for another node on the same transport."""
+    return f"{address}.2" if address.startswith("unix://") else "tcp://127.0.0.1:0"
+
+
+class ExternalSigner:
     """A third-party signer that runs as one process, using a key generated by cmkms."""
 
     name: str
-    extends = True
+    signs_extensions = True
+    second_node = None
     _process: subprocess.Popen[bytes]
 
     def __init__(self, executable: Path) -> None:
@@ -220,7 +327,7 @@ class Program:
 
     def start(self, directory: Path, address: str) -> bytes:
         keys = CmkmsProcess(directory, CHAIN_ID, [address])
-        pub_key = keys.initialise()
+        pub_key = keys.initialize()
         arguments = self._arguments(directory, address, keys.key_file)
         with (directory / "log").open("wb") as log:
             self._process = subprocess.Popen(
@@ -254,7 +361,7 @@ class Program:
             self._process.wait()
 
 
-class PrivValServer(Program):
+class PrivValServer(ExternalSigner):
     """CometBFT's FilePV behind a socket, which is the signer that most validators run inside their node."""
 
     name = REFERENCE
@@ -265,11 +372,11 @@ class PrivValServer(Program):
         return [f"-addr={address}", f"-chain-id={CHAIN_ID}", f"-priv-key={key}", f"-priv-state={state}"]
 
 
-class Tmkms(Program):
+class Tmkms(ExternalSigner):
     """Iqlusion's tmkms with a key file. It does not sync its state to disk."""
 
     name = "tmkms"
-    extends = False
+    signs_extensions = False
 
     def _arguments(self, directory: Path, address: str, key: Path) -> list[str]:
         return configure_tmkms(directory, CHAIN_ID, address, key)
