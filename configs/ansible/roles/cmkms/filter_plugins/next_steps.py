@@ -35,7 +35,7 @@ def cutover_steps(
         steps = [[f"Register the new key on the chain. To print it, run this on {replica}:", f"  {_CMKMS} key show"]]
     else:
         lines.append(
-            "Until you complete these steps, doctor reports that they cannot sign and that no node is listening."
+            "Next, cut over. Until then, `cmkms doctor` reports that they cannot sign and that no node is listening."
         )
         steps = [["While the old signer is still signing, back up the key offline."]]
     names = " and ".join(node["name"] for node in nodes)

@@ -17,12 +17,22 @@
       changed_when: false
       failed_when: _cmkms_doctor.rc not in [0, 1] or _cmkms_doctor.stdout == ''
 
+    - name: Read the replica's status, to tell which findings only await the cutover
+      ansible.builtin.command: "{{ _cmkms_command }} status --home {{ _cmkms_home }} --output json"
+      register: _cmkms_own_status
+      changed_when: false
+      failed_when: false  # without a status, every finding is shown
+      when: not _cmkms_has_signed
+
     - name: Show what doctor found
       ansible.builtin.debug:
         msg: "{{ _cmkms_lines.splitlines() }}"
       vars:
+        _cmkms_shown: >-
+          {{ _cmkms_findings | cmkms_unexpected_before_cutover(_cmkms_own_status.stdout | from_json, is_new_key=_cmkms_is_new_key)
+             if _cmkms_own_status.rc | default(1) == 0 else _cmkms_findings }}
         _cmkms_lines: |-
-          {% for finding in _cmkms_findings %}
+          {% for finding in _cmkms_shown %}
           {{ 'error   ' if finding.kind == 'bad' else 'warning ' }}{{ finding.about }}: {{ finding.text }}
           {% else %}
           No problems.
