@@ -209,7 +209,7 @@ class HeightSkipped(Problem, frozen=True):
         "height {height} is being skipped because this key may have signed it, before a restore or through another "
         "signer, and the chain appears to be waiting there"
     )
-    advice = f"Only if {UNSIGNED}, stop the node, run {{run}}, and start the node again"
+    advice = f"Only if {UNSIGNED}, run {{run}}, and then restart the node"
     command = "cmkms chain allow-height {chain} {height}"
     first = f"make sure that {UNSIGNED}"
 
