@@ -9,6 +9,7 @@ import base64
 import json
 import re
 import time
+from itertools import pairwise
 
 import httpx
 import pytest
@@ -62,6 +63,11 @@ class Validators:
         return {
             commit.height: [one for one in self.addresses if commit.flags.get(one) is Flag.COMMIT] for commit in commits
         }
+
+    def missed(self, changed):
+        """Return the heights that the right key did not sign. The new key takes over at the height `changed`."""
+        old, new = self.addresses[:2]
+        return [height for height, signers in self.signed().items() if signers != [old if height < changed else new]]
 
 
 class RotationHarness(Validators):
@@ -179,9 +185,8 @@ def test_rpc_failure_during_rotation_costs_only_a_few_votes(make_node, ended, fi
     chain.manner = fail
     changed = chain.register() + 2
     chain.other.wait_for_height(changed + 20, _BLOCKS_SECONDS)
-    signed = chain.signed()
-    missed = [height for height, by in signed.items() if by != [chain.addresses[height >= changed]]]
-    figure(f"{len(signed)} blocks, missed: {missed}, the new key from {changed} on")
+    missed = chain.missed(changed)
+    figure(f"{len(chain.signed())} blocks, missed: {missed}, the new key from {changed} on")
     assert len(missed) <= most, chain.cluster.logs()
 
 
@@ -194,10 +199,10 @@ def test_node_restarted_during_rotation_votes_with_new_key(make_node, ended, fig
     chain.own.kill_9()
     chain.own.start()
     chain.other.wait_for_height(changed + 15, _BLOCKS_SECONDS)
-    signed = chain.signed()
-    missed = [height for height, by in signed.items() if by != [chain.addresses[height >= changed]]]
+    missed = chain.missed(changed)
     figure(f"missed: {missed}, the new key from {changed} on")
-    assert missed == [*range(missed[0], missed[0] + len(missed))] if missed else True
+    # The restart may cost one unbroken run of blocks, but the validator must then vote in every block.
+    assert all(later == earlier + 1 for earlier, later in pairwise(missed)), missed
     assert max(missed, default=0) < changed + 10, chain.cluster.logs()
 
 
@@ -207,7 +212,7 @@ def test_relay_accepts_new_key_that_is_not_in_its_config(make_node, ended, tmp_p
     chain.make_key()
     changed = chain.register() + 2
     chain.other.wait_for_height(changed + 5, _BLOCKS_SECONDS)
-    missed = [height for height, by in chain.signed().items() if by != [chain.addresses[height >= changed]]]
+    missed = chain.missed(changed)
     figure(f"missed: {missed}")
     assert missed == [], chain.cluster.logs()
 
@@ -230,7 +235,7 @@ def test_relay_restarts_and_edits_throughout_a_rotation_cost_no_block(make_node,
             setting = f'on_outage = "{("hold", "refuse")[rounds % 2]}"\n'
             config.write_text(setting + re.sub(r"(?m)^on_outage = .*\n", "", config.read_text()))
         chain.relay.hand_over(READY_SECONDS)
-    missed = [height for height, by in chain.signed().items() if by != [chain.addresses[height >= changed]]]
+    missed = chain.missed(changed)
     figure(f"{rounds} handovers, missed: {missed}")
     assert missed == [], chain.cluster.logs()
 
@@ -243,7 +248,7 @@ def test_noise_id_is_unchanged_by_rotation(make_node, ended, figure):
     chain.make_key()
     changed = chain.register() + 2
     chain.other.wait_for_height(changed + _RETIRED_AFTER, _BLOCKS_SECONDS)
-    missed = [height for height, by in chain.signed().items() if by != [chain.addresses[height >= changed]]]
+    missed = chain.missed(changed)
     figure(f"missed: {missed}")
     assert missed == [], chain.cluster.logs()
 
@@ -271,7 +276,7 @@ def test_migration_from_another_signer_by_key_rotation(make_node, ended, figure)
     chain.begun = nodes[0].height()
     changed = chain.register() + 2
     chain.other.wait_for_height(changed + 5, _BLOCKS_SECONDS)
-    missed = [height for height, by in chain.signed().items() if by != [chain.addresses[height >= changed]]]
+    missed = chain.missed(changed)
     figure(f"missed: {missed}")
     assert missed == [], cluster.logs()
 

@@ -129,14 +129,19 @@ def test_servers_can_change_right_after_the_threshold_was_raised(tmp_path, liste
 
 
 def test_removed_servers_delete_their_shares_even_if_they_outnumber_the_rest(tmp_path):
-    operators, key = started(tmp_path, "12345")
-    operators.kill(*"12345")
+    removed = ["1", "2", "3"]
+    remaining = ["4", "5"]
+    everyone = removed + remaining
+    operators, key = started(tmp_path, everyone)
+    # Grow to five servers with a threshold of two. A server reads the override only when it starts.
+    operators.kill(*everyone)
     operators.override = 2
-    operators.listed = "12345"
-    operators.start(*"12345")
-    operators.until(lambda: operators.settled(*"12345"), 100)
-    operators.listed = "45"
-    operators.until(lambda: not any(operators.live[name].current for name in "123"), 30)
+    operators.listed = everyone
+    operators.start(*everyone)
+    operators.until(lambda: operators.settled(*everyone), 100)
+
+    operators.listed = remaining
+    operators.until(lambda: all(operators.live[server].current is None for server in removed), 30)
     assert operators.recoverable() == {key}
 
 

@@ -87,43 +87,61 @@ REFUSED = {
 """Edits to `config.toml` that would stop a chain from signing if they were applied."""
 
 
-async def test_bad_config_edit_never_stops_a_signing_chain(replica, node, other):
+async def reload_until(replica, *, has_problems):
+    """Reload `config.toml`, wait until the status has problems or has none, and return their text."""
+    call(replica.home / "data/@control", Reload())
+    async with asyncio.timeout(PATIENCE):
+        while True:
+            problems = json.loads(await replica.cmkms("status", "-o", "json"))["troubles"]
+            if bool(problems) == has_problems:
+                return " ".join(problems)
+            await asyncio.sleep(0.1)
+
+
+@pytest.fixture
+async def linked_config(replica, other):
+    """Start the replica with two chains, and return the file to which its `config.toml` is a symlink.
+
+    An editor or a configuration management tool may leave such a link.
+    """
     replica.add_chain(OTHER, other.address)
-    # An editor or a configuration management tool may have replaced the file with a symlink.
-    config = replica.home / "config.toml"
-    written = replica.folder / "written.toml"
-    config.rename(written)
-    config.symlink_to(written)
-    written.chmod(0o600)
-    good = written.read_text()
-    write_key_file(replica.home / "priv/another.json", Ed25519Key(bytes(32)))
+    link = replica.home / "config.toml"
+    target = link.rename(replica.folder / "written.toml")
+    link.symlink_to(target)
+    target.chmod(0o600)
     await replica.start(never_signed=True)
+    return target
 
-    async def troubles(*, expected):
-        call(replica.home / "data/@control", Reload())
-        async with asyncio.timeout(PATIENCE):
-            while True:
-                found = json.loads(await replica.cmkms("status", "-o", "json"))["troubles"]
-                if bool(found) == expected:
-                    return " ".join(found)
-                await asyncio.sleep(0.1)
 
-    for height, (what, change) in enumerate(REFUSED.items(), 1):
-        written.write_text(change(good, other.address))
-        assert await troubles(expected=True), what
-        for one in (node, other):
-            signed = await asyncio.wait_for(one.sign_vote(vote(height)), PATIENCE)
-            assert signed.reply.vote.signature, what
-        written.write_text(good)
-        await troubles(expected=False)
-    written.write_text(REFUSED["cut off before a chain"](good, ""))
-    assert f"cmkms chain remove {OTHER}" in await troubles(expected=True)
+async def test_bad_config_edit_never_stops_a_signing_chain(replica, node, other, linked_config):
+    write_key_file(replica.home / "priv/another.json", Ed25519Key(bytes(32)))
+    good = linked_config.read_text()
+    for height, (mistake, edit) in enumerate(REFUSED.items(), 1):
+        linked_config.write_text(edit(good, other.address))
+        assert await reload_until(replica, has_problems=True), mistake
+        for chain_node in (node, other):
+            signed = await asyncio.wait_for(chain_node.sign_vote(vote(height)), PATIENCE)
+            assert signed.reply.vote.signature, mistake
+        linked_config.write_text(good)
+        await reload_until(replica, has_problems=False)
+
+
+async def test_chain_deleted_from_the_file_can_be_removed_as_advised_and_added_again(replica, other, linked_config):
+    assert await signs(other, vote(1))
+    linked_config.write_text(REFUSED["cut off before a chain"](linked_config.read_text(), ""))
+    assert f"cmkms chain remove {OTHER}" in await reload_until(replica, has_problems=True)
     await replica.cmkms("chain", "remove", OTHER, "--yes")
     assert OTHER not in await replica.cmkms("chain", "list")
-    key = str(replica.key_file(CHAIN))
-    await replica.cmkms("chain", "add", OTHER, "--validator-addr", other.address, "--key", key)
-    assert await signs(other, vote(height + 1))
-    assert config.is_symlink()
+
+    await replica.cmkms("chain", "add", OTHER, "--validator-addr", other.address, "--key", str(replica.key_file(CHAIN)))
+    assert await signs(other, vote(2))
+
+
+async def test_command_that_edits_the_config_keeps_its_symlink(replica, linked_config):
+    await replica.cmkms("chain", "add", "third-1", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
+    await replica.cmkms("chain", "remove", OTHER, "--yes")
+    assert (replica.home / "config.toml").is_symlink()
+    assert ("third-1" in linked_config.read_text(), f'id = "{OTHER}"' in linked_config.read_text()) == (True, False)
 
 
 async def test_chain_that_failed_to_load_is_retried_automatically(replica, node, other):

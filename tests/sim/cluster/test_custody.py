@@ -316,6 +316,9 @@ def misreport(cluster, name, initial):
     cluster.run(2)
 
 
+MAX_ENCODABLE_COUNTER = 2**64 - 1
+
+
 def lie(cluster, custody):
     sure = InitialWatermark(WatermarkKind.STATE, end_of(1))
     misreport(cluster, THIRD, with_custody(sure, custody, announces_reclaim=False))
@@ -325,19 +328,12 @@ def honest(cluster):
     return {cluster.process(name).open_key.custody.own.holder for name in cluster.others_than(THIRD)}
 
 
-@pytest.mark.parametrize("counter", [1, MAX_COUNTER_LEAD, MAX_COUNTER, 2**64 - 1])
+@pytest.mark.parametrize("counter", [1, MAX_COUNTER_LEAD, MAX_COUNTER, MAX_ENCODABLE_COUNTER])
 class TestLyingReplica:
     @pytest.mark.parametrize("holder", [Holder.EXPORTED, Holder.TAKEN])
     def test_signing_validator_misses_no_height(self, cluster, counter, holder):
         lie(cluster, Custody(counter, holder))
         assert are_signed(cluster, 11, 12) == [True, True]
-
-    def test_false_reclaims_cost_one_height_while_the_node_stays_connected(self, cluster, counter):
-        signed = []
-        for more in range(4):
-            lie(cluster, Custody(min(counter + more, 2**64 - 1)))
-            signed += are_signed(cluster, 11 + more)
-        assert signed == [counter > MAX_COUNTER_LEAD, True, True, True]
 
     @pytest.mark.parametrize("holder", Holder)
     def test_later_export_and_reclaim_take_effect(self, cluster, counter, holder):
@@ -353,6 +349,25 @@ class TestLyingReplica:
         export(cluster)
         lie(cluster, Custody(counter))
         assert honest(cluster) == {Holder.EXPORTED}
+
+
+@pytest.mark.parametrize(
+    ("first_counter", "expected"),
+    [
+        # The first lie is plausible, so it costs a height. The later ones cost no more.
+        (1, [False, True, True, True]),
+        (MAX_COUNTER_LEAD, [False, True, True, True]),
+        # A counter that is too far ahead is ignored.
+        (MAX_COUNTER, [True, True, True, True]),
+        (MAX_ENCODABLE_COUNTER, [True, True, True, True]),
+    ],
+)
+def test_false_reclaims_cost_at_most_one_height_while_the_node_stays_connected(cluster, first_counter, expected):
+    signed = []
+    for height, counter in enumerate(range(first_counter, first_counter + 4), start=11):
+        lie(cluster, Custody(min(counter, MAX_ENCODABLE_COUNTER)))
+        signed += are_signed(cluster, height)
+    assert signed == expected
 
 
 @LAYOUTS

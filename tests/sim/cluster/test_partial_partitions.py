@@ -27,25 +27,47 @@ def test_only_replica_that_reaches_majority_becomes_leader(tmp_path, seed):
     assert cluster.leader == back
 
 
-@pytest.mark.parametrize(("size", "between_reaches"), [(3, "a majority"), (5, "a majority"), (5, "only the leader")])
-def test_replica_that_signs_through_intermediary_reports_can_sign(tmp_path, size, between_reaches):
-    """It reaches neither the leader nor a majority of guards, but only the leader's connectivity matters."""
-    cluster = Cluster(tmp_path, size).up()
-    between, apart, *rest = cluster.others
-    if size == 3 or between_reaches == "only the leader":
-        cluster.disable(apart)
-    cut = [(apart, name) for name in (cluster.leader, *rest)]
-    if between_reaches == "only the leader":
-        cut += [(between, name) for name in rest]
-    for pair in cut:
-        cluster.links.block(cluster.links.ways(*pair))
+def cut_off(cluster, replica, peers):
+    for peer in peers:
+        cluster.links.block(cluster.links.ways(replica, peer))
+
+
+def assert_signs_and_reports_no_obstacle(cluster, replica):
     cluster.run(3)
-    process = cluster.process(apart)
-    cluster.sentries[0].connect(apart)
+    process = cluster.process(replica)
+    cluster.sentries[0].connect(replica)
     asked = cluster.ask(prevote(20), within=0.2)
     assert asked.signed
     assert asked.of is process
     assert process.open_key.waiting_for is None
+
+
+# In these three tests, `isolated` reaches neither the leader nor a majority of working guards. That must not matter, as
+# long as the leader has a majority.
+
+
+def test_replica_without_a_guard_reports_can_sign_through_an_intermediary(tmp_path):
+    cluster = Cluster(tmp_path, size=3).up()
+    _intermediary, isolated = cluster.others
+    cluster.disable(isolated)
+    cut_off(cluster, isolated, [cluster.leader])
+    assert_signs_and_reports_no_obstacle(cluster, isolated)
+
+
+def test_replica_reports_can_sign_through_an_intermediary_that_reaches_a_majority(tmp_path):
+    cluster = Cluster(tmp_path, size=5).up()
+    _intermediary, isolated, *rest = cluster.others
+    cut_off(cluster, isolated, [cluster.leader, *rest])
+    assert_signs_and_reports_no_obstacle(cluster, isolated)
+
+
+def test_replica_reports_can_sign_through_an_intermediary_that_reaches_only_the_leader(tmp_path):
+    cluster = Cluster(tmp_path, size=5).up()
+    intermediary, isolated, *rest = cluster.others
+    cluster.disable(isolated)
+    cut_off(cluster, isolated, [cluster.leader, *rest])
+    cut_off(cluster, intermediary, rest)
+    assert_signs_and_reports_no_obstacle(cluster, isolated)
 
 
 @pytest.mark.parametrize("seed", [1, 2])

@@ -13,6 +13,7 @@ def pytest_asyncio_loop_factories():
 
 @pytest.fixture
 def seat():
+    """The signer's side of a connection to a node, which records what it signs and logs."""
     seat = LinkHarness()
     yield seat
     seat.close()

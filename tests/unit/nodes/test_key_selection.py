@@ -28,8 +28,11 @@ CHANGED = 12
 
 
 @pytest.fixture
-def keys(seat):
-    """Return a function that installs both keys. They share a signer, since votes are not verified."""
+def serve_both_keys(seat):
+    """Return a function that serves `KEY` and `NEW`, given the RPC endpoints that decide between them.
+
+    The keys share a signer, since votes are not verified.
+    """
     seat.keys = keys = seat.context.served[CHAIN]
     (signing,) = keys.all
 
@@ -75,15 +78,15 @@ async def votes(peer, height):
     await peer.answer()
 
 
-async def test_key_follows_the_validator_set_at_that_height(keys, peer):
+async def test_key_follows_the_validator_set_at_that_height(serve_both_keys, peer):
     with rpc(CHANGED) as url:
-        keys(url)
+        serve_both_keys(url)
         await votes(peer, CHANGED - 2)
         assert [await public_key(peer) for _ in range(2)] == [KEY, NEW]
 
 
-async def test_node_that_stops_voting_gets_the_other_key_without_an_rpc(keys, peer):
-    keys()
+async def test_node_that_stops_voting_gets_the_other_key_without_an_rpc(serve_both_keys, peer):
+    serve_both_keys()
     assert [await public_key(peer) for _ in range(3)] == [KEY] * 3, "a node that starts asks several times"
     await votes(peer, 10)
     assert [await public_key(peer) for _ in range(2)] == [KEY, NEW]
@@ -91,49 +94,53 @@ async def test_node_that_stops_voting_gets_the_other_key_without_an_rpc(keys, pe
     assert await public_key(peer) is NEW
 
 
-async def test_freshest_rpc_decides_for_a_node_that_has_just_started(keys, peer):
+async def test_freshest_rpc_decides_for_a_node_that_has_just_started(serve_both_keys, peer):
     with rpc(CHANGED - 5) as stale, rpc(CHANGED) as fresh:
-        keys(stale, fresh)
+        serve_both_keys(stale, fresh)
         assert await public_key(peer) is NEW
 
 
-async def test_rpc_that_is_behind_the_last_vote_is_ignored(keys, peer):
+async def test_rpc_that_is_behind_the_last_vote_is_ignored(serve_both_keys, peer):
     with rpc(CHANGED - 5) as stale:
-        keys(stale, new={"height": CHANGED})
+        serve_both_keys(stale, new={"height": CHANGED})
         assert await public_key(peer) is NEW
 
 
-async def test_replaced_key_is_not_offered_whatever_the_rpc_shows(keys, peer):
+async def test_replaced_key_is_not_offered_whatever_the_rpc_shows(serve_both_keys, peer):
     with rpc(CHANGED, lambda _height: [KEY]) as wrong:
-        keys(wrong, old={"height": 1, "is_replaced": True})
+        serve_both_keys(wrong, old={"height": 1, "is_replaced": True})
         assert {await public_key(peer) for _ in range(10)} == {NEW}
 
 
-async def test_node_that_has_never_voted_recovers_from_a_wrong_rpc(keys, peer):
+async def test_node_that_has_never_voted_recovers_from_a_wrong_rpc(serve_both_keys, peer):
     with rpc(CHANGED, lambda _height: [KEY]) as wrong:
-        keys(wrong)
+        serve_both_keys(wrong)
         assert NEW in [await public_key(peer) for _ in range(7)]
 
 
 @pytest.mark.parametrize(("validators", "new"), [([KEY, NEW], {"height": 5}), ([NEW], {"is_foreign": True})])
-async def test_key_of_another_validator_is_not_chosen_for_being_in_the_set(keys, peer, validators, new):
+async def test_key_of_another_validator_is_not_chosen_for_being_in_the_set(serve_both_keys, peer, validators, new):
     with rpc(CHANGED, lambda _height: validators) as url:
-        keys(url, new=new)
+        serve_both_keys(url, new=new)
         assert await public_key(peer) is KEY
 
 
-async def test_each_key_change_is_logged_once(keys, peer, seat):
+async def test_each_key_change_is_logged_once(serve_both_keys, peer, seat):
+    signer_log = seat.log
+    offered = []
     with rpc(CHANGED + 1) as url:
-        keys(url)
-        for height in range(CHANGED - 3, CHANGED + 1):
-            await votes(peer, height)
-            assert await public_key(peer) is (NEW if height + 1 >= CHANGED else KEY)
-    assert seat.log == ["offering a key to the node"] * 2
+        serve_both_keys(url)
+        # After each vote, the node asks for the key of the next height.
+        for next_height in (CHANGED - 2, CHANGED - 1, CHANGED, CHANGED + 1):
+            await votes(peer, next_height - 1)
+            offered.append(await public_key(peer))
+    assert offered == [KEY, KEY, NEW, NEW]
+    assert signer_log == ["offering a key to the node"] * 2
 
 
-async def test_rpc_of_another_chain_is_ignored(keys, peer):
+async def test_rpc_of_another_chain_is_ignored(serve_both_keys, peer):
     with rpc(CHANGED, chain="other-1") as foreign:
-        keys(foreign)
+        serve_both_keys(foreign)
         await votes(peer, CHANGED - 1)
         assert await public_key(peer) is KEY
 
@@ -174,9 +181,9 @@ def endless_patience(monkeypatch):
     return extend
 
 
-async def test_node_waits_only_once_for_hung_endpoints(keys, peer, endless_patience):
+async def test_node_waits_only_once_for_hung_endpoints(serve_both_keys, peer, endless_patience):
     with hung() as (first, _), hung() as (second, _):
-        keys(first, second)
+        serve_both_keys(first, second)
         assert await public_key(peer) is KEY
         endless_patience()
         for height in range(2, CHANGED - 1):
@@ -184,7 +191,7 @@ async def test_node_waits_only_once_for_hung_endpoints(keys, peer, endless_patie
             assert await public_key(peer) is KEY
 
 
-async def test_node_waits_only_once_for_a_hung_resolver(keys, peer, endless_patience, monkeypatch):
+async def test_node_waits_only_once_for_a_hung_resolver(serve_both_keys, peer, endless_patience, monkeypatch):
     gate = Gate()
 
     def resolve(host, *_):
@@ -192,7 +199,7 @@ async def test_node_waits_only_once_for_a_hung_resolver(keys, peer, endless_pati
         raise OSError("no such host")
 
     monkeypatch.setattr("socket.getaddrinfo", resolve)
-    keys("http://sentry.invalid:26657")
+    serve_both_keys("http://sentry.invalid:26657")
     try:
         assert await public_key(peer) is KEY
         endless_patience()
@@ -204,17 +211,17 @@ async def test_node_waits_only_once_for_a_hung_resolver(keys, peer, endless_pati
         gate.is_open.set()
 
 
-async def test_hung_endpoint_does_not_delay_a_working_one(keys, peer, endless_patience):
+async def test_hung_endpoint_does_not_delay_a_working_one(serve_both_keys, peer, endless_patience):
     endless_patience()
     with hung() as (first, _), rpc(CHANGED) as second:
-        keys(first, second)
+        serve_both_keys(first, second)
         await votes(peer, CHANGED - 1)
         assert await public_key(peer) is NEW
 
 
-async def test_rotation_is_followed_once_an_endpoint_has_recovered(keys, peer):
+async def test_rotation_is_followed_once_an_endpoint_has_recovered(serve_both_keys, peer):
     with hung() as (url, gate):
-        keys(url)
+        serve_both_keys(url)
         assert await public_key(peer) is KEY
         gate.is_open.set()
 
@@ -227,9 +234,9 @@ async def test_rotation_is_followed_once_an_endpoint_has_recovered(keys, peer):
                 pass
 
 
-async def test_failed_endpoint_is_probed_although_the_node_requests_nothing(keys, peer):
+async def test_failed_endpoint_is_probed_although_the_node_requests_nothing(serve_both_keys, peer):
     with hung() as (url, gate):
-        keys(url)
+        serve_both_keys(url)
         await public_key(peer)
         await eventually(lambda: len(gate.paths) > 1)
 
@@ -242,16 +249,16 @@ async def exchange(peer, request, kind):
     return messages.decode_response(kind, await peer.answer_bytes())
 
 
-async def test_raw_bytes_are_signed_by_the_current_key_if_the_node_got_it_elsewhere(keys, peer):
-    keys(new={"height": CHANGED})
+async def test_raw_bytes_are_signed_by_the_current_key_if_the_node_got_it_elsewhere(serve_both_keys, peer):
+    serve_both_keys(new={"height": CHANGED})
     request = messages.SignRawBytesRequest(CHAIN, b"data", "block")
     signed = await exchange(peer, request, RequestKind.SIGN_RAW_BYTES)
     assert signed.signature == NEW.sign(messages.raw_sign_bytes(request))
 
 
-async def test_relay_gets_the_key_that_a_vote_names_whatever_the_rpc_shows(keys, peer):
+async def test_relay_gets_the_key_that_a_vote_names_whatever_the_rpc_shows(serve_both_keys, peer):
     with rpc(CHANGED, lambda _height: [KEY]) as wrong:
-        keys(wrong)
+        serve_both_keys(wrong)
         request = messages.PubKeyRequest(CHAIN, bytes.fromhex(NEW.address), CHANGED, unvoted=0)
         assert (await exchange(peer, request, RequestKind.PUB_KEY)).pub_key == NEW.pub_key
 
