@@ -15,6 +15,7 @@ INACTIVE = {
     "remedy": {"command": ["cmkms", "cluster", "activate", "testnet-1"]},
     "connections": [NOT_LISTENING],
 }
+GENERATED = {"is_new_key": True, "guard": {"state": "armed"}, "remedy": None}
 
 
 def error(about, code=""):
@@ -60,8 +61,15 @@ def test_obstacle_that_activation_does_not_remove_is_shown(chain):
     assert shown([CANNOT_SIGN], **chain) == [CANNOT_SIGN]
 
 
-def test_generated_key_is_not_expected_to_be_a_validator_yet():
-    assert shown([NO_VALIDATOR, NO_NODE], is_new_key=True, guard={"state": "armed"}, remedy=None) == []
+@pytest.mark.parametrize("code", ["no-node", "no-relay"])
+def test_generated_key_is_not_expected_to_have_a_node_or_a_validator_yet(code):
+    findings = [error("signing", code), NO_NODE, NO_VALIDATOR]
+    assert shown(findings, **GENERATED) == []
+
+
+def test_generated_key_whose_node_is_unreachable_is_shown():
+    findings = [error("signing", "no-node"), NO_NODE]
+    assert shown(findings, connections=[NOT_LISTENING | {"reason": "timeout"}], **GENERATED) == findings
 
 
 def test_everything_is_shown_if_a_finding_could_be_about_another_chain():

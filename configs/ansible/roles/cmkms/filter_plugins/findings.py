@@ -28,6 +28,8 @@ def unexpected_before_cutover(findings: Sequence[Facts], status: Facts, *, is_ne
         expected_codes.add("not-ready")
         # A node that is still using the old signer leaves the replicas waiting in its backlog.
         expected_nodes |= {node["address"] for node in chain["connections"] if node["state"] == "waiting"}
+    if all(node["address"] in expected_nodes for node in chain["connections"]):
+        expected_codes |= {"no-node", "no-relay"}  # A generated key is active already, and lacks only its node.
     if is_new_key:
         expected_codes.add("no-validator")  # The first step is to register the key.
     return [
