@@ -21,7 +21,7 @@ func start(program []string, secrets []byte, public map[string]string) error {
 	if err != nil {
 		return err
 	}
-	own, err := readEnvironment(string(secrets))
+	secretVariables, err := readEnvironment(string(secrets))
 	if err != nil {
 		return err
 	}
@@ -31,10 +31,11 @@ func start(program []string, secrets []byte, public map[string]string) error {
 		all[name] = value
 	}
 	maps.Copy(all, public)
-	maps.Copy(all, own)
+	maps.Copy(all, secretVariables)
 	var environment []string
 	for name, value := range all {
-		if _, isSecret := own[name]; isSecret || !strings.HasPrefix(name, "KMS_") {
+		// The program does not inherit this client's own settings.
+		if _, isSecret := secretVariables[name]; isSecret || !strings.HasPrefix(name, "KMS_") {
 			environment = append(environment, name+"="+value)
 		}
 	}
@@ -42,61 +43,83 @@ func start(program []string, secrets []byte, public map[string]string) error {
 }
 
 var (
-	variable = regexp.MustCompile(`^(?:export[ \t]+)?([^\s=#'"]+)[ \t]*=[ \t]*`)
-	quoted1  = regexp.MustCompile(`^'((?:[^'\\]|\\.|\\\n)*)'[ \t]*(?:#[^\n]*)?(?:\r?\n|$)`)
-	quoted2  = regexp.MustCompile(`^"((?:[^"\\]|\\.|\\\n)*)"[ \t]*(?:#[^\n]*)?(?:\r?\n|$)`)
-	comment  = regexp.MustCompile(`\s+#.*`)
-	escape1  = regexp.MustCompile(`\\[\\']`)
-	escape2  = regexp.MustCompile(`\\[\\'"abfnrtv]`)
-	escapes  = map[byte]string{'a': "\a", 'b': "\b", 'f': "\f", 'n': "\n", 'r': "\r", 't': "\t", 'v': "\v"}
+	// assignment matches a line up to its value, and captures the variable's name.
+	assignment = regexp.MustCompile(`^(?:export[ \t]+)?([^\s=#'"]+)[ \t]*=[ \t]*`)
+	// These match a quoted value, which may span lines, with the rest of its last line. They capture what is quoted.
+	singleQuoted = regexp.MustCompile(`^'((?:[^'\\]|\\.|\\\n)*)'[ \t]*(?:#[^\n]*)?(?:\r?\n|$)`)
+	doubleQuoted = regexp.MustCompile(`^"((?:[^"\\]|\\.|\\\n)*)"[ \t]*(?:#[^\n]*)?(?:\r?\n|$)`)
+
+	singleQuotedEscape = regexp.MustCompile(`\\[\\']`)
+	doubleQuotedEscape = regexp.MustCompile(`\\[\\'"abfnrtv]`)
+	trailingComment    = regexp.MustCompile(`\s+#.*`)
+
+	controlCharacters = map[byte]string{'a': "\a", 'b': "\b", 'f': "\f", 'n': "\n", 'r': "\r", 't': "\t", 'v': "\v"}
 )
 
 // readEnvironment parses .env-style NAME=VALUE lines or a JSON object. Its errors never include a value.
 func readEnvironment(text string) (map[string]string, error) {
-	found := map[string]string{}
-	whole := strings.TrimRightFunc(text, unicode.IsSpace)
-	if text = strings.TrimSpace(text); strings.HasPrefix(text, "{") {
-		var values map[string]json.RawMessage
-		if json.Unmarshal([]byte(text), &values) != nil {
-			return nil, errors.New("the secrets start with { but are not a JSON object")
-		}
-		for name, raw := range values {
-			var value string
-			if json.Unmarshal(raw, &value) != nil {
-				value = string(raw)
-			}
-			found[name] = value
-		}
-		return found, nil
+	if trimmed := strings.TrimSpace(text); strings.HasPrefix(trimmed, "{") {
+		return readObject(trimmed)
 	}
-	unescape := func(one string) string {
-		if plain, isKnown := escapes[one[1]]; isKnown {
-			return plain
-		}
-		return one[1:]
+	return readLines(text)
+}
+
+// readObject parses a JSON object. A value that is not a string keeps its JSON form.
+func readObject(text string) (map[string]string, error) {
+	var values map[string]json.RawMessage
+	if json.Unmarshal([]byte(text), &values) != nil {
+		return nil, errors.New("the secrets start with { but are not a JSON object")
 	}
-	for text != "" {
-		line, rest, _ := strings.Cut(text, "\n")
-		trimmed := strings.TrimSpace(line)
-		if trimmed == "" || trimmed[0] == '#' {
-			text = rest
+	variables := map[string]string{}
+	for name, raw := range values {
+		var value string
+		if json.Unmarshal(raw, &value) != nil {
+			value = string(raw)
+		}
+		variables[name] = value
+	}
+	return variables, nil
+}
+
+// readLines parses NAME=VALUE lines, skipping blank lines and comments.
+func readLines(text string) (map[string]string, error) {
+	variables := map[string]string{}
+	text = strings.TrimRightFunc(text, unicode.IsSpace)
+	unread := strings.TrimSpace(text)
+	for unread != "" {
+		line, rest, _ := strings.Cut(unread, "\n")
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			unread = rest
 			continue
 		}
-		text = strings.TrimLeft(text, " \t")
-		name := variable.FindStringSubmatch(text)
-		if name == nil {
-			number := 1 + strings.Count(strings.TrimSuffix(whole, text), "\n")
+		unread = strings.TrimLeft(unread, " \t")
+		match := assignment.FindStringSubmatch(unread)
+		if match == nil {
+			number := 1 + strings.Count(strings.TrimSuffix(text, unread), "\n")
 			return nil, fmt.Errorf("line %d of the secrets is not in NAME=VALUE form", number)
 		}
-		value := text[len(name[0]):]
-		if one := quoted1.FindStringSubmatch(value); one != nil {
-			found[name[1]], text = escape1.ReplaceAllStringFunc(one[1], unescape), value[len(one[0]):]
-		} else if one := quoted2.FindStringSubmatch(value); one != nil {
-			found[name[1]], text = escape2.ReplaceAllStringFunc(one[1], unescape), value[len(one[0]):]
-		} else {
-			line, text, _ = strings.Cut(value, "\n")
-			found[name[1]] = strings.TrimSpace(comment.ReplaceAllString(line, ""))
-		}
+		prefix, name := match[0], match[1]
+		variables[name], unread = cutValue(unread[len(prefix):])
 	}
-	return found, nil
+	return variables, nil
+}
+
+// cutValue returns the value at the start of text, and the lines that follow it.
+func cutValue(text string) (value, rest string) {
+	if match := singleQuoted.FindStringSubmatch(text); match != nil {
+		return singleQuotedEscape.ReplaceAllStringFunc(match[1], unescape), text[len(match[0]):]
+	}
+	if match := doubleQuoted.FindStringSubmatch(text); match != nil {
+		return doubleQuotedEscape.ReplaceAllStringFunc(match[1], unescape), text[len(match[0]):]
+	}
+	line, rest, _ := strings.Cut(text, "\n")
+	return strings.TrimSpace(trailingComment.ReplaceAllString(line, "")), rest
+}
+
+// unescape returns the character that a backslash and the byte after it stand for.
+func unescape(escape string) string {
+	if control, isControl := controlCharacters[escape[1]]; isControl {
+		return control
+	}
+	return escape[1:]
 }

@@ -3,17 +3,38 @@
 # usage: inspect.sh HOME STAGED_HOME NODE_USER RELAY_IDENTITY
 home=$1 staged=$2 node_user=$3 identity=$4 relay=/var/lib/cmkms-relay
 
-version_in() { sed -n 's|^/opt/cmkms-\([^/]*\).*|\1|p'; }
+# Each of these prints one member of the JSON object, on one line. The host may have neither jq nor a usable Python yet.
+# usage: json_value NAME JSON, json_text NAME TEXT, json_list NAME <LINES, json_test NAME COMMAND...
+json_value() { printf '"%s": %s\n' "$1" "$2"; }
+json_text() { json_value "$1" "\"$(printf %s "$2" | tr -d '"\\')\""; }
+json_list() { json_value "$1" "[$(sed 's/.*/"&"/' | paste -sd, -)]"; }
+json_test() {
+    name=$1
+    shift
+    if ("$@") >/dev/null 2>&1; then json_value "$name" true; else json_value "$name" false; fi
+}
 
-holds() { if "$@" >/dev/null 2>&1; then echo true; else echo false; fi; }
+# Print the version in each path that lies in an installed release.
+version_in() { sed -n 's|^/opt/cmkms-\([^/]*\).*|\1|p'; }
 
 # systemd keeps restarting a service whose program is broken, unless an operator has stopped it.
 is_restarting() { [ "$(systemctl is-active "$1")" = activating ]; }
 
-# Print the version that a service is running, which can differ from the installed one, or nothing if it is stopped.
-running() {
-    pid=$(systemctl show --property MainPID --value "$1")
-    [ "$pid" = 0 ] || is_restarting "$1" || tr '\0' '\n' <"/proc/$pid/cmdline" | version_in | head -n 1 | grep . || echo 0
+restarting_units() {
+    for unit in cmkms cmkms-relay; do
+        if is_restarting $unit; then echo $unit; fi
+    done
+}
+
+main_pid() { systemctl show --property MainPID --value "$1"; }
+
+# Print the version that a service is running, which can differ from the installed one. Print 0 if the version is unknown, and
+# nothing if the service is stopped.
+running_version() {
+    pid=$(main_pid "$1")
+    if [ "$pid" = 0 ] || is_restarting "$1"; then return; fi
+    version=$(tr '\0' '\n' <"/proc/$pid/cmdline" | version_in | head -n 1)
+    echo "${version:-0}"
 }
 
 home_state() {
@@ -56,33 +77,56 @@ relay_id() {
     esac
 }
 
-[ ! -e /etc/os-release ] || . /etc/os-release
-cat <<END
-{
-  "machine": "$(machine)",
-  "os_name": "$(echo "${NAME:-$ID} $VERSION_ID" | tr -d '"\\')",
-  "os_family": "$ID $ID_LIKE",
-  "os_version": "$VERSION_ID",
-  "architecture": "$(uname -m)",
-  "glibc": "$(getconf GNU_LIBC_VERSION)",
-  "free_mib": $(df -Pm /opt /usr/local | awk 'NR > 1 { print $4 }' | sort -n | head -n 1),
-  "file_system": "$(stat -f -c %T "$home" 2>/dev/null || stat -f -c %T "$(dirname "$home")")",
-  "missing_tools": "$(for tool in tar gzip; do command -v $tool >/dev/null || printf '%s ' $tool; done)",
-  "python": "$(python_with os)",
-  "has_venv": $(holds python_with ensurepip),
-  "has_node_user": $(holds id -- "$node_user"),
-  "has_foreign_unit": $(holds has_foreign_unit),
-  "is_installed_manually": $(holds test -d /opt/cmkms -a ! -L /opt/cmkms),
-  "installed": "$(readlink /opt/cmkms | version_in)",
-  "runs": $(holds /opt/cmkms/bin/cmkms version),
-  "restarting": [$(for unit in cmkms cmkms-relay; do is_restarting $unit && echo "\"$unit\""; done | paste -sd, -)],
-  "replica": "$(running cmkms)",
-  "replica_pid": "$(systemctl show --property MainPID --value cmkms)",
-  "home": "$(home_state)",
-  "relay": "$(running cmkms-relay)",
-  "relay_home": "$(relay_state)",
-  "relay_user": "$relay_user",
-  "relay_id": "$(relay_id | grep -xE '[0-9a-f]{40}')",
-  "relay_pins": [$(sed -n 's/^[[:space:]]*#.*//; p' "$relay/config.toml" 2>/dev/null | grep -oiE '[0-9a-f]{64}' | sed 's/.*/"&"/' | paste -sd, -)]
+# Print the fingerprints in the relay's configuration, ignoring the lines that are commented out.
+relay_pins() { sed 's/^[[:space:]]*#.*//' "$relay/config.toml" 2>/dev/null | grep -oiE '[0-9a-f]{64}'; }
+
+least_free_mib() { df -Pm /opt /usr/local | awk 'NR > 1 { print $4 }' | sort -n | head -n 1; }
+
+home_file_system() { stat -f -c %T "$home" 2>/dev/null || stat -f -c %T "$(dirname "$home")"; }
+
+missing_tools() {
+    for tool in tar gzip; do
+        command -v $tool >/dev/null || printf '%s ' $tool
+    done
 }
-END
+
+describe_host() {
+    [ ! -e /etc/os-release ] || . /etc/os-release
+    json_text machine "$(machine)"
+    json_text os_name "${NAME:-$ID} $VERSION_ID"
+    json_text os_family "$ID $ID_LIKE"
+    json_text os_version "$VERSION_ID"
+    json_text architecture "$(uname -m)"
+    json_text glibc "$(getconf GNU_LIBC_VERSION)"
+    json_value free_mib "$(least_free_mib)"
+    json_text file_system "$(home_file_system)"
+    json_text missing_tools "$(missing_tools)"
+    json_text python "$(python_with os)"
+    json_test has_venv python_with ensurepip
+    json_test has_node_user id -- "$node_user"
+}
+
+describe_installation() {
+    json_test has_foreign_unit has_foreign_unit
+    json_test is_installed_manually test -d /opt/cmkms -a ! -L /opt/cmkms
+    json_text installed "$(readlink /opt/cmkms | version_in)"
+    json_test runs /opt/cmkms/bin/cmkms version
+    restarting_units | json_list restarting
+}
+
+describe_replica() {
+    json_text replica "$(running_version cmkms)"
+    json_text replica_pid "$(main_pid cmkms)"
+    json_text home "$(home_state)"
+}
+
+describe_relay() {
+    json_text relay "$(running_version cmkms-relay)"
+    json_text relay_home "$(relay_state)"
+    json_text relay_user "$relay_user"
+    json_text relay_id "$(relay_id | grep -xE '[0-9a-f]{40}')"
+    relay_pins | json_list relay_pins
+}
+
+members=$(describe_host; describe_installation; describe_replica; describe_relay)
+printf '{%s}\n' "$(printf '%s\n' "$members" | paste -sd, -)"

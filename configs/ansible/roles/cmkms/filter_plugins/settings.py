@@ -2,6 +2,9 @@
 
 A `host` is the fact `_cmkms_host` (tasks/inspect.yaml). Its `saved` and `saved_relay` come from files/read_config.py,
 and are empty if it has no such home.
+
+Some settings of a new home cannot be passed to the command that creates it. They are edited into the generated
+config.toml with sed, which keeps the file's comments. Each item of a `sed_script` is one sed command.
 """
 
 # ruff: noqa: INP001 - Ansible loads this file by path
@@ -29,41 +32,72 @@ _ON_EVERY_HOST = ("", "0.0.0.0", "[::]", "127.0.0.1", "[::1]", "localhost")  # n
 def with_settings(replicas: Sequence[Facts]) -> list[Facts]:
     """Add the `settings` that each replica has or will get, and the `sed_script` for those that have no option."""
     model = next((host for host in replicas if host["saved"]), None)
-    return [
-        {**host, "settings": host["saved"]} if host["saved"] else _joining(host, model) if model else _founding(host)
-        for host in replicas
-    ]
+    return [_plan(host, model) for host in replicas]
 
 
-def _founding(host: Facts) -> Facts:
-    """Plan a replica of a new cluster. `cmkms cluster init` gives all homes the same settings, so sed adds its own."""
-    settings = ({} if host["owns_address"] else {"raft_addr": f":{host['peer_port']}"}) | host["replica_settings"]
-    return {**host, "settings": settings, "sed_script": _replace_lines(settings)}
+def _plan(host: Facts, model: Facts | None) -> Facts:
+    """Plan one replica. `model` is a replica that already has a home, if there is one."""
+    if host["saved"]:
+        return {**host, "settings": host["saved"]}
+    if model is None:
+        # `cmkms cluster init` gives all homes the same settings, so sed adds this replica's own.
+        settings = _own_settings(host)
+        return {**host, "settings": settings, "sed_script": _replace_lines(settings)}
+    return {**host, "settings": _joining_settings(host, model), "sed_script": _copy_file_settings(model["saved"])}
 
 
-def _joining(host: Facts, model: Facts) -> Facts:
-    """Plan a replica that joins `model`. It gets the model's settings, except where the inventory singles it out."""
-    saved = model["saved"]
-    own = _founding(host)["settings"]
-    settings = {key: saved[key] for key in _INHERITED if key in saved}
-    interface, _, port = settings.get("http_addr", "").rpartition(":")
-    if interface not in _ON_EVERY_HOST:
-        is_peer_network = interface.strip("[]") == model["address"]
-        settings["http_addr"] = f"{host['peer_address'].rpartition(':')[0] if is_peer_network else 'ADDRESS'}:{port}"
-    settings |= {key: own.get(key) for key in _PER_REPLICA if own.get(key) != model["replica_settings"].get(key)}
+def _own_settings(host: Facts) -> Facts:
+    """Return the settings that the inventory gives a replica. One whose address is not local listens on all."""
+    listener = {} if host["owns_address"] else {"raft_addr": f":{host['peer_port']}"}
+    return listener | host["replica_settings"]
+
+
+def _joining_settings(host: Facts, model: Facts) -> Facts:
+    """Return the settings of `model` for a replica that joins it, except where the inventory singles that one out."""
+    settings = {key: model["saved"][key] for key in _INHERITED if key in model["saved"]}
+    if "http_addr" in settings:
+        settings["http_addr"] = _http_addr_for(host, model)
+    own = _own_settings(host)
+    for key in _PER_REPLICA:
+        if own.get(key) != model["replica_settings"].get(key):
+            settings[key] = own.get(key)
     settings["raft_addr"] = own.get("raft_addr")
+    return {key: value for key, value in settings.items() if value}
+
+
+def _http_addr_for(host: Facts, model: Facts) -> str:
+    """Adapt the model's `http_addr` to `host`. If its interface is unknown, the operator must replace ADDRESS."""
+    http_addr = model["saved"]["http_addr"]
+    interface, _, port = http_addr.rpartition(":")
+    if interface in _ON_EVERY_HOST:
+        return http_addr
+    if interface.strip("[]") == model["address"]:
+        peer_interface, _, _ = host["peer_address"].rpartition(":")
+        return f"{peer_interface}:{port}"
+    return f"ADDRESS:{port}"
+
+
+def _copy_file_settings(saved: Facts) -> list[str]:
+    """Return the sed commands that copy the settings for which `cmkms init` has no option."""
     script = _replace_lines({key: saved[key] for key in _FILE_ONLY if key in saved})
-    if table := [f"$a {_line(key, saved[key])}" for key in _SHARES_TABLE if key in saved]:
-        script += ["$a [shares]", *table]
-    return {**host, "settings": {key: value for key, value in settings.items() if value}, "sed_script": script}
+    shares = [_line(key, saved[key]) for key in _SHARES_TABLE if key in saved]
+    if shares:
+        script += _append_lines(["[shares]", *shares])
+    return script
 
 
 def _replace_lines(settings: Facts) -> list[str]:
-    """Return the sed commands that apply settings to a generated config.toml, which has one line for each."""
+    """Return the sed commands that change (`c`) each setting's line, even if it is commented out."""
     return [f"/^[# ]*{key} = /c {_line(key, value)}" for key, value in settings.items()]
 
 
+def _append_lines(lines: Sequence[str]) -> list[str]:
+    """Return the sed commands that append (`a`) lines after the last one (`$`)."""
+    return [f"$a {line}" for line in lines]
+
+
 def _line(key: str, value: object) -> str:
+    """Return a line of TOML, escaped for sed. These values are written the same way in JSON."""
     return f"{key} = {json.dumps(value, ensure_ascii=False)}".replace("\\", "\\\\")
 
 

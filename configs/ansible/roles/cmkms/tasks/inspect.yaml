@@ -1,7 +1,15 @@
+# Collect everything that the later tasks know about a host in one fact, _cmkms_host. Nothing here changes the host.
 - name: Inspect the installation
   ansible.builtin.command:
-    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'inspect.sh') }}", inspect, "{{ _cmkms_home }}", "{{ _cmkms_staged_home }}",
-           "{{ cmkms_node_user if _cmkms_is_node else 'root' }}", "{{ _cmkms_variables | cmkms_relay_identity }}"]
+    argv:
+      - sh
+      - -c
+      - "{{ lookup('ansible.builtin.file', 'inspect.sh') }}"
+      - inspect  # the script's name, followed by its arguments
+      - "{{ _cmkms_home }}"
+      - "{{ _cmkms_staged_home }}"
+      - "{{ cmkms_node_user if _cmkms_is_node else 'root' }}"
+      - "{{ _cmkms_variables | cmkms_relay_identity }}"
   register: _cmkms_inspection
   changed_when: false
   check_mode: false
@@ -14,42 +22,47 @@
   register: _cmkms_addresses
   when: _cmkms_is_node
 
-# The host's default Python may be too old to parse TOML.
-- name: Read the saved settings
-  ansible.builtin.command:
-    argv:
-      - /opt/cmkms/bin/python
-      - -Ic
-      - "{{ lookup('ansible.builtin.file', 'read_config.py') }}"
-      - "{{ cmkms_chain_id }}"
-      - "{{ _cmkms_home ~ '/config.toml' if _cmkms_is_replica and _cmkms_found.home == 'complete' else '' }}"
-      - "{{ _cmkms_relay_home ~ '/config.toml' if _cmkms_is_node and _cmkms_found.relay_home == 'complete' else '' }}"
-      - /proc/{{ _cmkms_found.replica_pid }}
+- name: Combine the findings with the saved settings and the inventory
   vars:
     _cmkms_found: "{{ _cmkms_inspection.stdout | from_json }}"
-  register: _cmkms_saved
-  changed_when: false
-  check_mode: false
-  no_log: true  # an RPC URL may hold credentials
-  when: _cmkms_found.runs and _cmkms_found.installed != ''
+    _cmkms_has_replica_home: "{{ _cmkms_is_replica and _cmkms_found.home == 'complete' }}"
+    _cmkms_has_relay_home: "{{ _cmkms_is_node and _cmkms_found.relay_home == 'complete' }}"
+  block:
+    # The host's default Python may be too old to parse TOML.
+    - name: Read the saved settings
+      ansible.builtin.command:
+        argv:
+          - /opt/cmkms/bin/python
+          - -Ic
+          - "{{ lookup('ansible.builtin.file', 'read_config.py') }}"
+          - "{{ cmkms_chain_id }}"
+          - "{{ _cmkms_home ~ '/config.toml' if _cmkms_has_replica_home else '' }}"
+          - "{{ _cmkms_relay_home ~ '/config.toml' if _cmkms_has_relay_home else '' }}"
+          - /proc/{{ _cmkms_found.replica_pid }}
+      register: _cmkms_saved
+      changed_when: false
+      check_mode: false
+      no_log: true  # an RPC URL may hold credentials
+      when: _cmkms_found.runs and _cmkms_found.installed != ''
 
-# Facts are visible to the other hosts, whereas role defaults are not.
-- name: Record the findings
-  ansible.builtin.set_fact:
-    _cmkms_host: >-
-      {{ _cmkms_found
-         | combine(_cmkms_basics, _cmkms_addresses.found | default({}), _cmkms_saved.stdout | default('{}') | from_json)
-         | cmkms_describe(ansible_facts.all_ipv4_addresses | default([]) + ansible_facts.all_ipv6_addresses | default([])) }}
-  vars:
-    _cmkms_found: "{{ _cmkms_inspection.stdout | from_json }}"
-    _cmkms_basics:
-      name: "{{ inventory_hostname }}"
-      is_replica: "{{ _cmkms_is_replica }}"
-      is_node: "{{ _cmkms_is_node }}"
-      has_home: "{{ _cmkms_is_replica and _cmkms_found.home == 'complete' or _cmkms_is_node and _cmkms_found.relay_home == 'complete' }}"
-      variables: "{{ _cmkms_variables }}"
-      given: "{{ hostvars[inventory_hostname] | list | intersect(_cmkms_known) }}"
-      has_former_shares: "{{ shares is defined and 'cmkms_shares' not in hostvars[inventory_hostname] }}"
-      saved: {}
-      saved_relay: {}
-  no_log: true
+    # Facts are visible to the other hosts, whereas role defaults are not.
+    - name: Record the findings
+      ansible.builtin.set_fact:
+        _cmkms_host: >-
+          {{ _cmkms_found | combine(_cmkms_basics, _cmkms_node_usage, _cmkms_saved_settings) | cmkms_describe(_cmkms_local_addresses) }}
+      vars:
+        _cmkms_basics:
+          name: "{{ inventory_hostname }}"
+          is_replica: "{{ _cmkms_is_replica }}"
+          is_node: "{{ _cmkms_is_node }}"
+          has_home: "{{ _cmkms_has_replica_home or _cmkms_has_relay_home }}"
+          variables: "{{ _cmkms_variables }}"
+          given: "{{ hostvars[inventory_hostname] | list | intersect(_cmkms_known) }}"  # the variables that the inventory sets
+          has_former_shares: "{{ shares is defined and 'cmkms_shares' not in hostvars[inventory_hostname] }}"
+          saved: {}
+          saved_relay: {}
+        # These two are empty if their tasks were skipped.
+        _cmkms_node_usage: "{{ _cmkms_addresses.found | default({}) }}"
+        _cmkms_saved_settings: "{{ _cmkms_saved.stdout | default('{}') | from_json }}"
+        _cmkms_local_addresses: "{{ ansible_facts.all_ipv4_addresses | default([]) + ansible_facts.all_ipv6_addresses | default([]) }}"
+      no_log: true
