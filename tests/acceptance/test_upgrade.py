@@ -4,6 +4,7 @@ import asyncio
 import json
 import signal
 from contextlib import suppress
+from functools import cache
 from tempfile import TemporaryFile
 
 import pytest
@@ -17,21 +18,26 @@ from judge.oracle import Oracle
 from judge.signer_process import SignerProcessError, free_port, run_cmkms
 from judge.values import MessageType, Time, Vote
 from tests.support.relay_process import Relay
-from tests.support.releases import NOW, command_of, fork
+from tests.support.releases import NOW, Build, command_of, fork, previous_and
 from tests.support.replica_processes import eventually
 from tests.support.sentry_rpc import sentry
 from tests.support.timeouts import within
 
-RELEASED = "6bf9bd4"
-BEFORE_CUSTODY_COUNTER = "dc1fc9ad"
 CHAIN = "testnet-1"
 STOP_SECONDS = within(5.0)
 READY_SECONDS = str(within(15.0))
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    return command_of(RELEASED, tmp_path_factory.mktemp("released"))
+def program_of(tmp_path_factory):
+    """Return a function that returns the command of a build, which is extracted only once."""
+    return cache(lambda build: command_of(build, tmp_path_factory.mktemp("earlier")))
+
+
+@pytest.fixture
+def earlier(program_of, build):
+    """The command of the build that the test is parametrized with."""
+    return program_of(build)
 
 
 @pytest.fixture
@@ -103,30 +109,42 @@ def make_homes(program, folder, node, count, chain=CHAIN):
     "count",
     [pytest.param(1, id="a replica that is alone"), pytest.param(3, id="three replicas", marks=pytest.mark.slow)],
 )
-async def test_rolling_upgrade_keeps_signing(released, node, oracle, start, tmp_path, count):
-    homes = await asyncio.to_thread(make_homes, released, tmp_path, node.address, count)
-    running = {home: start(released, home, "--never-signed", CHAIN) for home in homes}
+@previous_and(Build.GUARD_RECORD_V1)
+async def test_rolling_upgrade_keeps_signing(earlier, node, oracle, start, tmp_path, count):
+    homes = await asyncio.to_thread(make_homes, earlier, tmp_path, node.address, count)
+    running = {home: start(earlier, home, "--never-signed", CHAIN) for home in homes}
     await node.endpoint.wait_served(within(10.0))
     node.knows(await node.boot())
     await signs(node, 10)
     for height, home in enumerate(homes, 11):
         await upgrade(running[home], home, start)
         await signs(node, height)
-        if home != homes[-1]:
-            new = ("cluster", "add", f"new=127.0.0.1:1#{'ab' * 32}", "--yes", "--home", str(home))
-            with pytest.raises(
-                SignerProcessError, match=r"peer list cannot be changed until you upgrade .* from an older release"
-            ):
-                await asyncio.to_thread(run_cmkms, *new)
     assert "is already active" in await asyncio.to_thread(run_cmkms, "cluster", "begin", "--home", str(homes[0]))
     assert oracle.violations == []
 
 
 @pytest.mark.slow
+async def test_peer_list_change_requires_all_replicas_to_be_upgraded(program_of, node, start, tmp_path):
+    program = program_of(Build.GUARD_RECORD_V1)
+    homes = await asyncio.to_thread(make_homes, program, tmp_path, node.address, 3)
+    running = {home: start(program, home, "--never-signed", CHAIN) for home in homes}
+    await node.endpoint.wait_served(within(10.0))
+    node.knows(await node.boot())
+    await signs(node, 10)
+    add = ("cluster", "add", f"new=127.0.0.1:1#{'ab' * 32}", "--yes")
+    for home in homes[:-1]:
+        await upgrade(running[home], home, start)
+        with pytest.raises(
+            SignerProcessError, match=r"peer list cannot be changed until you upgrade .* from an older release"
+        ):
+            await asyncio.to_thread(run_cmkms, *add, "--home", str(home))
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
-async def test_chain_id_that_looks_like_a_rotated_key_id_keeps_signing(start, tmp_path_factory, tmp_path, count):
+async def test_chain_id_that_looks_like_a_rotated_key_id_keeps_signing(program_of, start, tmp_path, count):
     chain = "net#2"
-    program = command_of("b6824f0b", tmp_path_factory.mktemp("earlier"))
+    program = program_of(Build.WITHOUT_KEY_IDS)
     async with SimulatedNode("tcp://127.0.0.1:0", chain, witness=(oracle := Oracle([chain]))) as node:
         homes = await asyncio.to_thread(make_homes, program, tmp_path, node.address, count, chain)
         running = {home: start(program, home, "--never-signed", chain) for home in homes}
@@ -148,16 +166,16 @@ async def test_chain_id_that_looks_like_a_rotated_key_id_keeps_signing(start, tm
 
 
 @pytest.mark.slow
-async def test_earlier_release_signs_through_current_relay(node, oracle, start, request, tmp_path_factory, tmp_path):
-    program = command_of("5953896", tmp_path_factory.mktemp("earlier"))
+@previous_and(Build.WITHOUT_MEMBERSHIP_ELECTIONS)
+async def test_earlier_release_signs_through_current_relay(earlier, node, oracle, start, request, tmp_path):
     relay = Relay(tmp_path / "relay", node.address)
-    homes = {home.name: home for home in await asyncio.to_thread(make_homes, program, tmp_path, relay.address, 3)}
+    homes = {home.name: home for home in await asyncio.to_thread(make_homes, earlier, tmp_path, relay.address, 3)}
     await asyncio.to_thread(relay.initialise, homes)
-    running = {name: start(program, home, "--never-signed", CHAIN) for name, home in homes.items()}
+    running = {name: start(earlier, home, "--never-signed", CHAIN) for name, home in homes.items()}
     request.addfinalizer(relay.kill_9)
     relay.start()
     waits = ("cluster", "wait", "--timeout", READY_SECONDS, "--home", str(homes["node-0"]))
-    await asyncio.to_thread(run, program, *waits)
+    await asyncio.to_thread(run, earlier, *waits)
     await asyncio.to_thread(relay.wait_ready, within(10.0))
     node.knows(await node.boot())
     await signs(node, 10)
@@ -166,13 +184,14 @@ async def test_earlier_release_signs_through_current_relay(node, oracle, start, 
     assert oracle.violations == []
 
 
-async def test_key_rotation_requires_all_replicas_to_be_upgraded(released, node, start, tmp_path):
-    homes = await asyncio.to_thread(make_homes, released, tmp_path, node.address, 3)
+async def test_key_rotation_requires_all_replicas_to_be_upgraded(program_of, node, start, tmp_path):
+    oldest = program_of(Build.GUARD_RECORD_V1)
+    homes = await asyncio.to_thread(make_homes, oldest, tmp_path, node.address, 3)
     config = homes[0] / "config.toml"
     address = json.loads((homes[0] / "priv/priv_validator_key.json").read_text())["address"]
     with sentry([], validator=address) as url:
         config.write_text(f'rpc = "{url}"\n{config.read_text()}')
-        for home, program in zip(homes, (NOW, NOW, released), strict=True):
+        for home, program in zip(homes, (NOW, NOW, oldest), strict=True):
             start(program, home, "--never-signed", CHAIN)
         await node.endpoint.wait_served(within(10.0))
         node.knows(await node.boot())
@@ -182,7 +201,7 @@ async def test_key_rotation_requires_all_replicas_to_be_upgraded(released, node,
 
 
 class MixedCluster:
-    """Three replicas, each of which runs either this checkout or the last release without a custody counter."""
+    """Three replicas, each of which runs either this checkout or an earlier build."""
 
     def __init__(self, homes, node, start):
         self._homes = homes
@@ -231,17 +250,12 @@ class MixedCluster:
         await self.run(0, "cluster", "wait", "--all", "--timeout", READY_SECONDS)
 
 
-@pytest.fixture(scope="module")
-def uncounted(tmp_path_factory):
-    return command_of(BEFORE_CUSTODY_COUNTER, tmp_path_factory.mktemp("uncounted"))
-
-
 @pytest.fixture
-async def mixed(uncounted, node, oracle, start, tmp_path):
+async def mixed(earlier, node, oracle, start, tmp_path):
     """A cluster that has signed with the earlier release, and whose first replica has been upgraded."""
-    cluster = MixedCluster(await asyncio.to_thread(make_homes, uncounted, tmp_path, node.address, 3), node, start)
+    cluster = MixedCluster(await asyncio.to_thread(make_homes, earlier, tmp_path, node.address, 3), node, start)
     for number in range(3):
-        cluster.start(number, uncounted, "--never-signed", CHAIN)
+        cluster.start(number, earlier, "--never-signed", CHAIN)
     await node.endpoint.wait_served(within(10.0))
     node.knows(await node.boot())
     await signs(node, 10)
@@ -254,6 +268,7 @@ async def mixed(uncounted, node, oracle, start, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("upgraded", "operator", "removed"), [(1, 0, 1), (1, 2, 0), (2, 1, 2), (2, 2, 0)])
+@previous_and(Build.WITHOUT_CUSTODY_COUNTER)
 async def test_membership_changes_in_a_mixed_cluster(mixed, node, upgraded, operator, removed):
     if upgraded == 2:
         await mixed.stop(1)
@@ -267,6 +282,7 @@ async def test_membership_changes_in_a_mixed_cluster(mixed, node, upgraded, oper
 
 @pytest.mark.slow
 @pytest.mark.parametrize("upgraded", [1, 2])
+@previous_and(Build.WITHOUT_CUSTODY_COUNTER)
 async def test_either_release_exports_and_reclaims_in_a_mixed_cluster(mixed, upgraded):
     if upgraded == 2:
         await mixed.stop(1)
@@ -278,11 +294,12 @@ async def test_either_release_exports_and_reclaims_in_a_mixed_cluster(mixed, upg
         await mixed.resume()
 
 
-async def test_replica_that_missed_a_reclaim_follows_it_with_either_release(mixed, uncounted):
+@previous_and(Build.WITHOUT_CUSTODY_COUNTER, pytest.mark.slow)
+async def test_replica_that_missed_a_reclaim_follows_it_with_either_release(mixed, earlier):
     await mixed.stop(1)
     mixed.start(1, NOW)
     await mixed.run(1, "cluster", "wait", "--all", "--timeout", READY_SECONDS)
-    for program in (uncounted, NOW):
+    for program in (earlier, NOW):
         await mixed.export(0)
         await mixed.stop(2)
         await mixed.reclaim(0)
@@ -292,7 +309,8 @@ async def test_replica_that_missed_a_reclaim_follows_it_with_either_release(mixe
 
 
 @pytest.mark.slow
-async def test_replica_can_be_downgraded_while_its_key_has_never_changed_hands(mixed, uncounted):
+@previous_and(Build.WITHOUT_CUSTODY_COUNTER)
+async def test_replica_can_be_downgraded_while_its_key_has_never_changed_hands(mixed, earlier):
     await mixed.stop(0)
-    mixed.start(0, uncounted)
+    mixed.start(0, earlier)
     await mixed.run(0, "cluster", "wait", "--all", "--timeout", READY_SECONDS)

@@ -24,7 +24,7 @@ from tests.drills.drill import Report, Setting, Verdict
 from tests.drills.events import DURING
 from tests.drills.layout import STARTS
 from tests.drills.program import program_at
-from tests.drills.secrets.drill import RELEASES, SecretsPlan
+from tests.drills.secrets.drill import BUILDS, SecretsPlan
 from tests.drills.secrets.drill import START as SECRETS
 from tests.drills.secrets.procedures import PROCEDURES
 from tests.drills.steps import STEPS
@@ -94,7 +94,7 @@ def _list_steps():
 def _copy_sources(directory, release):
     """Give each version its own copy, so that edits to the working tree do not affect a run in progress."""
     commits = {"": release} | {step.upgrades_from: step.upgrades_from for step in STEPS.values() if step.upgrades_from}
-    commits |= {commit: commit for commit in RELEASES}
+    commits |= {commit: commit for commit in BUILDS}
     sources = {}
     for name, commit in commits.items():
         source = directory / "source" / (name or "tested")

@@ -9,6 +9,7 @@ from tests.drills import events, procedures  # noqa: F401 - registers the steps
 from tests.drills.layout import STARTS
 from tests.drills.outcomes import NotApplicableError
 from tests.drills.steps import STEPS
+from tests.support.releases import Build
 
 _DISTURBED_SHARE = 0.25
 _RARE_WEIGHT = 0.3
@@ -41,7 +42,7 @@ class Plan:
         """Return the reason the manual rules out this sequence, or an empty string if it is allowed."""
         if sum(bool(parse_step(text)[0].upgrades_from) for text in self.steps) > 1:
             return "the cluster has been upgraded already"
-        is_old = bool(self.first_release)
+        is_old = self.first_release not in {"", Build.PREVIOUS}
         layout = replace(STARTS[self.start], awaits_upgrade=is_old, has_key_states=has_key_states and not is_old)
         try:
             for text in self.steps:

@@ -36,7 +36,7 @@ from tests.support.network.stage import DistantCluster
 from tests.support.network.wire import LinkConditions, Network
 from tests.support.provenance import provenance
 from tests.support.relay_process import Relay
-from tests.support.releases import NOW, command_of
+from tests.support.releases import NOW, Build, command_of
 from tests.support.timeouts import wait_until
 
 CHAIN = "outages-1"
@@ -92,7 +92,7 @@ FAULTS = {
     # Faults that need a dedicated disk or destroy the cluster affect a guard, not a connection.
     if not case.disk_bytes and not case.final
 } | {case.name: case for case in _WITH_THE_RELAY}
-UPGRADED_FROM = {"upgrade": "5922f8e7", "upgrade-with-handover": "a22300ff"}
+UPGRADED_FROM = {"upgrade": Build.WITHOUT_RELAY_HANDOVER, "upgrade-with-handover": Build.PREVIOUS}
 """The release that each upgrade starts from. Only the later one's relay can pass its connections to a successor."""
 _WITH_TWO_NODES = {
     "either-node-restarted": TwoNodes.restart_each,

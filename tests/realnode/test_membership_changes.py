@@ -18,7 +18,7 @@ from tests.realnode.node import Transport
 from tests.support.binaries import COMETBFT_0_38
 from tests.support.logged_process import Child
 from tests.support.machines import inside, machines, on, why_none
-from tests.support.releases import unpack
+from tests.support.releases import Build, previous_and, unpack
 from tests.support.timeouts import wait_until, within
 
 pytestmark = [pytest.mark.realnode, pytest.mark.skipif(bool(why_none()), reason=why_none()), pytest.mark.timeout(600)]
@@ -29,8 +29,6 @@ PORT = 9440
 """The port that the manual's commands dial. They expect a relay there, but a node works too."""
 SENTRIES = ("10.0.0.30", "10.0.0.31")
 CHAIN = "testnet-1"
-RELEASED = "5953896"
-"""The last release that changed membership without elections."""
 BLOCKS_SECONDS = within(60)
 
 
@@ -180,11 +178,12 @@ def test_chain_advances_through_every_documented_membership_change(hosts, sentry
     figure(f"{len(commits)} commits verified, {sum(commit.round > 0 for commit in commits)} of them in a later round")
 
 
-def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, figure):
+@previous_and(Build.WITHOUT_MEMBERSHIP_ELECTIONS)
+def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, figure, build):
     node, there = hosts
     source = tmp_path / "released"
     source.mkdir()
-    unpack(RELEASED, source)
+    unpack(build, source)
     first = ("kms-0", "kms-1", "kms-2")
     members = " ".join(f"--node {name}=10.0.0.{10 + number}:9430" for number, name in enumerate(first))
     there.type(

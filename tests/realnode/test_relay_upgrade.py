@@ -1,7 +1,7 @@
-"""Rolling upgrade of the replicas and the relay, in either order, from a release with different messages.
+"""Rolling upgrade of the replicas and the relay, in either order.
 
 One of four validators upgrades and then restarts its replicas twice more, waiting only as long as the manual requires.
-After a restart, the guards of the old release wait for reports from other replicas before they sign.
+After a restart, the guards of the older build wait for reports from other replicas before they sign.
 """
 
 import signal
@@ -15,12 +15,11 @@ from tests.realnode.networks import four_validators
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.relay_process import Relay
-from tests.support.releases import NOW, command_of
+from tests.support.releases import NOW, Build, command_of, previous_and
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.exclusive, pytest.mark.timeout(600)]
 
-RELEASED = "b6824f0b"
 CHAIN = "upgraded-1"
 REPLICAS = ("node-0", "node-1", "node-2")
 SECONDS = 90.0
@@ -34,9 +33,10 @@ BLOCKS_AFTER_THE_RELAY = 2
     [(("relay", *REPLICAS), True), ((*reversed(REPLICAS), "relay"), False)],
     ids=["the relay first, with a sentry", "the relay last, without a sentry"],
 )
-def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry):
+@previous_and(Build.WITHOUT_KEY_IDS)
+def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, build, order, has_sentry):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
-    released = command_of(RELEASED, tmp_path)
+    released = command_of(build, tmp_path)
     homes = {name: tmp_path / "homes" / name for name in REPLICAS}
     relay = Relay(tmp_path / "relay", own.laddr)
     running = {}

@@ -32,7 +32,7 @@ from tests.secrets.publishing import (
     pinned_servers,
     publication,
 )
-from tests.support.releases import unpack
+from tests.support.releases import Build, unpack
 from tests.support.timeouts import eventually
 
 
@@ -102,9 +102,9 @@ PublishedReleases(Path(sys.argv[1])).accept(publish(sys.argv[2], 1, bytes(32)), 
 
 def test_revocation_survives_a_rollback_to_a_build_that_drops_it(server, stored, tmp_path):
     supersede(server)
-    stored.with_name(REVOCATIONS_FILE).unlink()  # This leaves what 5922f8e7 stored.
+    stored.with_name(REVOCATIONS_FILE).unlink()  # This leaves what the first build with revocations stored.
     PublishedReleases(stored).save()
-    unpack("860733bd", tmp_path)
+    unpack(Build.GUARD_RECORD_V2, tmp_path)
     command = sys.executable, "-c", PUBLISH_ANOTHER_APP, stored, publication(1, app="shop").releases
     subprocess.run(command, cwd=tmp_path, check=True)
     assert "revocation" not in stored.read_text()

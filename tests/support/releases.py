@@ -1,8 +1,12 @@
-"""Extract earlier releases from the git history, for upgrade tests."""
+"""The earlier builds that the tests use, and how to extract them from the git history.
+
+CONTRIBUTING.md, under "Compatibility", says which build a test should use.
+"""
 
 import os
 import subprocess
 import sys
+from enum import StrEnum, unique
 from functools import cache
 from pathlib import Path
 
@@ -14,9 +18,46 @@ from tests.support.fork_server import ForkServer, launch
 _REPOSITORY = Path(__file__).resolve().parents[2]
 NOW = (sys.executable, "-m", "cmkms")
 """The command that runs this checkout."""
-LAST_RELEASE = "6bf9bd4"
-"""The commit that operators upgrade from."""
 _server_for = cache(ForkServer)
+
+
+@unique
+class Build(StrEnum):
+    """Every earlier commit that a test uses, oldest first, with what it is kept for. All but the first were released.
+
+    "Replies" are a build's replies on the control socket, which `tests/data/control-protocol.json` records by commit.
+    """
+
+    GUARD_RECORD_V1 = "6bf9bd4"
+    """Stores version 1 of the guard's record. Its peers must refuse to change the peer list or to rotate a key."""
+    FIRST_RELEASE = "3aa9721"
+    """Stores the first shares, encrypted keys and key server homes. Deals shares to any recipient. Replies."""
+    WITHOUT_MEMBERSHIP_ELECTIONS = "5953896"
+    """Changes membership without elections, and predates the relay, which it dials like a node. Replies."""
+    SECOND_CONTROL_REPLIES = "c299a43e"
+    """Replies only."""
+    THIRD_CONTROL_REPLIES = "46d24ced"
+    """Replies only."""
+    WITHOUT_KEY_IDS = "b6824f0b"
+    """Stores chain IDs such as `net#2`, which now look like key IDs. Sends older peer and relay messages. Replies."""
+    WITHOUT_KEY_STATES = "dfe574fd"
+    """Stores the first rotated keys, and diverging publications. Its homes predate the playbook. Replies."""
+    WITHOUT_CUSTODY_COUNTER = "dc1fc9ad"
+    """Stores the first discarded keys and saved contacts, and undated watermark resets. Its playbook and scripts."""
+    GUARD_RECORD_V2 = "860733bd"
+    """Stores version 2 of the guard's record, and publications without their revocations. Its scripts."""
+    WITHOUT_RELAY_HANDOVER = "5922f8e7"
+    """Stores the first revocations and rejected logins, and undated liveness markers. Its relay cannot hand over."""
+    WITHOUT_REJECTION_REASONS = "a22300ff"
+    """Extends those revocations and logins. Its relay rejects without a reason, and its manifests have no relay."""
+    PREVIOUS = "deacd5e5"
+    """The previous release, from which every general test of an upgrade or a mixed cluster starts. Replies."""
+
+
+def previous_and(build, *marks):
+    """Run a test with the previous release as `build`, and again, with `marks`, with an older build that it covers."""
+    older = pytest.param(build, id=build.name.lower(), marks=marks)
+    return pytest.mark.parametrize("build", [pytest.param(Build.PREVIOUS, id="previous"), older])
 
 
 def unpack(commit, folder):

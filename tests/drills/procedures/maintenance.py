@@ -12,9 +12,7 @@ from tests.drills.homes import restart_in_turn
 from tests.drills.layout import Custody
 from tests.drills.outcomes import until
 from tests.drills.steps import CLUSTER, Need, sets, step
-from tests.support.releases import LAST_RELEASE
-
-_BUILD_WITHOUT_KEY_STATES = "dfe574fd"
+from tests.support.releases import Build
 
 
 @step("maintenance on", "maintenance off")
@@ -41,22 +39,31 @@ async def _upgrade(site):
     site.program = site.target
 
 
+_COMES_FIRST = Need(lambda layout: layout.steps_taken == 0, "the other procedures are written for this release")
+
+
+@step(needs=(_COMES_FIRST,), upgrades_from=Build.PREVIOUS, reconfigures=True)
+async def upgrade(site):
+    """Perform a rolling upgrade from the previous release."""
+    await _upgrade(site)
+
+
 @step(
     needs=(
-        Need(lambda layout: layout.steps_taken == 0, "the last release lacks most procedures, so it must come first"),
-        Need(lambda layout: layout.custody is Custody.FILE and not layout.relay, "the last release has only key files"),
+        _COMES_FIRST,
+        Need(lambda layout: layout.custody is Custody.FILE and not layout.relay, "that build has only key files"),
     ),
-    upgrades_from=LAST_RELEASE,
+    upgrades_from=Build.GUARD_RECORD_V1,
     reconfigures=True,
 )
-async def upgrade(site):
-    """Perform a rolling upgrade from the last release."""
+async def upgrade_oldest(site):
+    """Upgrade from the oldest build, so that the next step works on the homes that it wrote."""
     await _upgrade(site)
 
 
 @step(
     needs=(Need(lambda layout: layout.steps_taken <= 1, "the earlier build is reliable for only one procedure"),),
-    upgrades_from=_BUILD_WITHOUT_KEY_STATES,
+    upgrades_from=Build.WITHOUT_KEY_STATES,
     reconfigures=True,
 )
 async def upgrade_build(site):

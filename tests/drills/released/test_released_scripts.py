@@ -16,7 +16,7 @@ from tests.support import releases
 from tests.support.command_tree import tree
 from tests.support.markdown import repository
 
-RELEASES = "dc1fc9ad", "860733bd"
+SCRIPTED_BUILDS = releases.Build.WITHOUT_CUSTODY_COUNTER, releases.Build.GUARD_RECORD_V2
 """The releases whose manuals the scripts cover. The scripts must also run on the first."""
 COMMANDS = sorted((name for name, _, _ in tree()), key=len, reverse=True)
 
@@ -40,7 +40,7 @@ async def test_released_script_still_runs(script, has_terminal, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("script", scripts.SCRIPTS)
 async def test_script_runs_on_the_release_that_it_was_written_for(script, tmp_path, tmp_path_factory):
-    releases.unpack(RELEASES[0], source := tmp_path_factory.mktemp("release"))
+    releases.unpack(SCRIPTED_BUILDS[0], source := tmp_path_factory.mktemp("release"))
     await run(script, source, tmp_path, has_terminal=True)
 
 
@@ -66,7 +66,7 @@ def documented(commit, folder):
     return {*re.findall(r"""(?m)(?:^ *|\$ |[`"']|-u \S+ )cmkms (?!cmkms)([a-z][^`\n]*)""", joined)}
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", SCRIPTED_BUILDS)
 def test_scripts_cover_every_documented_combination_of_options(commit, tmp_path):
     covered = [*filter(None, map(parse, scripted()))]
     wanted = {line: parse(line) for line in documented(commit, tmp_path) if parse(line)}

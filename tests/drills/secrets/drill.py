@@ -9,17 +9,22 @@ from tests.drills.program import program_at
 from tests.drills.secrets import checks
 from tests.drills.secrets.procedures import PROCEDURES
 from tests.drills.secrets.site import PUBLISHED_APPS, KeyServer, Site
+from tests.support.releases import Build
 
 START = "secrets"
-RELEASES = "dfe574fd", "dc1fc9ad", "860733bd"
-"""`upgrade` starts from the second of these, or passes through the first two. `upgrade-latest` starts from the last."""
+_OLDEST = Build.WITHOUT_KEY_STATES, Build.WITHOUT_CUSTODY_COUNTER
+"""One `upgrade` step starts from the second of these. Two pass through both."""
+_FINAL_UPGRADES = {"upgrade-build": Build.GUARD_RECORD_V2, "upgrade-latest": Build.PREVIOUS}
+"""The steps that no other upgrade can follow, and the build that each starts from."""
+BUILDS = *_OLDEST, *_FINAL_UPGRADES.values()
 
 
 class SecretsPlan(Plan):
     @property
     def releases(self):
-        *older, latest = RELEASES
-        return *older[len(older) - self.steps.count("upgrade") :], *[latest] * self.steps.count("upgrade-latest")
+        """The builds that the service runs before the version under test, in order."""
+        oldest = _OLDEST[len(_OLDEST) - self.steps.count("upgrade") :]
+        return *oldest, *(_FINAL_UPGRADES[name] for name in self.steps if name in _FINAL_UPGRADES)
 
     @property
     def first_release(self):
@@ -27,7 +32,7 @@ class SecretsPlan(Plan):
 
     def obstacle(self, **_):
         upgrades = [name for name in self.steps if name.startswith("upgrade")]
-        is_repeated = upgrades.count("upgrade") >= len(RELEASES) or "upgrade-latest" in upgrades[:-1]
+        is_repeated = upgrades.count("upgrade") > len(_OLDEST) or any(name in _FINAL_UPGRADES for name in upgrades[:-1])
         return "the service has been upgraded already" * is_repeated
 
 

@@ -391,8 +391,14 @@ async def upgrade(site):
 
 
 @step()
+async def upgrade_build(site):
+    """Upgrade from the last build whose servers fetch publications but know nothing of revocations."""
+    await upgrade(site)
+
+
+@step()
 async def upgrade_latest(site):
-    """Upgrade from the latest release, whose servers fetch publications but know nothing of revocations."""
+    """Upgrade from the previous release."""
     await upgrade(site)
 
 

@@ -13,7 +13,7 @@ from judge.errors import RemoteSignerError
 from judge.signer_process import run_cmkms
 from tests.support.network.fault_controls import FaultControls
 from tests.support.relay_process import behind_relay
-from tests.support.releases import command_of
+from tests.support.releases import Build, command_of
 from tests.support.replica_processes import READY, eventually, signed, vote
 
 
@@ -66,7 +66,8 @@ async def test_rejection_by_an_earlier_relay_that_gives_no_reason_still_raises_a
         pages = (httpx.get(f"http://{unborn.replica(member).http_addr}/metrics").text for member in unborn.members)
         return [re.findall(r'cmkms_warning\{.*code="(re.+)"', page) for page in pages]
 
-    with behind_relay(unborn, node, ["node-0", "node-1"], command_of("a22300ff", unborn.directory)):
+    earlier = command_of(Build.WITHOUT_REJECTION_REASONS, unborn.directory)
+    with behind_relay(unborn, node, ["node-0", "node-1"], earlier):
         await asyncio.to_thread(unborn.wait_ready, READY)
         await signed(node, vote(1))
         await eventually(lambda: warning_codes() == [[], [], ["reaches-no-node"]], unborn.logs, READY)
@@ -74,7 +75,7 @@ async def test_rejection_by_an_earlier_relay_that_gives_no_reason_still_raises_a
 
 @pytest.mark.slow
 async def test_earlier_replica_does_not_take_a_rejection_for_a_request(unborn, node):
-    unborn.replica("node-2").program = command_of("a22300ff", unborn.directory)
+    unborn.replica("node-2").program = command_of(Build.WITHOUT_REJECTION_REASONS, unborn.directory)
     with behind_relay(unborn, node, ["node-0", "node-1"]):
         await asyncio.to_thread(unborn.wait_ready, READY)
         await signed(node, vote(1))

@@ -10,11 +10,10 @@ import pytest
 from cmkms.core.guard.liveness_marker import FOLDER
 from judge.errors import NodeSideError
 from tests.support import standalone_replica
-from tests.support.releases import command_of
+from tests.support.releases import Build, command_of, previous_and
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, precommit, signs, vote
 
-RELEASED = "5922f8e7"
 CONFIRM = ("chain", "allow-height", CHAIN, str(HEIGHT))
 SUGGESTED = f"`cmkms {' '.join(CONFIRM)}"
 
@@ -48,9 +47,10 @@ def has_heard_sentry(chain):
     return "confirmation-needed" in chain["warnings"] and "last block" in str(chain["proof"]["endpoints"])
 
 
-async def test_upgrade_during_a_halt_needs_no_operator(replica, node, halted, tmp_path, monkeypatch):
+@previous_and(Build.WITHOUT_RELAY_HANDOVER)
+async def test_upgrade_during_a_halt_needs_no_operator(replica, node, halted, tmp_path, monkeypatch, build):
     with monkeypatch.context() as patch:
-        patch.setattr(standalone_replica, "CMKMS", command_of(RELEASED, tmp_path))
+        patch.setattr(standalone_replica, "CMKMS", command_of(build, tmp_path))
         await stop_at_the_halt(replica, node, halted[0], reboots=False)
     await replica.start()
     assert (await replica.chain_status())["guard"]["verification"]["trust"] == "intact"

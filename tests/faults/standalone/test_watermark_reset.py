@@ -5,17 +5,15 @@ import subprocess
 
 import pytest
 
-from tests.support.releases import NOW, command_of
+from tests.support.releases import NOW, Build, command_of
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, signs, vote
 
-UNDATED = "dc1fc9ad"
-"""The last release that did not record the time of a standalone replica's reset."""
 
-
-@pytest.fixture(scope="module", params=["this release", UNDATED])
+@pytest.fixture(scope="module", params=[None, Build.WITHOUT_CUSTODY_COUNTER], ids=["this release", "undated reset"])
 def program(request, tmp_path_factory):
-    return command_of(UNDATED, tmp_path_factory.mktemp("released")) if request.param == UNDATED else NOW
+    """This checkout, and the last build that did not record the time of a standalone replica's reset."""
+    return command_of(request.param, tmp_path_factory.mktemp("released")) if request.param else NOW
 
 
 async def reset(replica, node, program, above, url):

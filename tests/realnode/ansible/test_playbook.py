@@ -19,14 +19,13 @@ from tests.realnode.ansible.site import REPLICAS
 from tests.realnode.outage_budgets import INTERRUPTION
 from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
+from tests.support.releases import Build, previous_and
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
 
 HOME = "/var/lib/cmkms"
 IN_KMS = "aws-kms:alias/validator"
-RELEASED = "dfe574fd"
-RELEASED_WITH_PLAYBOOK = "dc1fc9ad"
 STANDBY = "cmkms-relay-standby"
 PUBLIC_KEY = bytes(SigningKey(bytes(32)).verify_key)
 
@@ -61,6 +60,8 @@ def test_deploy_and_cut_over_without_leaking_keys(site, chain):
     (site.controller / "inventory.yaml").unlink()
     assert leaks(site, deployed, "rpc-password") == []
     assert deployed.warnings == []
+    assert deployed.commands("error ") == []
+    assert len(deployed.commands("Next, cut over")) == 1
     identities = (json.loads(text) for (_, name), text in read_homes(site).items() if name.startswith("priv"))
     for key in (json.loads(chain.key), *identities):
         assert leaks(site, deployed, key["priv_key"]["value"]) == []
@@ -165,10 +166,11 @@ def test_upgrade_first_repairs_a_relay_that_accepts_only_one_replica(site, chain
 
 
 @pytest.mark.proof
-def test_upgrade_from_the_released_playbook_interrupts_the_guards_only_once(
-    site, chain, archive, build_archive, tmp_path, figure
+@previous_and(Build.WITHOUT_CUSTODY_COUNTER)
+def test_upgrade_from_the_released_playbook_interrupts_the_guards_at_most_once(
+    site, chain, archive, build_archive, tmp_path, figure, build
 ):
-    released = build_archive(RELEASED_WITH_PLAYBOOK)
+    released = build_archive(build)
     playbook = site.playbook
     subprocess.run(["tar", "-xf", released, "-C", tmp_path], check=True)
     [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
@@ -184,15 +186,16 @@ def test_upgrade_from_the_released_playbook_interrupts_the_guards_only_once(
     assert_running(site, archive)
     last = chain.wait_for_vote()
     missed = chain.missed(first, last)
-    # The released relay cannot pass on its connections, so the node reconnects once.
-    assert max(missed, default=0) - min(missed, default=0) < INTERRUPTION, missed
+    # The older build's relay cannot pass on its connections, so the node reconnects once.
+    longest_gap = 0 if build is Build.PREVIOUS else INTERRUPTION
+    assert not missed or max(missed) - min(missed) < longest_gap, missed
     assert read_homes(site) == homes
     figure(f"{len(missed)} of {last - first + 1} blocks missed")
 
 
 @pytest.mark.proof
 def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, archive, build_archive):
-    released = build_archive(RELEASED)
+    released = build_archive(Build.WITHOUT_KEY_STATES)
     first = site[REPLICAS[0]]
     installers = {name: site.unpack(name, released) for name in (*REPLICAS, "validator")}
     for name in REPLICAS:
@@ -233,6 +236,7 @@ def test_generate_shares_and_replace_a_lost_host(site, chain):
     site.variables["cmkms_shares"] = True
     site.variables["cmkms_init_options"] += ["--recovery", PUBLIC_KEY.hex()]
     deployed = site.play()
+    assert deployed.commands("error ") == []
     chain.register(json.loads(site.cmkms("kms-0", "key", "show", "--json")))
     chain.start()
     chain.cut_over(deployed)

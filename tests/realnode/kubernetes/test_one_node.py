@@ -16,9 +16,8 @@ from tests.realnode.kubernetes.site import (
 )
 from tests.support.markdown import repository
 from tests.support.packaging import kubernetes_readme as readme
+from tests.support.releases import Build
 
-PREVIOUS_RELEASE = "a22300ff"
-"""The last release whose manifests had no relay. The workflow builds `localhost/cmkms:previous` from it."""
 TYPO = ("config.toml", "http_addr", "http_adr")
 IMPATIENT = "TIMEOUT_SECONDS=25"
 
@@ -219,8 +218,8 @@ class TestOlderDeployment:
     @pytest.fixture(autouse=True)
     def deployed(self, site):
         git = f"git -C {shlex.quote(str(repository()))}"
-        site.cluster.run(f"{git} archive {PREVIOUS_RELEASE}:configs/kubernetes | tar -x")
-        site.name_image("previous")
+        site.cluster.run(f"{git} archive {Build.WITHOUT_REJECTION_REASONS}:configs/kubernetes | tar -x")
+        site.name_image("without-relay")
         site.cluster.run(readme.START)
         site.wait_for_replicas()
         # Those manifests set a rule under which the node's pod could not be recreated.

@@ -5,7 +5,7 @@ still sign. No message may crash an honest replica.
 """
 
 from tests.sim.sharing.hostile import AttackerKnowledge, CompromisedCluster, siege
-from tests.sim.siege.previous_release import released
+from tests.sim.siege.first_release import released
 
 SIZES = ((3, 2), (3, 2), (3, 3), (5, 3), (5, 4), (5, 4))
 """(replicas, threshold)."""

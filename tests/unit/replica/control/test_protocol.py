@@ -12,6 +12,7 @@ from cmkms.replica.control.codec import decode_reply, decode_request, encode_lin
 from cmkms.replica.control.errors import UnknownRequestError
 from cmkms.replica.control.replies import Done, ServedKey
 from cmkms.replica.control.requests import REQUEST_TYPES, CheckApprovals
+from tests.support.releases import Build
 from tests.unit.replica.control.golden import EXCHANGES, GOLDEN, tag_of
 
 each_exchange = pytest.mark.parametrize(("request_", "reply"), EXCHANGES, ids=[tag_of(sent) for sent, _ in EXCHANGES])
@@ -30,9 +31,13 @@ class EarliestReplica:
     """A fake replica that replies like the first release."""
 
     def call(self, request):
-        known = {case["do"]: case["reply"] for case in EARLIER if case["release"] == "3aa9721"}
+        known = {case["do"]: case["reply"] for case in EARLIER if case["release"] == Build.FIRST_RELEASE}
         reply = known.get(tag_of(request), GOLDEN["unknown_request_refusals"][0])
         return decode_reply(encode_line(reply), request.reply_type())
+
+
+def test_earlier_replies_are_from_listed_builds():
+    assert {case["release"] for case in EARLIER} <= {*Build}
 
 
 def test_every_request_type_has_exactly_one_handler():

@@ -1,4 +1,4 @@
-"""Import the previous release under another package name, to simulate mixed-version clusters in one process."""
+"""Import the first release under another package name, to simulate replicas that deal shares to any recipient."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.support.markdown import repository
+from tests.support.releases import Build
 
-RELEASED = "3aa9721"
-"""The last commit in which replicas dealt shares to any recipient."""
 _NAME = "released_cmkms"
 _IMPORT = re.compile(r"^(\s*(?:from|import) )cmkms\b", re.MULTILINE)
 _FOLDER = TemporaryDirectory(prefix="cmkms-released-")
@@ -22,7 +21,9 @@ _FOLDER = TemporaryDirectory(prefix="cmkms-released-")
 @cache
 def _unpack():
     """Make the release importable, raising `CalledProcessError` if this checkout lacks the commit."""
-    packed = subprocess.run(["git", "archive", RELEASED, "cmkms"], cwd=repository(), capture_output=True, check=True)
+    packed = subprocess.run(
+        ["git", "archive", Build.FIRST_RELEASE, "cmkms"], cwd=repository(), capture_output=True, check=True
+    )
     subprocess.run(["tar", "-x", "-C", _FOLDER.name], input=packed.stdout, check=True)
     source = Path(_FOLDER.name, "cmkms").rename(Path(_FOLDER.name, _NAME))
     for path in source.rglob("*.py"):
