@@ -236,7 +236,9 @@ def test_generate_shares_and_replace_a_lost_host(site, chain):
     site.variables["cmkms_shares"] = True
     site.variables["cmkms_init_options"] += ["--recovery", PUBLIC_KEY.hex()]
     deployed = site.play()
-    assert deployed.commands("error ") == []
+    # The chain has not started, so the sentry is down. That is the only error that the remaining steps do not cover.
+    assert {line.partition(":")[0] for line in deployed.commands("error ")} == {"error   validator"}
+    assert "no response" in deployed.commands("error ")[0]
     chain.register(json.loads(site.cmkms("kms-0", "key", "show", "--json")))
     chain.start()
     chain.cut_over(deployed)
