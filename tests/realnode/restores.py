@@ -6,13 +6,12 @@ import shutil
 import time
 from contextlib import suppress
 
-from judge.guard_files import read_watermark
 from judge.signer_process import SignerProcessError, run_cmkms
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import four_validators
 from tests.realnode.node import REFUSAL
-from tests.support.liveness_markers import marker_path
+from tests.support.liveness_markers import forget_markers
 from tests.support.relay_process import Relay
 from tests.support.screens import unwrapped
 from tests.support.timeouts import wait_until
@@ -27,12 +26,6 @@ def set_rpc(cluster, url):
     for home in cluster.homes.values():
         config = home / "config.toml"
         config.write_text(f'rpc = "{url}"\n{config.read_text()}')
-
-
-def forget_markers(cluster):
-    """Simulate a reboot of the hosts by deleting the guards' liveness markers."""
-    for data in cluster.guard_files().values():
-        marker_path(read_watermark(data)).unlink(missing_ok=True)
 
 
 def run_on(cluster, *words):

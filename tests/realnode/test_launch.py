@@ -10,7 +10,8 @@ from judge.signer_process import SignerProcessError
 from tests.realnode.chain import READY_SECONDS, kill_all, replicas_for
 from tests.realnode.commits import Flag
 from tests.realnode.networks import validators
-from tests.realnode.restores import forget_markers, run_on, set_rpc
+from tests.realnode.restores import run_on, set_rpc
+from tests.support.liveness_markers import forget_markers
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(300)]

@@ -6,7 +6,7 @@ import pytest
 
 from judge.errors import RemoteSignerError
 from judge.signer_process import SignerProcessError, run_cmkms
-from tests.realnode.restores import forget_markers
+from tests.support.liveness_markers import forget_markers
 from tests.support.relay_process import behind_relay
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote
 
