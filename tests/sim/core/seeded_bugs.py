@@ -70,7 +70,7 @@ def accept_at_a_blocked_hrs(product):
 @mistake
 def accept_for_any_roster(product):
     refuses = decide.refusal
-    product.setattr(decide, "refusal", lambda state, asked: refuses(state, replace(asked, roster_id=state.roster_id)))
+    product.setattr(decide, "refusal", lambda state, asked: refuses(replace(state, roster_id=asked.roster_id), asked))
 
 
 @mistake
