@@ -9,6 +9,7 @@ from tempfile import TemporaryFile
 
 import pytest
 
+from cmkms.cli.replica_client import ask_status
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.record_file import readable_record
 from judge.chain import block_id
@@ -25,6 +26,7 @@ from tests.support.timeouts import within
 
 CHAIN = "testnet-1"
 STOP_SECONDS = within(5.0)
+AFTER_A_HEARTBEAT = 0.3
 READY_SECONDS = str(within(15.0))
 
 
@@ -234,6 +236,20 @@ class MixedCluster:
         await self._node.stop()
         await self.run(number, "state", "export")
         await self.become(Holder.EXPORTED)
+        for upgraded in [number for number in self._processes if self._programs[number] == NOW]:
+            await self._sees_all_stopped(upgraded)
+
+    async def _sees_all_stopped(self, number):
+        """Wait until a replica has seen every peer stop, without which it would not follow an old build's reclaim."""
+
+        def participants():
+            [chain] = ask_status(str(self._homes[number])).chains
+            return chain.participants
+
+        await eventually(lambda: all(member.guard for member in participants()), participants)
+        # The replica acts on a report at its next heartbeat. A response after that time shows that it has done so.
+        await asyncio.sleep(AFTER_A_HEARTBEAT)
+        assert all(member.guard for member in participants())
 
     async def reclaim(self, number):
         await self.run(number, "cluster", "activate", "--confirm", CHAIN)
