@@ -20,6 +20,7 @@ EXTREMES = (
     b"\xff" * 9 + b"\x01",
     b"\x80" * 11,
 )
+_TOO_MUCH_MEMORY = "bytes of memory"
 
 
 def damaged(samples, tokens, random):
@@ -63,7 +64,7 @@ def judge(decoder, data, *, trace=False):
         tracemalloc.stop()
     if not trace and (took := time.thread_time() - began) > MAX_SECONDS:
         return f"{took:.2f} s of a processor"
-    return f"{peak} bytes of memory" if peak > decoder.memory + MEMORY_FACTOR * len(data) else ""
+    return f"{peak} {_TOO_MUCH_MEMORY}" if peak > decoder.memory + MEMORY_FACTOR * len(data) else ""
 
 
 def run(decoder, seed, inputs=0, seconds=0.0):
@@ -79,6 +80,12 @@ def run(decoder, seed, inputs=0, seconds=0.0):
     while number < inputs or time.monotonic() < until:
         number += 1
         data = damaged(decoder.samples, decoder.tokens, random)
-        if why := judge(decoder, data, trace=number % MEMORY_EVERY == 0):
+        trace = number % MEMORY_EVERY == 0
+        why = judge(decoder, data, trace=trace)
+        if why.endswith(_TOO_MUCH_MEMORY):
+            # Now and then, the interpreter rebuilds its table of interned strings, which takes megabytes whatever the
+            # input. What the input itself causes happens again.
+            why = judge(decoder, data, trace=True)
+        if why:
             failures.setdefault(re.sub(r"\d+|'[^']*'", "#", why), (why, data))
     return number, list(failures.values())
