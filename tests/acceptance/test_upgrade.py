@@ -12,6 +12,7 @@ import pytest
 from cmkms.cli.replica_client import ask_status
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.record_file import readable_record
+from cmkms.replica.replica import HEARTBEAT_SECONDS
 from judge.chain import block_id
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
@@ -26,7 +27,6 @@ from tests.support.timeouts import within
 
 CHAIN = "testnet-1"
 STOP_SECONDS = within(5.0)
-AFTER_A_HEARTBEAT = 0.3
 READY_SECONDS = str(within(15.0))
 
 
@@ -236,8 +236,9 @@ class MixedCluster:
         await self._node.stop()
         await self.run(number, "state", "export")
         await self.become(Holder.EXPORTED)
-        for upgraded in [number for number in self._processes if self._programs[number] == NOW]:
-            await self._sees_all_stopped(upgraded)
+        for running in self._processes:
+            if self._programs[running] == NOW:
+                await self._sees_all_stopped(running)
 
     async def _sees_all_stopped(self, number):
         """Wait until a replica has seen every peer stop, without which it would not follow an old build's reclaim."""
@@ -248,7 +249,7 @@ class MixedCluster:
 
         await eventually(lambda: all(member.guard for member in participants()), participants)
         # The replica acts on a report at its next heartbeat. A response after that time shows that it has done so.
-        await asyncio.sleep(AFTER_A_HEARTBEAT)
+        await asyncio.sleep(1.5 * HEARTBEAT_SECONDS)
         assert all(member.guard for member in participants())
 
     async def reclaim(self, number):
