@@ -1,29 +1,32 @@
-"""Show an operator the evidence about a held vote, take the confirmation, and say what happens next."""
+"""`cmkms chain allow-height`: show the evidence about a held vote, take the confirmation, and say what happens next."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Annotated, Final
 
 import typer
 
 from cmkms.cli.deadline import Deadline, NotYetError
+from cmkms.cli.options import Chain, ConfirmChain, HomeDir, Yes, argument
 from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, ask_status
 from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import confirm_by_chain_id, printable
 from cmkms.common.reports import ProofReason
-from cmkms.core.errors import CmkmsError
+from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.guard.liveness_marker import LIFETIME_SECONDS
-from cmkms.core.votes.names import ChainId, KeyId, chain_of
+from cmkms.core.votes.names import ChainId, chain_of
 from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.chain_status import ChainStatus, GuardEvidence, ProofEvidence
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.times import duration, to_second, unix
 from cmkms.problems.signing import UNSIGNED
-from cmkms.replica.control.requests import OpenHeight
+from cmkms.replica.control.requests import GetConfirmation, GetKeyHistory, OpenHeight
 
+_DELIVERY_SECONDS: Final = 10.0
+"""How long to wait for the peers to report a confirmation, which normally takes one heartbeat."""
 _RETRY_SECONDS: Final = 12.0
 """How long to wait for a node that was still asking. After 10 s without a request, the status says that it gave up."""
 _REASONS: Final[Mapping[ProofReason, str]] = {
@@ -46,17 +49,41 @@ _WITH_SEVERAL_NODES: Final = (
 )
 
 
-def confirm_height(home: str | None, key_id: KeyId, height: int, confirm: str | None, *, yes: bool = False) -> None:
-    """Allow a running cluster to sign from a height on, once the operator confirms."""
+def allow_height(
+    chain: Chain,
+    height: Annotated[int, argument("HEIGHT", "The first height at which the key has signed nothing.", min=1)],
+    home: HomeDir = None,
+    yes: Yes = False,
+    confirm: ConfirmChain = None,
+) -> None:
+    """Confirm that a height is unsigned, so that the guards sign it.
+
+    After a reboot, a restore or a move from another signer, cmkms waits for proof that a height is unsigned. If the
+    status asks for a confirmation, run this on one replica while a majority of them are running. It shows the evidence
+    first. Confirm only if this key has signed nothing at HEIGHT or above, apart from votes that the guards still have
+    on record. The confirmation is void once the node disconnects or the replicas restart.
+
+    The command refuses a round in which an endpoint shows a vote that the guards lack. It succeeds once enough guards
+    to sign have the confirmation, which the log and `cmkms history` record.
+    """
+    key_id = ReplicaClient(home, chain).call(GetKeyHistory()).key_id
     chain_id = chain_of(key_id)
+    replica = ReplicaClient(home, key_id)
+    if obstacle := replica.call(GetConfirmation(height=height)).obstacle:
+        raise OperatorError(obstacle)
     status_before = _status(home, chain_id)
     evidence = status_before.proof if status_before and status_before.proof else ProofEvidence(guards=(), endpoints={})
     for line in (*_evidence_lines(evidence), *condition(evidence, height)):
         typer.echo(printable(line), err=True)
     confirm_by_chain_id(key_id, confirm, f"lift the hold on height {height}", yes=yes)
-    if ReplicaClient(home, key_id).call(OpenHeight(height=height)).needs_second_replica:
-        typer.echo(f"height {height} is confirmed on this replica, but {ON_A_SECOND_REPLICA}")
-        return
+    if replica.call(OpenHeight(height=height)).needs_second_replica:
+        raise UnavailableError(f"height {height} is confirmed on this replica, but {ON_A_SECOND_REPLICA}")
+
+    def require_quorum() -> None:
+        if not replica.call(GetConfirmation(height=height)).has_quorum:
+            raise NotYetError("too few guards have received the confirmation")
+
+    Deadline(_DELIVERY_SECONDS).wait_for(require_quorum, "Check `cmkms status`, and run this command again")
     typer.echo(printable(f"done: {chain_id} can sign height {height} and above"))
     typer.echo(printable(_next_step(home, chain_id, status_before)))
 
@@ -111,7 +138,7 @@ def condition(evidence: ProofEvidence, height: int) -> Iterator[str]:
 def _next_step(home: str | None, chain_id: ChainId, status_before: ChainStatus | None) -> str:
     """Return what the operator must do now, waiting only if the node may be about to repeat its request."""
     if status_before is None or status_before.proof is None:
-        return _IF_GIVEN_UP  # The replica runs an earlier release.
+        return _IF_GIVEN_UP
 
     def current_advice() -> str:
         chain = _status(home, chain_id)

@@ -46,7 +46,7 @@ from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, write_key_marker
 
-FROM_STATE: Final = "--from STATE_FILE    (or --above now, or --never-signed for a new key)"
+FROM_STATE: Final = "--from STATE_FILE    (or --above HEIGHT, or --never-signed for a new key)"
 """Placeholder for the `cmkms cluster activate` option that supplies the last signed height."""
 
 

@@ -474,8 +474,8 @@ def _read_chain(
     reader: Reader, chain_settings: tuple[Setting, ...], home: Home, *, has_own_directory: bool
 ) -> ChainConfig:
     """Read one chain, using the top-level or the table's form of `chain_settings`. Invalid values are read as None."""
-    # Only these three settings are defined differently in a table. The others are the same in both forms.
-    id_setting, addr_setting, *_, rpc_setting = chain_settings
+    # Only these four settings are defined differently in a table. The others are the same in both forms.
+    id_setting, addr_setting, *_, proof_setting, rpc_setting = chain_settings
     key = reader.one(settings.KEY, partial(parse_key_reference, home=home.path))
     key_id = KeyId(reader.one(id_setting, syntax.parse_chain_id) or "")
     if reader.given(settings.STATE) is not None or key is None:
@@ -496,6 +496,7 @@ def _read_chain(
         state_file=state_file,
         names_state=reader.given(settings.STATE) is not None,
         on_outage=on_outage,
+        sign_without_proof=reader.one(proof_setting, syntax.parse_switch),
         rpc=tuple(dict.fromkeys(rpc_urls)),  # Drop duplicates, but keep the order.
         raw_bytes=frozenset().union(*raw_bytes_ids),
     )

@@ -184,6 +184,7 @@ class ChainConfig(Struct, frozen=True):
     state_file: Path
     on_outage: OnOutage
     raw_bytes: frozenset[str] = frozenset()
+    sign_without_proof: bool = False
     names_state: bool = False
     """Whether the state file was set explicitly, in which case it must exist before activation."""
     rpc: tuple[str, ...] = ()

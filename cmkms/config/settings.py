@@ -179,6 +179,15 @@ ON_OUTAGE: Final = Setting(
     "refuse",
     "hold",
 )
+SIGN_WITHOUT_PROOF: Final = Setting(
+    "sign_without_proof",
+    "Only where no stake is at risk: if `rpc` lists no sentry, sign after a reboot or a migration without waiting for "
+    "a new block or a confirmation. The key can then double-sign after a restore.",
+    "true",
+    "false",
+    kind=Kind.SWITCH,
+    hint="Only where no stake is at risk: without a sentry, sign without waiting for proof.",
+)
 RAW_BYTES: Final = Setting(
     "raw_bytes",
     "The raw messages to sign in addition to votes, for Celestia nodes (docs/KEYS.md): `celestia`, or a list of "
@@ -349,13 +358,14 @@ FORMER_KEYS: Final = ("max_block_rate",)
 
 NODE_SETTINGS: Final = (ID, RAFT_ADDR, HTTP_ADDR, DEFAULT_TTL, PEER, LOG_LEVEL, LOG_FORMAT, ALLOW_UNSAFE_DISK)
 
-CHAIN_SETTINGS: Final = (CHAIN_ID, VALIDATOR_ADDR, KEY, STATE, ON_OUTAGE, RAW_BYTES, RPC)
+CHAIN_SETTINGS: Final = (CHAIN_ID, VALIDATOR_ADDR, KEY, STATE, ON_OUTAGE, RAW_BYTES, SIGN_WITHOUT_PROOF, RPC)
 """The settings for a single chain, given at the top of the file or as flags and variables."""
 
 CHAIN_TABLE_SETTINGS: Final = (
     replace(CHAIN_ID, key="id", hint=""),
     replace(VALIDATOR_ADDR, hint=""),
-    *CHAIN_SETTINGS[2:-1],
+    *CHAIN_SETTINGS[2:-2],
+    replace(SIGN_WITHOUT_PROOF, hint=""),
     replace(RPC, hint=""),
 )
 """The settings in a `[[chain]]` table."""

@@ -76,6 +76,7 @@ class Flags(Struct, frozen=True):
     log_level: str | None = None
     log_format: str | None = None
     allow_unsafe_disk: bool | None = None
+    sign_without_proof: bool | None = None
 
 
 class RelayFlags(Struct, frozen=True):

@@ -12,10 +12,12 @@ from typing import Final
 
 from cmkms import __version__
 from cmkms.monitoring.history import History
+from cmkms.monitoring.history_log import LOCAL, reports_of
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.status import NodeStatus
 from cmkms.problems import Problem
 from cmkms.problems.host import DiskFull, DiskUnwritable
+from cmkms.replica.key.skipped_heights import AppliedConfirmation
 from cmkms.replica.ports import Ports
 from cmkms.replica.replica import Replica
 
@@ -39,6 +41,8 @@ class HistoryWriter:
         self._is_loaded = False
         self._sampled_state: object = None
         self._next_sample_at = 0.0
+        self._confirmations: dict[str, AppliedConfirmation] = {}
+        """The last confirmation of each key that the history has."""
         self.problems: tuple[Problem, ...] = ()
         """The problem with the disk, if there is one."""
 
@@ -77,6 +81,7 @@ class HistoryWriter:
         history = self._history
         replica = self._replica
         self._follow_maintenance()
+        self._note_confirmations()
         chains = [(key.on_chain.penalties, key.nodes.is_served) for key in replica.keys.values()]
         state = replica.change_count, chains  # A cheap summary, which serves only to detect a change.
         if state != self._sampled_state or not history.is_written or now >= self._next_sample_at:
@@ -86,6 +91,16 @@ class HistoryWriter:
             self._next_sample_at = now + STEADY_HISTORY_SECONDS * replica.slowdown if history.is_steady else now
         elif not all(is_served for _, is_served in chains):
             history.check_disks(self._recent.writes.sync_seconds)
+
+    def _note_confirmations(self) -> None:
+        for key_id, key in self._replica.keys.items():
+            confirmed = key.skipped_heights.confirmed
+            if confirmed is None or confirmed == self._confirmations.get(key_id):
+                continue
+            self._confirmations[key_id] = confirmed
+            is_local = confirmed.replica == self._replica.others.me
+            text = f"an operator on {confirmed.replica} confirmed height {confirmed.height} of {key_id} as unsigned"
+            self._history.note("doubt", text, LOCAL if is_local else reports_of(confirmed.replica))
 
     def _follow_maintenance(self) -> None:
         """Adopt the peers' maintenance windows, and mark the heights that fall within the current one."""
@@ -97,6 +112,7 @@ class HistoryWriter:
                 blocks.note_maintenance()
 
     def finish(self) -> None:
+        self._note_confirmations()
         self._history.note("note", f"{self._replica.others.me} stopped")
         with contextlib.suppress(OSError):
             self._history.write()

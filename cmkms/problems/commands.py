@@ -39,8 +39,42 @@ class NodeRunsOtherChain(CommandWaits, frozen=True):
 class NodeRequestsNothing(CommandWaits, frozen=True):
     message = (
         "the node is connected but is not requesting signatures: it is still catching up, or its validator is jailed "
-        "or not in the validator set. Wait for a request, or run this again with --above HEIGHT, where HEIGHT is "
-        "{margin} above the chain's latest block"
+        "or not in the validator set"
     )
 
-    margin: int
+
+class NothingToConfirm(Problem, frozen=True):
+    code = "cannot-confirm"
+    message = "cannot confirm height {height}: the guards need no proof, and are skipping no height"
+
+    height: int
+
+
+class HeightImplausible(NothingToConfirm, frozen=True):
+    message = "cannot confirm height {height}: the last vote is at height {last_height}"
+
+    last_height: int
+
+
+class TooFewToConfirm(NothingToConfirm, frozen=True):
+    message = (
+        "cannot confirm height {height}: {needed} guards must receive the confirmation, and this replica reaches only "
+        "{connected}"
+    )
+    advice = "Start the other replicas, and run this command again"
+
+    connected: int
+    needed: int
+
+
+class UnrecordedVoteShown(NothingToConfirm, frozen=True):
+    message = (
+        "cannot confirm height {height}: an endpoint shows a vote by this key at height {vote_height} that no guard "
+        "has recorded, so the key may have signed more in that round"
+    )
+    advice = (
+        "Wait for a later round or a new block. If the chain cannot get there without this validator, follow "
+        "docs/INCIDENTS.md#a-vote-that-the-guards-lack"
+    )
+
+    vote_height: int

@@ -347,27 +347,34 @@ class SentriesUnusable(Problem, frozen=True):
 class NoSentry(Problem, frozen=True):
     code = "no-sentry"
     message = (
-        "no node can confirm what the key for {chain} has signed, so a guard continues from its own record and could "
-        "double-sign after a restore or a reclaim. Add a sentry to rpc in config.toml"
+        "no node can confirm what the key for {chain} has signed. After a reboot, the guards then need a new block "
+        "from the validator's own node, through its relay or in rpc, or else your confirmation. Add a sentry to "
+        'config.toml, as in rpc = "http://10.0.0.30:26657"'
     )
 
     chain: str
 
 
-class OnlyOwnNodes(Problem, frozen=True):
+class NoBlockSource(Problem, frozen=True):
     code = "no-sentry"
     message = (
-        "`rpc` lists no sentry, only the validator's own node, so a guard could double-sign after a restore or a "
-        "reclaim"
+        "neither `rpc` nor a relay shows the chain's blocks, so after a reboot the guards will sign nothing until you "
+        "confirm a height"
     )
+    advice = 'Add a sentry or the validator\'s own node to config.toml, as in rpc = "http://10.0.0.30:26657"'
+
+
+class OnlyOwnNodes(Problem, frozen=True):
+    code = "no-sentry"
+    message = "`rpc` lists no sentry, only the validator's own node, so nothing shows the guards a vote that they lack"
 
 
 class KeyNeeded(Problem, frozen=True):
     code = "key-needed"
     message = (
         "the key for {chain} has a third of the voting power or more, so a guard cannot wait for a new block and could "
-        "double-sign after a restore or a reclaim if no sentry shows the earlier vote. List two independent sentries "
-        "under rpc in config.toml, run only one validator node, and never restore a majority of the replicas"
+        "double-sign after a restore from a snapshot that is as recent as the latest block. List two independent "
+        "sentries under rpc in config.toml, run only one validator node, and never restore a majority of the replicas"
     )
 
     chain: str

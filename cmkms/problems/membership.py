@@ -146,7 +146,7 @@ class ActivatedWithoutGuard(Problem, frozen=True):
     advice = (
         "To admit it, run `cmkms cluster change` on an active member. Until then, the others sign without it if they "
         "form a majority. If none of them can sign any more, permanently stop every replica, then create a new cluster "
-        "and run `cmkms cluster activate --above now`"
+        "and run `cmkms cluster activate`"
     )
     command = "cmkms cluster change"
     run_on = "an active member"

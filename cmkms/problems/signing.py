@@ -275,13 +275,11 @@ class NodeGaveUpBeforeConfirmation(Problem, frozen=True):
 
 class NodeTooHigh(Problem, frozen=True):
     code = "node-too-high"
-    message = "{node} is requesting height {asked}, which is too far above the last signed height, {signed}"
-    advice = "Only if the chain really is at that height, stop each replica in turn and run {run}"
-    command = "cmkms chain allow-height {chain} {asked}"
-    run_on = EVERY_REPLICA
-    first = "check that the chain really is at that height and stop the replica"
+    message = (
+        "{node} is requesting height {asked}, which is too far above the chain or the last signed height, {signed}"
+    )
+    advice = "Check the node. If the chain really is at that height, see docs/INCIDENTS.md#large-height-jump"
 
-    chain: str
     asked: int
     signed: int
     node: str = THE_NODE

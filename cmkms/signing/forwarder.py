@@ -185,6 +185,8 @@ class Forwarder:
             return False
         if because is RejectedBecause.OTHER_NODE and self._arbiter.could_refuse(pending):
             return True
+        if because is RejectedBecause.CEILING and self._arbiter.is_above_ceiling(pending):
+            return True
         return self._routing.others_would_reject(pending.hrs, pending.sign_bytes, pending.route.leader)
 
     # ----------------------------------------------------------------------------------------------- for other replicas

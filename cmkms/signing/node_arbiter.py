@@ -9,8 +9,10 @@ The first request for a vote normally wins. The leader makes three exceptions, w
 - **A height that the chain has not reached.** A node that has kept the data of an earlier testnet would raise the
   watermark out of the other nodes' reach. Its request is refused if both they and the sentries are far below it.
 
-The arbiter acts only on nodes with different IDs (`monitoring/node_directory.py`), so it never affects a single node.
-It keeps nothing on disk. A new leader knows of no lock, and signs.
+These apply only to nodes with different IDs (`monitoring/node_directory.py`). Even a single node is refused a height
+far above a recent block, because one such vote would make every real height unsignable.
+
+The arbiter keeps nothing on disk. A new leader knows of no lock, and signs.
 """
 
 from __future__ import annotations
@@ -46,6 +48,7 @@ FAR_AHEAD: Final = Rejected(
     RejectedBecause.OTHER_NODE,
     "this height is far above the validator's other node and the sentries, so this node may be on an earlier chain",
 )
+ABOVE_CEILING: Final = Rejected(RejectedBecause.CEILING, "this height is far above the chain's recent blocks")
 
 
 class Ruling(Enum):
@@ -76,6 +79,9 @@ class ChainOutlook(Protocol):
 
     def highest_plausible_height(self) -> float:
         """Return the highest height that the chain can have reached, or infinity if no endpoint has a recent block."""
+
+    def ceiling(self) -> float:
+        """Return a height that no healthy node can exceed, or infinity if no node has shown a recent block."""
 
     def block_seconds(self) -> float:
         """Return the usual block time."""
@@ -112,6 +118,8 @@ class NodeArbiter:
         self._seconds_served = seconds_served
         self._chain = chain
         self._clock = clock
+        self._below_ceiling = range(0)
+        """Heights that were recently found to be below the ceiling, which spares most votes the check."""
         self._start_term(None)
 
     def lead(self, term: int) -> None:
@@ -148,9 +156,17 @@ class NodeArbiter:
         last = self._last_issued
         if last and pending.hrs.height > last.hrs.height + FAR_HEIGHTS and self._is_on_other_chain(pending, last):
             return FAR_AHEAD
-        if not is_one_of_several:
-            return Ruling.PROCEED
-        if last is None and self._may_be_on_other_chain(pending):
+        height = pending.hrs.height
+        if height not in self._below_ceiling:
+            if self.is_above_ceiling(pending):
+                return ABOVE_CEILING
+            self._below_ceiling = range(height, height + FAR_HEIGHTS)
+        return self._rule_between_nodes(pending, waited, undecided) if is_one_of_several else Ruling.PROCEED
+
+    def _rule_between_nodes(
+        self, pending: PendingRequest, waited: float, undecided: Iterable[PendingVote]
+    ) -> Ruling | Rejected:
+        if self._last_issued is None and self._may_be_on_other_chain(pending):
             return Ruling.WAIT
         if self._signatures.has_signed_above(pending.hrs):
             return Ruling.PROCEED  # The guards will refuse it.
@@ -169,6 +185,9 @@ class NodeArbiter:
         if need is Need.RULED_OUT:
             return BREAKS_LOCK
         return Ruling.WAIT if waited < WAIT_SECONDS and need is Need.PENDING else Ruling.PROCEED
+
+    def is_above_ceiling(self, pending: PendingRequest) -> bool:
+        return pending.hrs.height > self._chain.ceiling()
 
     def could_refuse(self, pending: PendingRequest) -> bool:
         """Return True if the leader's arbiter could have refused this request. Only it knows what each node holds."""

@@ -251,7 +251,7 @@ def rejection(result: QuorumResult, requested: HRS) -> Rejected:
             description = f"no variant of this vote can still reach a majority of the guards ({detail})"
             return Rejected(RejectedBecause.SPLIT, description)
         case Refused(because=RefusedBecause.CEILING, detail=detail):
-            hint = f"{detail}; if the chain really is at that height, see `cmkms chain allow-height --help`"
+            hint = f"{detail}; if the chain really is at that height, see docs/INCIDENTS.md#large-height-jump"
             return Rejected(RejectedBecause.CEILING, hint)
         case Refused(because=because, detail=detail):
             return Rejected(RejectedBecause.INTERNAL, f"refused by the guard: {because.value} {detail}".rstrip())

@@ -12,9 +12,9 @@ from typing import Annotated, Final
 
 import typer
 
-from cmkms.cli.commands.guard import allow_height
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.hard_fork import HardFork, redundant_share_files
+from cmkms.cli.height_confirmation import allow_height
 from cmkms.cli.home_setup import displacement_warning
 from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given

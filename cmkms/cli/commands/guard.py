@@ -18,8 +18,6 @@ import typer
 
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.height_confirmation import confirm_height
-from cmkms.cli.height_limit import raise_limit
 from cmkms.cli.migration.covering_state import CoveringState, FinalState, covering_state
 from cmkms.cli.migration.earlier_release import doubt_in_status
 from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for
@@ -36,7 +34,7 @@ from cmkms.cli.options import (
     argument,
     flag,
 )
-from cmkms.cli.replica_client import ReplicaClient, ask_status
+from cmkms.cli.replica_client import ask_status
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
 from cmkms.config.home import HomeLockedError
 from cmkms.config.load import load_config
@@ -61,7 +59,6 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import (
     ExportKey,
-    GetKeyHistory,
     GetProgress,
 )
 from cmkms.replica.home import guard_recovery
@@ -420,48 +417,6 @@ def retry_activation(
 
 
 # ------------------------------------------------------------------------------ raising a guard and exporting its state
-
-
-def allow_height(
-    chain: Chain,
-    height: Annotated[int, argument("HEIGHT", "A height that the chain has actually reached.", min=1)],
-    home: HomeDir = None,
-    yes: Yes = False,
-    confirm: ConfirmChain = None,
-) -> None:
-    """Allow signing at a height that cmkms is refusing to sign.
-
-    After a reboot, a restore or a move from another signer, cmkms waits for proof that a height is unsigned. If
-    the status asks for a confirmation, run this on one replica while all of them are running. It shows the evidence
-    first. Confirm only if this key has signed nothing at HEIGHT or above, apart from votes that the guards still have
-    on record. The confirmation is void once the node disconnects or the replicas restart.
-
-    cmkms also refuses heights more than ten million above the last signed one, in case a faulty node requests them.
-    Only if the chain really is at that height, stop each replica in turn and run this on its host. On a stopped
-    replica, this command only raises that limit, and confirms nothing.
-    """
-    replica = ReplicaClient(home, chain)
-    try:
-        history = replica.call(GetKeyHistory())
-    except (UnavailableError, OperatorError):
-        pass  # The replica is stopped or does not serve this chain, so work on its files.
-    else:
-        # This needs neither the configuration nor the key, which only the service may be able to read.
-        if not history.skipped_height and not _may_have_lost_votes(home, {history.chain_id, history.key_id}):
-            raise OperatorError(
-                f"cannot open height {height}: the guards are skipping no height. To allow a jump of more than ten "
-                "million heights, stop the replica first"
-            )
-        confirm_height(home, history.key_id, height, confirm, yes=yes)
-        return
-    guards = [key.files for key in load_keys(home, chain)]
-    raise_limit(guards, height, confirm, yes=yes)
-    _warn_of_limits(guards[0])
-
-
-def _may_have_lost_votes(home: str | None, ids: set[str]) -> bool:
-    guards = (guard for replica in ask_status(home).replicas for guard in replica.guards)
-    return any(guard.may_have_lost_votes for guard in guards if guard.chain_id in ids)
 
 
 @state.command(name="import")

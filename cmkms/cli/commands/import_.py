@@ -107,7 +107,7 @@ class _ImportedChain(Struct, frozen=True):
         return missing_details
 
 
-@takes_settings(without=("home", "id", "peer"))
+@takes_settings(without=("home", "id", "peer", "sign_without_proof"))
 def import_(
     flags: Flags,
     paths: Annotated[

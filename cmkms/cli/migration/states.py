@@ -23,7 +23,7 @@ from cmkms.core.votes.names import KeyId
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState, parse_state
 from cmkms.keys.types import signed_by
 
-_OTHERWISE: Final = "if you do not have the latest state, use --above now"
+_OTHERWISE: Final = "if you do not have the latest state, use --above HEIGHT"
 
 
 class LastSignature(Struct, frozen=True):

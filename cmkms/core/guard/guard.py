@@ -27,7 +27,6 @@ from cmkms.core.guard.decide import (
     Refused,
     RefusedBecause,
     decide,
-    highest_allowed,
 )
 from cmkms.core.guard.disabled import DisabledReason, DisabledState
 from cmkms.core.guard.host import GuardHost
@@ -42,7 +41,7 @@ from cmkms.core.guard.initial_watermark import (
 from cmkms.core.guard.liveness_marker import LivenessMarker, Mark
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.record_file import GuardCorruptError, GuardFile, LowersWatermarkError, readable_record
-from cmkms.core.guard.record_format import MAX_ALLOWED_HEIGHT, GuardRecord
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark, is_valid_membership
 from cmkms.core.guard.roster_id import (
     FIRST_ROSTER,
@@ -258,22 +257,6 @@ class Guard:
     def _write_custody(self, record: GuardRecord, custody: Custody) -> None:
         """Store a new custody. Every reclaim leaves the record unproven, as a guard can miss the preceding export."""
         self._write_unproven(replace(record, sequence=record.sequence + 1, custody=custody))
-
-    @updates_guard()
-    def allow_height(self, height: int) -> int | None:
-        """Permit a height beyond `MAX_HEIGHT_JUMP` on an operator's confirmation, and return `highest_allowed`.
-
-        This does nothing if the key is not ours or the record is unproven, so the result may be below `height`. It
-        never lowers the limit or changes the watermark. Raises `DiskError` on failure.
-        """
-        record = self._usable_record()
-        # On disk, "not ours" and "unproven" are special values of the allowed height, which leaves no room for one.
-        if record.custody.is_ours and not record.is_unproven:
-            highest_requested = max(height, record.allowed_height or 0)
-            allowed_height = min(highest_requested, MAX_ALLOWED_HEIGHT)
-            record = replace(record, sequence=record.sequence + 1, allowed_height=allowed_height)
-            self._write(record)
-        return highest_allowed(record)
 
     # -------------------------------------------------------------------------------- activation and membership changes
 

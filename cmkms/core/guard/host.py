@@ -66,6 +66,10 @@ class GuardHost(Protocol):
         """The nodes that are queried over RPC. Their responses are passed to `GuardVerifier.observe`."""
 
     @property
+    def signs_without_proof(self) -> bool:
+        """Whether the operator has turned the proof rule off, because no stake is at risk."""
+
+    @property
     def filters(self) -> Filters:
         """The checks that a vote must pass in addition to the proof rule."""
 

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from cmkms.core.guard.custody import NEVER_TRANSFERRED
 from cmkms.core.guard.observation import ByNode, ChainObservation
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.trust import Trust
+from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step
 
 
-def may_accept(trust: Trust, height: int, endpoints: Collection[str]) -> bool:
+def may_accept(trust: Trust, record: GuardRecord, height: int, endpoints: Collection[str]) -> bool:
     """Return True if the guard may accept a new vote at `height`. `endpoints` names the nodes in `rpc`."""
     if not trust.has_doubt:
         return True
@@ -20,22 +23,52 @@ def may_accept(trust: Trust, height: int, endpoints: Collection[str]) -> bool:
         return True
     if trust.watch.covers(height):
         return True
-    return expects_no_block(trust.nodes, height, endpoints)
+    if endpoints or trust.nodes:
+        return chain_awaits_key(trust.nodes, record, height, endpoints)
+    return starts_from_state_file(trust, record)
 
 
-def expects_no_block(nodes: ByNode[ChainObservation], height: int, endpoints: Collection[str]) -> bool:
-    """Return True if no endpoint can show a new block until `height` is signed: the exception `no-new-block`."""
-    stalled = {name for name, node in nodes if _stalls_without_vote(node, height)}
-    return stalled.issuperset(endpoints)  # Also true if `rpc` is empty.
+def chain_awaits_key(
+    nodes: ByNode[ChainObservation], record: GuardRecord, height: int, endpoints: Collection[str]
+) -> bool:
+    """Return True if no block can follow until `height` is signed, and the record is as recent as the latest block.
+
+    This is the exception `no-new-block`. Every endpoint has to show it, because a silent one may have a later block.
+    """
+    if not _knows_last_vote(record) or any(node.newest >= height for _, node in nodes):
+        return False
+    stalled = {name for name, node in nodes if _stalls_without_vote(node, height) and _covers_tip(record, node)}
+    return bool(stalled) and stalled.issuperset(endpoints)
+
+
+def starts_from_state_file(trust: Trust, record: GuardRecord) -> bool:
+    """Return True if this process has just activated the guard from a state file, for which an operator vouches."""
+    is_first_activation = record.custody == NEVER_TRANSFERRED and not record.is_imported
+    return is_first_activation and _knows_last_vote(record) and not trust.may_have_lost_votes
+
+
+def _knows_last_vote(record: GuardRecord) -> bool:
+    """Return True if the watermark is a vote that the key's signer has recorded as its last one."""
+    # A watermark at the end of a height comes from a block or an operator, and says nothing about any later vote.
+    if record.hrs.round == MAX_ROUND:
+        return False
+    if not record.is_unproven:
+        return True
+    # Another signer has had the key, so the watermark must be from its state file. After a reclaim, it is still ours.
+    is_from_activation = record.custody == NEVER_TRANSFERRED and record.hrs.height > 0
+    return is_from_activation or record.is_imported
 
 
 def _stalls_without_vote(node: ChainObservation, height: int) -> bool:
-    """Return True if this is the validator's own node, or shows that the chain needs the key to commit `height`."""
-    if node.is_own:
-        return True  # It is waiting for our response, so it cannot show a new block first.
+    """Return True if the node shows that the chain needs the key to commit `height`."""
     if node.is_provisional or node.is_lagging:
         return False
     # Any block can change the voting power, so the tip must be just below `height`. A chain without blocks has its tip
     # at 0, and may start at any height.
     is_next_height = node.newest in {height - 1, 0}
     return is_next_height and node.needs_key is True
+
+
+def _covers_tip(record: GuardRecord, node: ChainObservation) -> bool:
+    """Return True if the record has reached the precommit that the node's latest block needed from this key."""
+    return not node.newest or record.hrs >= HRS(node.newest, node.commit_round, Step.PRECOMMIT)

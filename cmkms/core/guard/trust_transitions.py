@@ -93,14 +93,11 @@ def advance(trust: Trust, event: Event, now: float, watermark_height: int) -> Tr
 
 def _without_evidence(trust: Trust, now: float, watermark_height: int) -> Trust:
     """Discard everything that a signature issued up to `now` would invalidate."""
-    # The proof rule uses only `is_own` from these responses, and no signature changes that.
-    own_nodes = tuple((name, node) for name, node in trust.nodes if node.is_own)
     return Trust(
         may_have_lost_votes=trust.may_have_lost_votes,
         had_other_signer=trust.had_other_signer,
         interrupted_at=now,
         watch=Watch(now, watermark_height),
-        nodes=own_nodes,
     )
 
 
@@ -116,7 +113,7 @@ def _with_doubts(trust: Trust, event: Interruption) -> Trust:
             return replace(trust, had_other_signer=True)
         case WatermarkLowered():
             # The other signer's votes were on the old chain, but the guard has still not ruled out a restore.
-            return replace(trust, may_have_lost_votes=trust.has_doubt, had_other_signer=False, nodes=())
+            return replace(trust, may_have_lost_votes=trust.has_doubt, had_other_signer=False)
         case _:
             assert_never(event)
 

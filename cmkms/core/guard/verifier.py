@@ -116,7 +116,8 @@ class GuardVerifier:
             return recovered
         if (objection := self._host.filters.objection(record, hrs)) is not None:
             return _response_to(objection, hrs.height)
-        if not may_accept(self._trust, hrs.height, self._host.node_names):
+        is_allowed = may_accept(self._trust, record, hrs.height, self._host.node_names)
+        if not is_allowed and not self._host.signs_without_proof:
             return _NO_PROOF
         if self._trust.has_doubt:
             self.apply(VoteAllowed())

@@ -40,7 +40,7 @@ from cmkms.monitoring.times import rfc3339, short_duration
 from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import Problem, text_of
-from cmkms.problems.host import OnlyOwnNodes
+from cmkms.problems.host import NoBlockSource, OnlyOwnNodes
 from cmkms.problems.inclusion import MissesShared, NodeProposalsLost, ProposalsLost, VotesSlow
 from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.key.open_key import OpenKey
@@ -246,6 +246,8 @@ class ChainStatuses:
             yield slow_votes
         if key.rpc.are_all_own:
             yield OnlyOwnNodes()
+        if key.lacks_block_source:
+            yield NoBlockSource()
 
 
 def _silent_spare(obstacles: Obstacles) -> str | None:

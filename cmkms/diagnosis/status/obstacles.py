@@ -288,7 +288,7 @@ def _why_height_refused(view: ChainView) -> Problem | None:
         return None
     node = view.name_node(refused.who)
     if refused.reason == "ceiling":
-        return NodeTooHigh(refused.chain_id, refused.height, watermark.height, node)
+        return NodeTooHigh(refused.height, watermark.height, node)
     # Only an initial watermark is at the last round of its height.
     if watermark.round == MAX_ROUND and refused.height <= watermark.height:
         return StartsLater(watermark.height + 1, refused.height, node)

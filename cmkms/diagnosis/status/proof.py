@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.hrs import NEVER
+from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER
 from cmkms.diagnosis.status.obstacles import UNANSWERED_SECONDS, ChainView, exclusion
 from cmkms.monitoring.chain_status import GuardEvidence, ProofEvidence
 from cmkms.monitoring.health import ELSEWHERE_SECONDS
@@ -16,6 +16,7 @@ from cmkms.problems import Problem
 from cmkms.problems.signing import ConfirmationCanceled, NodeGaveUp, NodeGaveUpBeforeConfirmation
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.proof_forecast import last_vote_time
+from cmkms.replica.key.queries import unrecorded_vote
 from cmkms.replica.ports import Environment
 
 
@@ -80,19 +81,14 @@ def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | No
             name: _describe_endpoint(reports.get(name), standstills.get(name), environment.wall())
             for name in key.rpc.names
         },
-        _unknown_vote(key) or "",
+        _describe_vote(unrecorded_vote(key)),
     )
 
 
-def _unknown_vote(key: OpenKey) -> str | None:
-    """Describe a vote by this key that an endpoint shows and no guard has recorded, if there is one."""
-    recorded = key.guards.highest_vote
-    endpoint_votes = [standstill.voted for standstill in key.rpc.standstills.values()]
-    latest_vote = max([key.filters.shown_vote or NEVER, *endpoint_votes])
-    if latest_vote > recorded:
-        return latest_vote.words
-    signed_height = max((report.signed for report in key.rpc.reports.values()), default=0)
-    return f"precommit in block {signed_height}" if signed_height > recorded.height else None
+def _describe_vote(vote: HRS | None) -> str:
+    if vote is None:
+        return ""
+    return f"precommit in block {vote.height}" if vote.round == MAX_ROUND else vote.words
 
 
 def _guard_evidence(key: OpenKey, member: str, environment: Environment) -> GuardEvidence:

@@ -72,8 +72,6 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
 
     local_request_height = open_key.requested_hrs.height
     peer_request_heights = [other.asked.get(open_key.key_id, NEVER).height for other in others]
-    highest_request = open_key.highest_request
-    is_local_request_highest = local_request_height > highest_request.height
     # An on-chain signature implies that the node has moved on to the next height.
     height_after_signature = on_chain.signed + 1 if on_chain.signed else 0
     return KeyHistory(
@@ -89,13 +87,13 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
         may_be_retrying=may_be_retrying,
-        requested_height=max(highest_request.height, local_request_height, height_after_signature),
+        requested_height=max(open_key.highest_request, local_request_height, height_after_signature),
         is_requesting=bool(local_request_height) or any(peer_request_heights),
         latest_block=on_chain.height,
         rpc_responds=on_chain.has_responded,
         has_rpc=bool(open_key.config.rpc),
         rpc_lag=on_chain.trouble if on_chain.is_behind else "",
-        request_age=0.0 if is_local_request_highest else highest_request.seconds,
+        lacks_block_source=open_key.lacks_block_source,
         initial_watermarks={member: guard.report.state_file_signature for member, guard in guards.items()},
         guard_errors={member: guard.report.reason for member, guard in guards.items() if guard.report.reason},
         highest_vote=open_key.guards.highest_vote,

@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.config.ids import chain_named
-from cmkms.replica.commands import activation, export, membership, process, rotation, shares
+from cmkms.replica.commands import activation, confirmation, export, membership, process, rotation, shares
 from cmkms.replica.commands.context import Context
 from cmkms.replica.control import requests
 from cmkms.replica.control.requests import AnyRequest, Request
@@ -43,7 +43,8 @@ ROUTES: Final = (
     _route(requests.Activate, activation.activate),
     _route(requests.ExportKey, export.export_key),
     _route(requests.ReclaimKey, export.reclaim_key),
-    _route(requests.OpenHeight, export.allow_height),
+    _route(requests.GetConfirmation, confirmation.get_confirmation),
+    _route(requests.OpenHeight, confirmation.confirm_height),
     _route(requests.GetMachines, membership.get_machines),
     _route(requests.GetProgress, membership.get_progress),
     _route(requests.RenewGuard, membership.renew_guard),

@@ -1,4 +1,4 @@
-"""Handlers that export a chain's keys, reclaim them and allow a skipped height. Each acts on all of the keys."""
+"""Handlers that export a chain's keys and reclaim them. Each acts on all of the keys."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import (
     ExportKey,
-    OpenHeight,
     ReclaimKey,
 )
 from cmkms.replica.key.open_key import OpenKey
@@ -51,22 +50,6 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
             raise OperatorError(f"{conflict}; stop that signer first")
     keys.apply(keys.usable, OpenKey.reclaim_key)
     return keys.state(needs_second_replica=any(key.custody.needs_second_reclaim for key in keys.current))
-
-
-def allow_height(context: Context, request: OpenHeight) -> SigningState:
-    """Pass the operator's confirmation that a height is unsigned to each of the chain's keys that can use it."""
-    keys = _ChainKeys(context.replica, context.key(request))
-    height = request.height
-    unverified = [key for key in keys.usable if key.skipped_heights.is_confirmable]
-    if not unverified or not keys.in_use.skipped_heights.is_plausible(height):
-        last_vote = keys.in_use.guards.highest_vote.height
-        reason = f"the last vote is at height {last_vote}" if unverified else "the guards are skipping no height"
-        raise OperatorError(
-            f"cannot open height {height}: {reason}. To allow a jump of more than ten million heights, stop the "
-            "replica first"
-        )
-    keys.apply(unverified, lambda key: key.skipped_heights.confirm_unsigned(height))
-    return keys.state(needs_second_replica=any(key.skipped_heights.needs_second_confirmation for key in unverified))
 
 
 class _ChainKeys:

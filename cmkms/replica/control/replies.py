@@ -123,7 +123,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         rpc_responds: Whether an RPC endpoint is responding, so that the guards can check the key's past signatures.
         has_rpc: Whether `rpc` is configured at all.
         rpc_lag: Why the RPC node is considered to be behind. Empty if it is up to date.
-        request_age: Seconds since a node first requested `requested_height`.
+        lacks_block_source: Whether only an operator could supply proof, because nothing shows the chain's blocks.
         initial_watermarks: The initial watermark that each replica found in its home directory.
         guard_errors: The guards that refuse to start, each with the reason.
         highest_vote: The highest vote that any guard has accepted.
@@ -154,7 +154,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
     rpc_responds: bool = field(name="rpc")
     has_rpc: bool
     rpc_lag: str = field(name="behind")
-    request_age: float = field(name="asked_seconds")
+    lacks_block_source: bool = False
     initial_watermarks: dict[str, InitialWatermark] = field(name="found")
     guard_errors: dict[str, str] = field(name="refused")
     highest_vote: HRS = field(name="stands")
@@ -180,6 +180,20 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
     def unused_states(self) -> list[str]:
         """The replicas whose state file is at height 0."""
         return [member for member, state in self.initial_watermarks.items() if state == UNUSED_STATE]
+
+
+class ConfirmationReply(Struct, frozen=True, kw_only=True):
+    """How far the confirmation of a height has got.
+
+    Attributes:
+        obstacle: Why the replica would refuse the confirmation now. Empty if it would accept it.
+        needs_second_replica: Whether it must be repeated on another replica to take effect.
+        has_quorum: Whether enough guards to sign have it, or need none.
+    """
+
+    obstacle: str
+    needs_second_replica: bool
+    has_quorum: bool
 
 
 class SigningState(Struct, frozen=True, kw_only=True):

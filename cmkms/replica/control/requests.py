@@ -15,6 +15,7 @@ from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.control.replies import (
     AbortRotationReply,
+    ConfirmationReply,
     Done,
     ExportReply,
     KeyHistory,
@@ -115,7 +116,13 @@ class Activate(Request[KeyHistory], tag="begin", frozen=True, kw_only=True):
     members: list[str]
 
 
-class OpenHeight(Request[SigningState], tag="open", frozen=True, kw_only=True):
+class GetConfirmation(Request[ConfirmationReply], tag="confirmation", frozen=True, kw_only=True):
+    """Report whether a height can be confirmed, and whether a quorum of guards has that confirmation."""
+
+    height: int
+
+
+class OpenHeight(Request[ConfirmationReply], tag="open", frozen=True, kw_only=True):
     """Allow signing at a height that the guards skip, because the operator confirms that it is unsigned."""
 
     height: int

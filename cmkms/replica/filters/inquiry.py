@@ -19,7 +19,6 @@ class Inquiry(Struct, frozen=True, kw_only=True):
         timed_out_sentries: The sentries for which a vote's wait has expired. Later heights do not wait for them.
         confirmed_height: The last height that an operator has confirmed, even if the node was lost since. It counts
             as the next height.
-        repeated_height: A height at which the node has requested the key's last vote again.
         skipped: The height that the guard gave up, so that it can sign the next one.
         height_to_confirm: What an operator would have to confirm, if a vote was held or refused for lack of proof.
     """
@@ -29,7 +28,6 @@ class Inquiry(Struct, frozen=True, kw_only=True):
     first_requested_at: tuple[tuple[int, float], ...] = ()
     timed_out_sentries: frozenset[str] = frozenset()
     confirmed_height: int | None = None
-    repeated_height: int | None = None
     skipped: int | None = None
     height_to_confirm: int | None = None
 
@@ -37,11 +35,9 @@ class Inquiry(Struct, frozen=True, kw_only=True):
         """Return the inquiry after an interruption. It keeps any vote that was shown, since that stays signed."""
         return Inquiry(shown_vote=self.shown_vote, height_to_confirm=self.height_to_confirm)
 
-    def reconnected(self, *, has_node: bool) -> Inquiry:
+    def reconnected(self) -> Inquiry:
         """Return the inquiry after the node was lost or has returned. This interruption keeps the confirmed height."""
-        # A repeated request can arrive before the report that its node has connected.
-        repeated = self.repeated_height if has_node else None
-        return replace(self.interrupted(), confirmed_height=self.confirmed_height, repeated_height=repeated)
+        return replace(self.interrupted(), confirmed_height=self.confirmed_height)
 
     def with_votes(self, name: str, shown: VoteObservation) -> Inquiry:
         """Return the inquiry updated with the votes that the sentry `name` has shown."""

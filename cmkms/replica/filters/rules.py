@@ -70,29 +70,29 @@ RULES: Final = (
         "the guard has lost no votes at this height, and every sentry has responded without objection",
         lambda case: case.has_complete_record and case.have_all_responded,
     ),
-    # The validator has 40% of the voting power, so no new block can arrive.
+    # The validator has 40% of the voting power, so no new block can arrive, and the guard has its precommit at 1011.
     Row(
         "key-needed",
         Action.VERIFY,
-        "the chain cannot advance without this key, and every sentry has responded without objection",
-        lambda case: case.chain_needs_key and case.have_all_responded,
+        "the chain cannot advance without this key, the guard has its latest block's vote, and no sentry objects",
+        lambda case: case.chain_awaits_key and not case.silent_sentries,
     ),
     # All hosts have rebooted, and a sentry shows the chain at 1012. It will show a new block once the chain moves on.
     Row(
         "awaiting-proof",
         Action.WAIT,
-        "the guard needs proof, and either a sentry is at this height or the chain may be waiting for this key",
-        lambda case: case.needs_proof and (case.may_be_halted or case.may_need_key or case.is_identifying),
+        "the guard needs proof, and refusing the vote would not produce any, or could halt the chain",
+        lambda case: case.needs_proof and not case.would_refusal_help,
     ),
-    # All hosts have rebooted, and the sentries are down. The refusal lets the node move on and show a new block.
+    # All hosts have rebooted, and no sentry is up. The refusal lets the node move on and show a new block.
     Row(
         "no-proof",
         Action.SKIP,
         "the guard needs proof, and only the validator's own node can supply it by moving past this height",
         lambda case: case.needs_proof,
     ),
-    # The remaining rows apply if there is no sentry, or if the guard has lost no votes but a sentry is silent. They can
-    # only look for a gap after the guard's last vote. Here, that vote was at 1011, so there is none.
+    # The remaining rows apply if the guard needs no proof, but a sentry is silent or there is none. They can only look
+    # for a gap after the guard's last vote. Here, that vote was at 1011, so there is none.
     Row(
         "next-height",
         Action.VERIFY,

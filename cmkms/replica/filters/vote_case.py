@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cmkms.core.guard.observation import ByNode, ChainObservation
-from cmkms.core.guard.proof_rule import expects_no_block, may_accept
+from cmkms.core.guard.proof_rule import chain_awaits_key, may_accept, starts_from_state_file
+from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.trust import Trust
-from cmkms.core.votes.hrs import HRS, NEVER
+from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.replica.filters.inquiry import Inquiry
 from cmkms.replica.filters.node_evidence import NodeEvidence
 from cmkms.replica.filters.watermark_reset import WatermarkReset
@@ -27,13 +29,14 @@ class LocalKnowledge(Struct, frozen=True):
         is_freshly_reset: Whether the watermark is still where that reset put it.
     """
 
-    watermark: HRS
+    record: GuardRecord
     endpoints: tuple[str, ...]
     identifying: frozenset[str]
     nodes: ByNode[ChainObservation]
     reached: HRS | None
     reset: WatermarkReset | None
     is_freshly_reset: bool
+    signs_without_proof: bool
 
 
 class Case:
@@ -75,7 +78,9 @@ class Case:
             evidence.has_new_block(trust, asked.height) and not self.has_unknown_vote
         )
         """Whether the guard has lost no votes at this height or above."""
-        self.needs_proof: Final = bool(self.sentries) and not self.has_complete_record
+        self.has_block_source: Final = bool(local.endpoints or local.nodes)
+        """Whether `rpc` lists an endpoint, or a relay has reported its node's blocks."""
+        self.needs_proof: Final = not self.has_complete_record and not self._is_excused
         """Whether the guard is barred from continuing from its own record."""
 
     # ------------------------------------------------------------------------------------------------------- objections
@@ -105,43 +110,63 @@ class Case:
     @property
     def is_allowed(self) -> bool:
         """Whether the proof rule allows the vote, and would do so without the proof that a reconnection has voided."""
+        if self._is_excused:
+            return True
         height = self.asked.height
-        endpoints = self._local.endpoints
-        if not may_accept(self.trust, height, endpoints):
+        if not may_accept(self.trust, self._local.record, height, self._local.endpoints):
             return False
         has_proof = self.evidence.is_confirmed(height) or self.evidence.has_new_block(self.trust, height)
-        return self.is_intact or has_proof or expects_no_block(self._local.nodes, height, endpoints)
+        return self.is_intact or has_proof or self.chain_awaits_key
+
+    @property
+    def _is_excused(self) -> bool:
+        """Whether the operator has taken the place of the proof, either by a setting or with a state file."""
+        if self._local.signs_without_proof:
+            return not self.sentries
+        return not self.has_block_source and starts_from_state_file(self.trust, self._local.record)
+
+    @property
+    def chain_awaits_key(self) -> bool:
+        """Whether the proof rule's exception for a needed key applies, and no node shows that a vote was lost."""
+        local = self._local
+        is_waived = chain_awaits_key(tuple(self._nodes.items()), local.record, self.asked.height, local.endpoints)
+        return is_waived and not self.has_unknown_vote
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether an operator has vouched for this height, directly or by resetting the watermark."""
+        """Whether an operator has vouched for this vote, directly or by resetting the watermark."""
+        # The key has cast a vote in that round without the guards, so it may have cast the next one too.
+        shown_vote = self.inquiry.shown_vote
+        if self.has_unknown_vote and shown_vote is not None and shown_vote >= replace(self.asked, step=Step.NONE):
+            return False
         is_reset = self.is_intact and self._local.is_freshly_reset
         return is_reset or self.evidence.is_confirmed(self.asked.height)
 
     # ------------------------------------------------------------------------------------------------------- the record
 
     @property
-    def may_need_key(self) -> bool:
+    def would_refusal_help(self) -> bool:
+        """Whether refusing the vote is the only way to a new block, and is not known to risk halting the chain."""
+        if not self.has_block_source or self.may_be_halted:
+            return False
+        return not self._may_need_key and not self._is_identifying
+
+    @property
+    def _may_need_key(self) -> bool:
         """Whether the nodes that know the voting power agree that the chain cannot advance without this key."""
         known_answers = {node.needs_key for node in self._nodes.values() if node.needs_key is not None}
         return known_answers == {True}
 
     @property
-    def is_identifying(self) -> bool:
-        """Whether an endpoint may yet turn out to be the validator's own node, or show that the chain needs the key."""
-        identified = {name for name, node in self._local.nodes if node.is_own or node.needs_key is not None}
+    def _is_identifying(self) -> bool:
+        """Whether an endpoint may yet turn out to be a sentry, or show that the chain needs the key."""
+        identified = {name for name, node in self._local.nodes if node.needs_key is not None}
         return bool(self._local.identifying - identified)
-
-    @property
-    def chain_needs_key(self) -> bool:
-        """Whether every sentry has said that the chain cannot advance without this key."""
-        confirming_nodes = {name for name, node in self._nodes.items() if node.needs_key}
-        return self.sentries <= confirming_nodes
 
     @property
     def _last_vote(self) -> HRS:
         """The key's last known vote. A guard that may have lost votes does not rely on the other guards for it."""
-        watermark = self._local.watermark
+        watermark = self._local.record.hrs
         reached_by_peers = self._local.reached
         return max(watermark, reached_by_peers) if reached_by_peers is not None and self.is_intact else watermark
 
@@ -153,13 +178,4 @@ class Case:
         if height <= last_height or height == self.inquiry.confirmed_height:
             return True
         # Otherwise it must be the next height, except that a key that has never signed can start anywhere.
-        if last_height not in {height - 1, NEVER.height}:
-            return False
-        # Another signer may have signed past our record. Only a node that has requested our last vote again suggests
-        # that there is no later one.
-        if not self.trust.had_other_signer or self.inquiry.repeated_height == last_height:
-            return True
-        # At a chain's launch there is no vote to repeat, so give up the height only if the chain can do without the
-        # key.
-        is_launch = last_height == NEVER.height
-        return is_launch and all(node.needs_key is not False for node in self._nodes.values())
+        return last_height in {height - 1, NEVER.height}

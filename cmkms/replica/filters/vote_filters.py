@@ -61,6 +61,7 @@ class ReplicaView(Struct, frozen=True):
     endpoints: tuple[str, ...]
     identifying: frozenset[str]
     reset: WatermarkReset | None
+    signs_without_proof: bool
 
 
 class FilterHost(Struct, frozen=True):
@@ -127,13 +128,13 @@ class VoteFilters:
         """Note that no replica is connected to a node, which may therefore be using another signer."""
         if self._evidence.has_node:
             evidence = self._evidence.node_lost(self._trust, self._host.clock())
-            self._restart(evidence, self._inquiry.reconnected(has_node=False))
+            self._restart(evidence, self._inquiry.reconnected())
 
     def node_found(self) -> None:
         """Note that a replica is connected to a node, or that a request suggests so."""
         if not self._evidence.has_node:
             evidence = self._evidence.node_found(self._trust, self._host.clock())
-            self._restart(evidence, self._inquiry.reconnected(has_node=True))
+            self._restart(evidence, self._inquiry.reconnected())
 
     def note_serving(self, *, is_served: bool) -> None:
         """Note whether any replica reports that it is connected to a node. Call this at least once a second."""
@@ -180,11 +181,6 @@ class VoteFilters:
                 self._inquiry = replace(inquiry, confirmed_height=height, skipped=None, height_to_confirm=None)
                 self.ruling = None
 
-    def note_repeat(self, height: int) -> None:
-        """Note that the node has requested the key's last vote again, so the chain has not advanced beyond `height`."""
-        if not self.is_verified:
-            self._inquiry = replace(self._inquiry, repeated_height=height)
-
     # ------------------------------------------------------------------------------------------------------------ votes
 
     def prepare(self, record: GuardRecord, asked: HRS, /) -> None:
@@ -193,8 +189,6 @@ class VoteFilters:
         self._node_assumed_until = self._host.clock() + _REPORT_SECONDS
         if self.is_verified:
             return
-        if asked.height == record.hrs.height:  # The node is still at the height of our last vote.
-            self.note_repeat(asked.height)
         if record.custody.is_ours and asked > record.hrs:
             self._host.ask_nodes(asked.height)
 
@@ -256,18 +250,26 @@ class VoteFilters:
         ruling = self.ruling
         return ruling.hrs.height if ruling is not None and ruling.rule.action is action else None
 
+    def round_at(self, height: int) -> int:
+        """Return the latest round of `height` that a sentry has shown or a node has requested, or 0."""
+        positions = [position for _, position in self._inquiry.positions if position is not None]
+        if self.ruling is not None:
+            positions.append((self.ruling.hrs.height, self.ruling.hrs.round))
+        return max([0, *(round_ for shown_height, round_ in positions if shown_height == height)])
+
     def case(self, record: GuardRecord, asked: HRS) -> Case:
         """Return the facts on which an unverified guard would decide a vote at `asked` now."""
         view = self._host.view()
         roster = view.roster
         local = LocalKnowledge(
-            watermark=record.hrs,
+            record=record,
             endpoints=view.endpoints,
             identifying=view.identifying,
             nodes=self._nodes,
             reached=None if roster is None else _reached_by(view.peers, roster),
             reset=view.reset,
             is_freshly_reset=roster is not None and roster.lowered and roster.begins == Watermark(record.hrs),
+            signs_without_proof=view.signs_without_proof,
         )
         return Case(self._trust, self._evidence, self._inquiry, local, asked, self._host.clock())
 

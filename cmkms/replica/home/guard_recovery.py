@@ -25,7 +25,6 @@ from cmkms.core.guard.activation_marker import (
     write_expected_guard,
 )
 from cmkms.core.guard.custody import Holder
-from cmkms.core.guard.decide import highest_allowed
 from cmkms.core.guard.disk_operations import AlreadyLockedError, Disk
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.liveness_marker import LivenessMarker
@@ -96,32 +95,6 @@ def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
         if state.signature is not None and state.hrs == record.hrs:
             store_last_issued(files, disk, replace(state, roster_number=record.roster_id.number))
     return WatermarkChange(hrs_before, record.hrs, sealed=record.sign_bytes is None, moved=has_moved)
-
-
-def allow_height(files: GuardFiles, disk: Disk, height: int) -> int | None:
-    """Raise the height ceiling as `Guard.allow_height` does, and return it. The watermark is unchanged."""
-    _check_height(height)
-    with _opened(files, disk, "cmkms chain allow-height") as guard:
-        return guard.allow_height(height)
-
-
-def block_heights(files: GuardFiles, disk: Disk, height: int) -> int | None:
-    """Raise the watermark to the end of `height`, and return the height ceiling. Any doubt remains."""
-    _check_height(height)
-    with _opened(files, disk, "cmkms chain allow-height") as guard:
-        # An import must still reach the peers, which it would not once an ordinary raise had replaced it.
-        guard.raise_to(end_of(height), None, elsewhere=_record_of(guard).is_imported)
-        return highest_allowed(_record_of(guard))
-
-
-def stopped_record(files: GuardFiles, command: str) -> GuardRecord | None:
-    """Return the record of a usable guard, or None. Raises `HomeLockedError` if the replica is running.
-
-    Unlike opening the guard, this leaves its liveness marker valid.
-    """
-    with HomeLock(files.home, command):
-        report = inspect_guard(files)
-    return None if report.problems else report.record
 
 
 def explain_limits(files: GuardFiles) -> Problem | None:

@@ -37,6 +37,7 @@ class OfflineHost:
     roster: Roster | None = None
     last_issued: bytes | None = None
     node_names: Sequence[str] = ()
+    signs_without_proof = False
     filters: Filters = NoFilters()
 
     def status_changed(self) -> None:

@@ -1,4 +1,4 @@
-"""What the arbiter of several nodes needs to know about the chain: its height, its pace, and whether it needs the key.
+"""What the arbiter needs to know about the chain: its height, its pace, and whether it needs the key.
 
 Any block can change the voting power, so a refusal needs the validator set of its own height. The endpoints are queried
 for that only when a prevote would break the lock. A periodic query serves the status. With one node, there is neither.
@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
+from cmkms.core.guard.observation import ChainObservation
+from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import unix
 from cmkms.replica.ports import Environment, RpcNodes
 from cmkms.signing.node_arbiter import Need
@@ -18,6 +20,19 @@ _REFRESH_SECONDS: Final = 60.0
 _RETRY_SECONDS: Final = 5.0
 _MAX_SPEEDUP: Final = 2
 """How many times faster than usual a chain is assumed to have run since an endpoint's latest block."""
+_MIN_BLOCKS_A_SECOND: Final = 20
+"""The lowest pace that the ceiling allows for. No live chain is faster, so a wrong block time cannot stop a node."""
+_CEILING_MARGIN: Final = 100
+"""How far above the chain a request may always be."""
+_RECENT_SECONDS: Final = 120.0
+"""An older block sets no ceiling, because its chain may have restarted at a much greater height since."""
+
+
+class _Block(NamedTuple):
+    """A node's latest block, and its Unix time."""
+
+    height: int
+    time: float
 
 
 class RpcChainOutlook:
@@ -29,6 +44,24 @@ class RpcChainOutlook:
         self._wall = environment.wall
         self.block_seconds: Final = block_seconds
         self._queried_at = -inf
+        self._endpoint_blocks: dict[str, _Block] = {}
+        self._relay_blocks: dict[str, _Block] = {}
+        self.has_relay_blocks = False
+        """Whether a relay has ever reported its node's blocks."""
+
+    def observe_endpoint(self, node: str, report: OnChain, voted_height: int) -> None:
+        """Note the result of polling an endpoint in `rpc`. `voted_height` is the height of the guard's watermark."""
+        block_time = unix(report.block_time) if report.is_current else None
+        _note_block(self._endpoint_blocks, node, report.height, block_time, voted_height)
+
+    def observe_relay(self, node: str, shown: ChainObservation, voted_height: int) -> None:
+        """Note a relay's report about its node."""
+        self.has_relay_blocks = True
+        block_time = None if shown.is_lagging else shown.newest_at
+        _note_block(self._relay_blocks, node, shown.newest, block_time, voted_height)
+
+    def forget(self, node: str) -> None:
+        self._endpoint_blocks.pop(node, None)
 
     @property
     def chain_needs_key(self) -> bool | None:
@@ -61,6 +94,20 @@ class RpcChainOutlook:
                 heights.append(report.height + age / shortest_block_seconds)
         return max(heights, default=inf)
 
+    def ceiling(self) -> float:
+        """Return a height that no healthy node can exceed, or infinity if no node has shown a recent block."""
+        block_seconds = self.block_seconds()
+        if block_seconds <= 0:
+            return inf
+        pace = max(_MAX_SPEEDUP / block_seconds, _MIN_BLOCKS_A_SECOND)
+        now = self._wall()
+        # The node behind a relay may be the one that is faulty, so it counts only if `rpc` shows nothing recent.
+        for blocks in (self._endpoint_blocks, self._relay_blocks):
+            ages = ((block.height, abs(now - block.time)) for block in blocks.values())
+            if reachable := [height + age * pace for height, age in ages if age <= _RECENT_SECONDS]:
+                return max(reachable) + _CEILING_MARGIN
+        return inf
+
     def refresh(self) -> None:
         """Query the current voting power if that is due."""
         interval = _RETRY_SECONDS if self.chain_needs_key is None else _REFRESH_SECONDS
@@ -70,3 +117,16 @@ class RpcChainOutlook:
     def _query(self, height: int) -> None:
         self._queried_at = self._clock()
         self._rpc.query_power(height)
+
+
+def _note_block(blocks: dict[str, _Block], node: str, height: int, time: float | None, voted_height: int) -> None:
+    """Keep a node's latest block in `blocks`, provided that it is dated and the node is on the validator's network.
+
+    A node that is far below our votes may follow a younger network with the same chain ID. One that was level with them
+    and has only advanced since does not, and so still counts if a faulty node has raised the watermark step by step.
+    """
+    previous = blocks.pop(node, None)
+    has_advanced = previous is not None and previous.height <= height
+    is_level = height + _CEILING_MARGIN >= voted_height
+    if height and time is not None and (has_advanced or is_level):
+        blocks[node] = _Block(height, time)

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from cmkms.cluster.peers.messages import IncludedPrecommit, ObservedPrecommit
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
 from cmkms.core.guard.messages import Peek, Peeked
-from cmkms.core.guard.roster import Roster, Watermark
+from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.guard.status import GuardStatus
 from cmkms.core.votes.errors import SignBytesError
@@ -60,7 +60,6 @@ class _Sighting(NamedTuple):
     """A precommit found in a block, with the time we saw it and the roster in effect at that time."""
 
     hrs: HRS
-    sign_bytes: bytes
     seen_at: float
     roster: Roster | None
 
@@ -80,7 +79,7 @@ class Findings(NamedTuple):
         is_taken: Whether another signer has conflicted with the cluster often enough for signing to stop.
     """
 
-    unknown_vote: Watermark | None = None
+    unknown_vote: HRS | None = None
     is_taken: bool = False
 
 
@@ -300,7 +299,7 @@ class OnChainSignatures:
         elif issued_bytes is not None:
             self._record_foreign_vote(hrs)
         elif not self._unchecked_sightings or hrs > self._unchecked_sightings[-1].hrs:
-            sighting = _Sighting(hrs, sign_bytes, seen_at=self._others.clock(), roster=self._guards.roster)
+            sighting = _Sighting(hrs, seen_at=self._others.clock(), roster=self._guards.roster)
             self._unchecked_sightings.append(sighting)
             self._ask_lagging_guards(sighting)
 
@@ -349,7 +348,7 @@ class OnChainSignatures:
             self._hold_votes_until = 0.0
         return Findings(unknown_vote, is_taken)
 
-    def _compare_with_guards(self) -> Watermark | None:
+    def _compare_with_guards(self) -> HRS | None:
         """Check the newest queued precommit against the guards' watermarks, and return it if it is unknown to them.
 
         A precommit is checked only after `SETTLED_SECONDS`, and the result also disposes of all older ones. If the
@@ -379,7 +378,7 @@ class OnChainSignatures:
             return None  # A majority has reached this vote, so it may well be our own.
         if self._is_denied(sighting.hrs, reports, roster):
             self._record_foreign_vote(sighting.hrs)
-        return Watermark(sighting.hrs, sighting.sign_bytes)
+        return sighting.hrs
 
     def _conclusive_reports(self, sighting: _Sighting, roster: Roster) -> list[GuardStatus]:
         """Return the reports of the active guards for which we can tell whether they had reached the sighted vote."""

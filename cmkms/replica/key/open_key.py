@@ -38,7 +38,7 @@ from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.guard.trust_transitions import Interrupted, Observed
 from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import Sign
-from cmkms.core.votes.hrs import HRS, NEVER
+from cmkms.core.votes.hrs import HRS, NEVER, end_of
 from cmkms.core.votes.names import ChainId, KeyId, signs_for
 from cmkms.keys.consensus import KeyInShares, key_problem
 from cmkms.keys.guard_files import GuardFiles, read_home_state, roster_to_join
@@ -64,7 +64,7 @@ from cmkms.replica.key.opening import OpenedGuard, ReplicaHost, open_for_replica
 from cmkms.replica.key.proof_forecast import ProofForecast
 from cmkms.replica.key.saved_signature import SavedSignature
 from cmkms.replica.key.skipped_heights import SkippedHeights
-from cmkms.replica.membership.activation import Activation, HighestRequest
+from cmkms.replica.membership.activation import Activation
 from cmkms.replica.membership.ballot_limit import BallotLimit
 from cmkms.replica.membership.change import RosterChange
 from cmkms.replica.membership.guard_set import GuardSet, Membership
@@ -146,6 +146,7 @@ def open_key(loaded: LoadedKey, context: KeyContext, sharing: Sharing | None, *,
         on_disabled=context.on_disabled,
         log=ports.environment.log,
         clock=ports.environment.clock,
+        signs_without_proof=loaded.config.sign_without_proof,
     )
     opened = open_for_replica(loaded, host, ports, context.guard_index, never_signed=never_signed)
     try:
@@ -184,6 +185,7 @@ class OpenKey:
         environment = ports.environment
         log = ports.environment.log
         self._context = context
+        self._host = host
         self.loaded = loaded
         self.config = loaded.config
         self.key_id: Final = loaded.config.id
@@ -207,18 +209,19 @@ class OpenKey:
 
         guards = self.guards
         signatures = self.signatures
-        in_shares = sharing is not None
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
         self.custody: Final = KeyCustody(guards, log)
         self.doubts: Final = KeyDoubts(guards, self.filters, self.custody, rpc, ports.disk)
         self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
-        self.on_chain: Final = OnChainSignatures(guards, signatures, rpc.ask, environment, send, in_shares=in_shares)
+        self.on_chain: Final = OnChainSignatures(
+            guards, signatures, rpc.ask, environment, send, in_shares=sharing is not None
+        )
         self.outlook: Final = RpcChainOutlook(rpc, environment, partial(ports.recent.block_seconds, self.chain_id))
         self.proof_forecast: Final = ProofForecast(
             guards, self.filters, rpc, environment, self.outlook.block_seconds, opened.reason
         )
-        self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof_forecast, send)
-        self.highest_request: Final = HighestRequest(environment.clock)
+        self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof_forecast, send, log)
+        self.highest_request = 0  # The highest height that nodes have requested from any replica before activation.
         self.roster_change: Final = RosterChange(
             guards,
             signatures=signatures,
@@ -250,7 +253,6 @@ class OpenKey:
             Routing(others, send, self.files.verify, self._others_would_reject, ports.recent.directory.is_reporting),
             arbiter=self._arbiter,
             clock=environment.clock,
-            on_repeat=self.skipped_heights.note_repeated_request,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),
             custody_problem=lambda: self.custody.cluster_problem,
             refuse_after=_REFUSE_AFTER[loaded.config.on_outage],
@@ -265,7 +267,7 @@ class OpenKey:
             self._on_activated,
             never_signed=never_signed,
             is_rotated=loaded.config.is_rotated,
-            in_shares=in_shares,
+            in_shares=sharing is not None,
         )
         self._restore_roster(opened.marker)
         self.update_report()
@@ -294,6 +296,7 @@ class OpenKey:
             self.files, state_file=loaded.files.state_file, needs_state=loaded.files.needs_state
         )
         self.signer.refuse_after = _REFUSE_AFTER[loaded.config.on_outage]
+        self._host.signs_without_proof = loaded.config.sign_without_proof
         self.transport.raw_bytes.ids = loaded.config.raw_bytes
         removed_endpoints = self.rpc.use(loaded.config.rpc)
         for name in removed_endpoints:
@@ -309,6 +312,7 @@ class OpenKey:
         """Discard what an endpoint has shown. It may have been removed for being on another chain, or for lying."""
         self.on_chain.forget(name)
         self.proof_forecast.forget(name)
+        self.outlook.forget(name)
         # The verifier keeps each endpoint's latest observations, so overwrite them with empty ones.
         verifier = self.guard.verifier
         now = self._context.ports.environment.clock()
@@ -340,6 +344,12 @@ class OpenKey:
     @property
     def is_active(self) -> bool:
         return self.guards.membership.roster is not None
+
+    @property
+    def lacks_block_source(self) -> bool:
+        """Whether only an operator could supply proof, because neither `rpc` nor a relay shows the chain's blocks."""
+        has_source = bool(self.config.rpc) or self.outlook.has_relay_blocks
+        return not has_source and not self.config.sign_without_proof
 
     @property
     def seconds_open(self) -> float:
@@ -384,7 +394,7 @@ class OpenKey:
     def handle_activation_progress(self, reported: ActivationProgress) -> None:
         """Handle a peer's report of its activation progress."""
         self.activation.narrow_members(reported.members)
-        self.highest_request.note(reported.asked.height)
+        self.highest_request = max(self.highest_request, reported.asked.height)
 
     def continue_activation(self, predecessor: Guard | None) -> bool:
         """Advance the activation as far as the peers' reports allow. Return True if the local status changed."""
@@ -489,13 +499,13 @@ class OpenKey:
         if self.sharing is not None and self.roster_change.waiting_for:  # No event announces the end of a resharing.
             return True
         # An activation must know the highest height that a node has requested.
-        return not self.is_active and self.requested_hrs.height > self.highest_request.height
+        return not self.is_active and self.requested_hrs.height > self.highest_request
 
     def step(self) -> None:
         """Advance everything that depends on time or on the peers' reports, and then update our own report."""
         self._is_step_due = False
         if not self.is_active:
-            self.highest_request.note(self.requested_hrs.height)
+            self.highest_request = max(self.highest_request, self.requested_hrs.height)
         peers = self.guards.peers
         self._advance_guard(peers)
         self.doubts.step()
@@ -525,9 +535,10 @@ class OpenKey:
         unknown_vote, is_taken = self.on_chain.recheck()
         is_split_brain = self.conflicting_cluster.recheck(peers)
         with suppress(DiskError, OperatorError):  # A failed write disables the guard, which reports the error.
-            if unknown_vote is not None and self._is_guard_below(unknown_vote.hrs):
+            if unknown_vote is not None and self._is_guard_below(unknown_vote):
                 guard.mark_unproven()
-                guard.raise_to(unknown_vote.hrs, unknown_vote.sign_bytes)
+                # Block the whole height, so that the guard cannot pass for one that remembers this vote.
+                guard.raise_to(end_of(unknown_vote.height), None)
                 self.proof_forecast.saw_unknown_vote()
             if (is_taken or is_split_brain) and self.custody.own.is_ours:
                 self.custody.transfer(Holder.TAKEN)
@@ -576,6 +587,7 @@ class OpenKey:
         """Handle a relay's report about its node, which it sends as soon as it has it."""
         self.filters.node_found()  # A relay talks to the replicas only while it has a node.
         self.guard.verifier.observe(node, observation, self._context.ports.environment.clock())
+        self.outlook.observe_relay(node, observation, self.guards.report.hrs.height)
         self._note_tip(node, observation)
 
     def _note_tip(self, node: str, observation: ChainObservation) -> None:
@@ -586,6 +598,7 @@ class OpenKey:
     def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
         self.on_chain.observe_node(node, reported, precommits)
+        self.outlook.observe_endpoint(node, reported, self.guards.report.hrs.height)
         if reported.has_responded:
             block_time = None if reported.is_behind else unix(reported.block_time)
             self.proof_forecast.saw_tip(node, reported.height, block_time)

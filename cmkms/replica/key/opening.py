@@ -47,6 +47,7 @@ class ReplicaHost:
     on_disabled: Callable[[KeyId, str, bool], None]
     log: Log
     clock: Callable[[], float]
+    signs_without_proof: bool
     filters: VoteFilters = field(init=False)
 
     def __post_init__(self) -> None:
@@ -96,7 +97,9 @@ def filters_for(host: ReplicaHost, clock: Callable[[], float]) -> VoteFilters:
 
     def view() -> ReplicaView:
         peers = tuple(host.peer_guards.values())
-        return ReplicaView(host.roster, peers, tuple(host.node_names), frozenset(host.identifying), host.reset)
+        endpoints = tuple(host.node_names)
+        identifying = frozenset(host.identifying)
+        return ReplicaView(host.roster, peers, endpoints, identifying, host.reset, host.signs_without_proof)
 
     return VoteFilters(FilterHost(clock, view, host.ask_nodes, host.status_changed, host.decided))
 

@@ -125,7 +125,7 @@ class ProofForecast:
             ProofReason.HANDED_OVER if is_handed_over else self._reason,
             last_vote_time(record),
             needs_proof_at=case.asked.height if _would_need_proof(case) else 0,
-            is_confirmed=case.needs_proof and case.is_confirmed,
+            is_confirmed=self._filters.evidence.confirmed is not None,
         )
 
     def step(self) -> None:
@@ -243,5 +243,5 @@ def _would_need_proof(case: Case) -> bool:
         return False
     # No proof is needed if the chain cannot advance without the key, provided that every sentry shows its votes.
     responding_sentries = {name for name, position in case.inquiry.positions if position is not None}
-    is_exempt = case.chain_needs_key and case.sentries <= responding_sentries
+    is_exempt = case.chain_awaits_key and case.sentries <= responding_sentries
     return not is_exempt

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.core.votes.hrs import HRS, NEVER
+from cmkms.core.votes.hrs import HRS, NEVER, end_of
 from cmkms.keys.consensus import is_async, key_problem
 from cmkms.monitoring.health import ClusterView, why_unable
 from cmkms.problems import Problem, Verbatim
@@ -115,6 +115,18 @@ def rpc_problems(key: OpenKey) -> tuple[Problem, ...]:
     is_vote_obstructed = ruling is not None and ruling.rule.action in {Action.WAIT, Action.SKIP}
     problems = [*key.rpc.problems(is_awaited=is_vote_obstructed), *key.on_chain.unreliable.values()]
     return tuple(dict.fromkeys(problems))  # Drop duplicates, but keep the order.
+
+
+def unrecorded_vote(key: OpenKey) -> HRS | None:
+    """Return the latest vote by this key that an endpoint shows, unless a guard has recorded it.
+
+    A precommit in a block counts as the end of its height.
+    """
+    recorded = key.guards.highest_vote
+    shown = [key.filters.shown_vote or NEVER, *(standstill.voted for standstill in key.rpc.standstills.values())]
+    in_blocks = [end_of(report.signed) for report in key.rpc.reports.values() if report.signed > recorded.height]
+    latest = max(shown + in_blocks)
+    return latest if latest > recorded else None
 
 
 def key_notice(key: OpenKey) -> Problem | None:

@@ -14,8 +14,9 @@ from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.guard.trust_transitions import Confirmed
-from cmkms.core.votes.hrs import MAX_ROUND
 from cmkms.monitoring.health import Participant
+from cmkms.monitoring.logs import Log
+from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.problems.guards import GuardAwaitsProof, SentriesSilent
 from cmkms.problems.signing import ConfirmationNeeded, QuorumAwaitsBlock, QuorumAwaitsProof
 from cmkms.replica.filters.ruling import Action
@@ -39,27 +40,28 @@ class _Confirmation(NamedTuple):
 
 
 class AppliedConfirmation(NamedTuple):
-    """A confirmed height, and the monotonic time at which it took effect."""
+    """A confirmed height, the monotonic time at which it took effect, and the replica on which it was given."""
 
     height: int
     at: float
+    replica: str
 
 
 class SkippedHeights:
     """Collects confirmations that a height is unsigned, and reports when an operator's confirmation is needed."""
 
-    def __init__(self, guards: GuardSet, filters: VoteFilters, proof: ProofForecast, send: Send) -> None:
+    def __init__(self, guards: GuardSet, filters: VoteFilters, proof: ProofForecast, send: Send, log: Log) -> None:
         self._guards = guards
         self._filters = filters
         self._proof = proof
         self._others = guards.others
         self._send_to = send
+        self._log = log
+        self._repeats = RepeatFilter()
         self._verifier = guards.local.verifier
         self._skipped_height = 0
         """The height that the guards have been skipping since `_skipping_since`, or 0 if there is none."""
         self._skipping_since = 0.0
-        self._repeated_heights: dict[str, int] = {}
-        """For each peer whose node has repeated its last request, the height that follows that request."""
         self._confirmations: dict[str, _Confirmation] = {}
         """The confirmations that are waiting for a second one, by replica."""
         self.confirmed: AppliedConfirmation | None = None
@@ -86,37 +88,43 @@ class SkippedHeights:
     def _active_reports(self) -> list[GuardStatus]:
         return [guard.report for guard in self._guards.all.values() if guard.report.phase is GuardPhase.ARMED]
 
+    @property
+    def members(self) -> dict[str, GuardStatus]:
+        """The connected members that a confirmation can reach, with the reports of their guards."""
+        roster = self._guards.roster
+        return {
+            member: guard.report
+            for member, guard in self._guards.all.items()
+            if roster is not None and guard.report.is_active_under(roster.id) and guard.report.is_ours
+        }
+
+    def members_allowing(self, height: int) -> list[str]:
+        """Return the members whose guards report that they have a confirmation for `height`, or need none."""
+        unverified = self._proof.unverified
+        confirmed = {name for name, guard in unverified.items() if guard.is_confirmed and guard.needs_proof_at < height}
+        return [
+            member
+            for member, report in self.members.items()
+            if report.skipped < height and (report.is_intact or member in confirmed)
+        ]
+
     def confirm_unsigned(self, height: int) -> None:
         """Allow signing at `height` and above, which the local operator has confirmed are unsigned."""
         self._count_confirmation(self._others.me, height)
-        self._confirm(height)
-        self._broadcast(UnsignedHeight(self._guards.key_id, height, by_operator=True))
+        if self.needs_second_confirmation:
+            self._confirm(height, self._others.me)  # A replica needs no second opinion on its own operator.
+        for other in self._others:
+            self._send_to(other.member, UnsignedHeight(self._guards.key_id, height, by_operator=True))
 
     @property
     def needs_second_confirmation(self) -> bool:
         """Whether an operator must confirm on a second replica before the peers will sign."""
         return self._others.me in self._confirmations
 
-    def note_repeated_request(self, height: int) -> None:
-        """Handle a node's repeated request for its vote at `height`, which suggests that no later height is signed."""
-        if not all(guard.report.is_intact for guard in self._guards.all.values()):
-            self._filters.note_repeat(height)
-            self._broadcast(UnsignedHeight(self._guards.key_id, height + 1))
-
-    def _broadcast(self, unsigned: UnsignedHeight) -> None:
-        for other in self._others:
-            self._send_to(other.member, unsigned)
-
     def observe_remote(self, member: str, unsigned: UnsignedHeight) -> None:
-        """Handle a peer's report that a height is unsigned. It takes effect once enough replicas have reported it."""
+        """Handle a confirmation that an operator gave on a peer. It takes effect once enough replicas have one."""
         if unsigned.by_operator:
             self._count_confirmation(member, unsigned.height)
-        elif unsigned.round == MAX_ROUND:  # Only an older release sends a lower round, which covers less.
-            # The peer's node has repeated its last request, and the peer reports the height after that one.
-            self._repeated_heights[member] = unsigned.height
-            matching_reports = list(self._repeated_heights.values()).count(unsigned.height)
-            if self._are_enough_reports(matching_reports):
-                self._filters.note_repeat(unsigned.height - 1)
 
     def _count_confirmation(self, member: str, height: int) -> None:
         """Record an operator's confirmation on `member`, and apply it once enough replicas have a valid one."""
@@ -129,19 +137,21 @@ class SkippedHeights:
             for confirmation in self._confirmations.values()
             if now < confirmation.expires and confirmation.scope == scope
         ]
-        if self._are_enough_reports(len(valid_heights)):
+        roster = self._guards.roster
+        if roster is not None and len(valid_heights) >= roster.min_reports:
             # Use each confirmation only once, so that one that an interruption has voided cannot take effect again.
             self._confirmations.clear()
-            self._confirm(max(valid_heights))
+            self._confirm(max(valid_heights), member)
 
-    def _confirm(self, height: int) -> None:
-        self.confirmed = AppliedConfirmation(height, self._others.clock())
+    def _confirm(self, height: int, replica: str) -> None:
+        now = self._others.clock()
+        self.confirmed = AppliedConfirmation(height, now, replica)
         self._verifier.apply(Confirmed(height))
         self._proof.update()
-
-    def _are_enough_reports(self, reports: int) -> bool:
-        roster = self._guards.roster
-        return roster is not None and reports >= roster.min_reports
+        # A faulty peer could send any number of confirmations, so only the local operator's are all logged.
+        if replica == self._others.me or self._repeats.should_log(replica, now):
+            fields = {"chain": self._guards.key_id, "height": height, "replica": replica}
+            self._log.warning("an operator confirmed that a height is unsigned", **fields)
 
     # ----------------------------------------------------------------------------------------------------------- status
 

@@ -39,27 +39,6 @@ def absent(others: OtherReplicas, key_id: KeyId) -> dict[str, str]:
     return reasons
 
 
-class HighestRequest:
-    """The highest height that nodes have requested from any replica before activation, and when it was first seen."""
-
-    def __init__(self, clock: Callable[[], float]) -> None:
-        """Initialize the tracker. `clock` returns the time in seconds."""
-        self._clock = clock
-        self._since = 0.0
-        self.height = 0
-
-    def note(self, height: int) -> None:
-        """Record that a node is requesting `height`. A height of 0 means that there is no request."""
-        if height > self.height:
-            self.height = height
-            self._since = self._clock()
-
-    @property
-    def seconds(self) -> float:
-        """Seconds since the height was first requested. The older the request, the further the chain may have moved."""
-        return self._clock() - self._since
-
-
 class Activation:
     """One replica's state during the activation of one key.
 

@@ -185,7 +185,11 @@ class FixedOutlook:
 
     chain_needs_key = False
     height = math.inf
+    highest = math.inf
     pace = 6.0
+
+    def ceiling(self):
+        return self.highest
 
     def highest_plausible_height(self):
         return self.height
@@ -213,7 +217,6 @@ class SignerHarness:
             ALONE,
             arbiter=NodeArbiter(tuple, lambda _: None, FixedOutlook(), self.signatures, lambda: 0.0),
             clock=lambda: 0.0,
-            on_repeat=lambda _: None,
             on_forwarded=lambda _: None,
             custody_problem=lambda: None,
         )

@@ -82,7 +82,6 @@ class RoutedSigner:
             refuse_after=refuse_after,
             first_rpc=100,
             clock=lambda: 0.0,
-            on_repeat=lambda _: None,
             on_forwarded=lambda _: None,
             custody_problem=lambda: custody_problem,
         )

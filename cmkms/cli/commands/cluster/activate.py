@@ -2,13 +2,13 @@
 
 Activation requires an operator, unless the cluster has just generated the key. State files and nodes can only raise the
 height at which signing starts. On a chain that is already active, the command can reclaim an exported key or raise the
-guards. Scripts repeat it after a timeout, so on such a chain it confirms a height only with `--chain-waits`.
+guards. Scripts repeat it after a timeout, so it never confirms that a height is unsigned.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import wait
 from contextlib import suppress
 from functools import partial
@@ -18,23 +18,17 @@ from typing import Annotated, Final
 
 import typer
 from msgspec import Struct
-from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.pending_chains import PendingChains, ask_history, chains_to_activate
 from cmkms.cli.commands.cluster.starting_point import (
-    NOW,
-    UNATTENDED_SECONDS,
     StartingPoint,
-    StartWarning,
     find,
     last_signature,
     missing_request,
     other_signer,
     parse_above,
-    starting_at,
 )
 from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.height_confirmation import confirm_height
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import HomeDir, Timeout, argument, flag
@@ -45,8 +39,8 @@ from cmkms.cli.terminal import confirm as ask_operator
 from cmkms.config.model import ChainConfig
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
-from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK, InitialWatermark
-from cmkms.core.votes.hrs import MAX_ROUND, Step
+from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
+from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step
 from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
@@ -54,20 +48,19 @@ from cmkms.monitoring.summaries import group_by_text, name_some, summarize_probl
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
-from cmkms.nodes.rpc_observer import RpcObserver
+from cmkms.problems.host import NoBlockSource
 from cmkms.problems.signing import UNSIGNED
 from cmkms.replica.control.replies import (
     KeyHistory,
 )
 from cmkms.replica.control.requests import (
     Activate,
-    GetKeyHistory,
     ReclaimKey,
 )
 
 _ABSENT_HINT: Final = (
     "start it, or run `cmkms chain add` there if it does not serve this chain. To activate without it, add --without "
-    "ID together with --above now or --from STATE. If the other replicas are already active, run `cmkms cluster add "
+    "ID together with --above HEIGHT or --from STATE. If the other replicas are already active, run `cmkms cluster add "
     "LINE` there"
 )
 _NODE_RPC_PORT: Final = 26657
@@ -83,10 +76,9 @@ class _Options(Struct, frozen=True):
     """The command-line options of `cmkms cluster activate`."""
 
     source: list[str]
-    above: str | None
+    above: HRS | None
     never_signed: bool
     without: list[str]
-    chain_waits: bool
     home: str | None
     yes: bool
     confirm: str | None
@@ -102,9 +94,7 @@ def activate(
     source: Annotated[
         list[str] | None, flag("--from PATH", "The previous signer's state file or home directory. Repeatable.")
     ] = None,
-    above: Annotated[
-        str | None, flag("--above HEIGHT", "Sign only above this height. Use `now` for the node's current height.")
-    ] = None,
+    above: Annotated[str | None, flag("--above HEIGHT", "Sign only above this height.")] = None,
     never_signed: Annotated[
         bool, flag("--never-signed", "Declare that the key has never signed on this chain.")
     ] = False,
@@ -112,10 +102,6 @@ def activate(
         list[str] | None,
         flag("--without ID", "Activate without this replica, which can join later with `cmkms cluster change`."),
     ] = None,
-    chain_waits: Annotated[
-        bool,
-        flag("--chain-waits", "Sign the requested height. Use this if the chain is halted waiting for this validator."),
-    ] = False,
     home: HomeDir = None,
     yes: Annotated[
         bool, flag("--yes", "Confirm without prompting that every other signer is permanently stopped.")
@@ -128,25 +114,23 @@ def activate(
     """Activate a new cluster so that it starts signing.
 
     Run this once, on any replica, when all replicas are running and every previous signer has been stopped. If `rpc` is
-    configured, the replicas look up what the key has signed and no options are needed.
+    configured, the replicas look up what the key has signed and no options are needed. Otherwise, specify the last
+    signed height with --from, --above or --never-signed.
 
-    Without `rpc`, specify the last signed height with --from, --above or --never-signed. The first height is then
-    skipped, because the previous signer may have signed it. If the chain is halted waiting for your validator, that
-    height is signed once you confirm by typing the chain ID; add --chain-waits if the command cannot detect this from
-    the node. With `--above now`, the validator misses about 20 blocks, or about 40 with --yes if the node has been
-    waiting for more than 8 s.
+    The previous signer may have voted on the current block, so the guards wait for a new one. If the chain cannot
+    advance without this validator, or neither `rpc` nor a relay shows its blocks, pass that signer's final state with
+    --from. Without that file, the guards wait until you run `cmkms chain allow-height`.
 
     On an active cluster, this command resumes signing after an export or after another signer was detected, and says
     which hold it is about to lift. If --from contains a later signature from another signer, the cluster continues
-    above it. Only with --chain-waits does it also confirm that the height at which the node is waiting is unsigned.
-    Prefer `cmkms chain allow-height` for that, because it names the height and lifts nothing else.
+    above it.
 
     Several chains can be activated together with one confirmation. To activate a chain despite a warning, name it
     explicitly.
     """
     deadline = Deadline(seconds)
-    above = None if above is None else above.strip().lower()
-    options = _Options(source or [], above, never_signed, without or [], chain_waits, home, yes, confirm)
+    bound = None if above is None else parse_above(above)
+    options = _Options(source or [], bound, never_signed, without or [], home, yes, confirm)
     _reject_conflicting_options(options)
     replica = ReplicaClient(home, chain)
     chains = deadline.wait_for(
@@ -169,26 +153,31 @@ def activate(
     _wait_for_dns(home, chains.histories.values())
     rpc_deadline = time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)
     chains.poll_unless_satisfied(partial(_require_rpc, options, rpc_deadline))
-    if options.above != NOW:
-        chains.apply_to_ready(partial(_starting_point, options))  # Report a bad state file before waiting for a node.
-    require_request = partial(_require_request, options, time.monotonic() + ASKING_SECONDS)
+    chains.apply_to_ready(partial(_starting_point, options))  # Report a bad state file before waiting for a node.
+    require_request = partial(_require_request, time.monotonic() + ASKING_SECONDS)
     chains.poll_until(require_request)
     points = chains.apply_to_ready(partial(_starting_point, options))
 
     # Show the plan, and have the operator confirm it.
-    _warn_about_rpc(chains.histories[chain] for chain in chains.ready)
-    chains.apply_to_ready(partial(_warn_if_isolated, options))
+    _warn_about_rpc([chains.histories[chain] for chain in chains.ready])
+    reasons = chains.apply_to_ready(lambda history: _why_unproven(history, points[history.key_id], options))
+    unproven = {chain: reason for chain, reason in reasons.items() if reason}
+    for line in summarize_problems(unproven.items()):
+        typer.echo(printable(f"warning: {line}"), err=True)
     if chains.is_single:
         (history,) = chains.histories.values()
         _print_plan(history, points[history.key_id], options.without)
         _confirm_warnings(history.key_id, points[history.key_id], options)
     else:
-        _skip_chains_with_warnings(chains, points, options)
+        _skip_chains_with_warnings(chains, points)
         _print_plan_table(chains, points)
     already_reported = dict(chains.problems)
     if chains.ready:
-        _confirm_other_signers_stopped(chains, points, options)
+        keys = "this key" if chains.is_single else "these keys"
+        ask_operator(f"Have you permanently stopped every other signer for {keys}?", yes=options.yes)
         _activate(replica, chains, points, options, require_request)
+        chains.poll_until(lambda history: _require_active(history, awaits_operator=history.key_id in unproven))
+        _print_activated(chains, unproven)
 
     new_problems = [(name, reason) for name, reason in chains.problems.items() if name not in already_reported]
     for line in summarize_problems(new_problems):
@@ -202,9 +191,7 @@ def _reject_conflicting_options(options: _Options) -> None:
     starting_options = [bool(options.source), options.above is not None, options.never_signed]
     if starting_options.count(True) > 1:
         raise OperatorError("--from, --above and --never-signed are mutually exclusive")
-    if options.above is not None:
-        parse_above(options.above, reached=0)  # Raises if the value is invalid.
-    elif options.without and not options.source:
+    if options.without and options.above is None and not options.source:
         raise OperatorError(
             f"--without {options.without[0]}: that replica may know of a later signature than the others; pass its "
             "state with --from, or use --above"
@@ -216,10 +203,8 @@ def _reject_single_chain_options(options: _Options, names: list[KeyId]) -> None:
     advice = f"Specify one chain: {', '.join(names)}"
     if options.source and any(chain.id is None for chain in find_chains(map(Path, options.source))):
         raise OperatorError(f"--from: this file does not identify its chain. {advice}")
-    if options.above not in {None, NOW}:
-        raise OperatorError(f"--above {options.above}: each chain is at a different height. {advice}")
-    if options.chain_waits:
-        raise OperatorError(f"--chain-waits: each chain must be confirmed separately. {advice}")
+    if options.above is not None:
+        raise OperatorError(f"--above {options.above.height}: each chain is at a different height. {advice}")
     if options.confirm:
         raise OperatorError(f"--confirm: each chain must be confirmed separately. {advice}")
 
@@ -254,77 +239,29 @@ def _require_rpc(options: _Options, deadline: float, history: KeyHistory) -> Non
         raise NotYetError("waiting for an endpoint in `rpc` to respond")
 
 
-def _require_request(options: _Options, deadline: float, history: KeyHistory) -> None:
+def _require_request(deadline: float, history: KeyHistory) -> None:
     """Raise NotYetError while we still expect a node's request to reveal the chain's height.
 
-    `deadline` does not apply if the options take their height from the request, or if the node may be retrying.
+    `deadline` does not apply if the node may be retrying.
     """
-    needs_fresh_request = options.above == NOW and options.is_unattended
-    is_stale = history.is_requesting and history.request_age > UNATTENDED_SECONDS
-    if needs_fresh_request and is_stale:
-        raise NotYetError(
-            f"the node has been waiting for over {UNATTENDED_SECONDS:.0f} s, so another signer may have signed later "
-            f"heights. Restart the node to let this command continue, or add --confirm {quote(history.chain_id)} if "
-            "every other signer was already stopped by then"
-        )
     can_wait = time.monotonic() < deadline or history.may_be_retrying
-    if history.is_requesting:
-        must_wait = can_wait and bool(history.foreign_node)  # Another node still appears to use another signer.
-    elif options.chain_waits or options.above == NOW:
-        must_wait = True  # These options take their height from the request.
-    elif history.node_count or history.foreign_node:
-        must_wait = can_wait
-    else:
-        must_wait = can_wait and _may_halt(options, history)
-    if must_wait:
+    is_request_due = history.node_count > 0 and not history.is_requesting
+    if can_wait and (is_request_due or history.foreign_node):
         raise NotYetError(other_signer(history) or missing_request(history))
-
-
-def _may_halt(options: _Options, history: KeyHistory) -> bool:
-    """Return whether the chain needs this validator and no sentry can show its next height.
-
-    In that case, the starting height has to come from the node's request.
-    """
-    if options.never_signed:
-        return False
-    chain = _chain_config(options.home, history.key_id)
-    if chain is None or not _chain_needs_validator(chain, history):
-        return False
-    return not _sentries_report_votes(chain, history)
 
 
 # ------------------------------------------------------------------------------------------------- starting height
 
 
 def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
-    """Determine where signing starts, adding a warning if the chain is waiting at a height we would skip.
-
-    Raises OperatorError if activation would halt the chain.
-    """
-    point = find(
-        history, options.source, options.above, never_signed=options.never_signed, unattended=options.is_unattended
-    )
+    """Determine where signing starts. Raises OperatorError if that would block a vote that the chain is waiting for."""
+    point = find(history, options.source, options.above, never_signed=options.never_signed)
     hrs = point.initial.hrs
     requested = history.requested_height
-    if options.chain_waits or options.never_signed:
-        return point
-    # The rest applies only if a node is waiting at a height that could be skipped, and the chain needs that vote.
-    can_still_precommit = requested == hrs.height and hrs.step < Step.PRECOMMIT
-    if not history.is_requesting or can_still_precommit:
-        return point
-    chain = _chain_config(options.home, history.key_id)
-    if chain is None or not _chain_needs_validator(chain, history):
+    is_blocked = history.is_requesting and (requested, Step.PRECOMMIT) <= (hrs.height, hrs.step)
+    if not is_blocked or not _chain_needs_validator(options.home, history):
         return point
     chain_waits = f"The chain cannot make progress without this validator and is waiting for it at height {requested}"
-    if requested > hrs.height:
-        if _sentries_report_votes(chain, history):
-            return point  # The guards sign this height unless a sentry objects.
-        reason = (
-            f"{chain_waits}, so signing will start there. Continue only if {UNSIGNED.format(height=requested)}. "
-            "Otherwise, the validator can double-sign"
-        )
-        others = {warning: text for warning, text in point.warnings.items() if warning is not StartWarning.TOO_LOW}
-        return replace(point, warnings={**others, StartWarning.CHAIN_NEEDS_VALIDATOR: reason})
     if hrs.round == MAX_ROUND:  # The watermark blocks a whole height, rather than recording a vote.
         raise OperatorError(
             f"{chain_waits}, so it would halt. If nothing has been signed at that height, use --above {requested - 1}"
@@ -332,6 +269,23 @@ def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
     raise OperatorError(
         f"{chain_waits}. The previous signer has already signed at that height, and only it can repeat that signature. "
         "Stop the replicas, run the previous signer until the next block, stop it, and try again"
+    )
+
+
+def _why_unproven(history: KeyHistory, point: StartingPoint, options: _Options) -> str:
+    """Return why the guards would wait for a confirmation after this activation, or an empty string."""
+    if options.never_signed or point.is_from_state_file:
+        return ""
+    chain = _chain_config(options.home, history.key_id)
+    if history.lacks_block_source:
+        cause = "neither `rpc` nor a relay shows the chain's blocks"
+    elif chain is not None and not chain.sign_without_proof and _chain_needs_validator(options.home, history):
+        cause = "the chain cannot produce a new block without this validator"
+    else:
+        return ""
+    return (
+        f"{cause}, so the guards will sign nothing until you run `cmkms chain allow-height`. To avoid that, pass the "
+        "previous signer's final state with --from"
     )
 
 
@@ -355,8 +309,11 @@ def _wait_for_dns(home: str | None, histories: Iterable[KeyHistory]) -> None:
     wait(lookups)
 
 
-def _chain_needs_validator(chain: ChainConfig, history: KeyHistory) -> bool | None:
-    """Return whether the chain would halt without this validator's voting power, or None if no node responds."""
+def _chain_needs_validator(home: str | None, history: KeyHistory) -> bool:
+    """Return True if a node shows that the chain would halt without this validator's voting power."""
+    chain = _chain_config(home, history.key_id)
+    if chain is None:
+        return False
     # Without `rpc`, try the default RPC port on each node's host.
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     url_hosts = [f"[{host}]" if ":" in host else host for host in hosts]
@@ -368,51 +325,18 @@ def _chain_needs_validator(chain: ChainConfig, history: KeyHistory) -> bool | No
                 our_power = powers.get(address_of(bytes.fromhex(history.pub_key)), 0)
                 # A block needs more than two thirds of the voting power.
                 return 3 * our_power >= sum(powers.values())
-    return None
-
-
-def _sentries_report_votes(chain: ChainConfig, history: KeyHistory) -> bool:
-    """Return whether `rpc` lists sentries and all of them report the votes at the requested height.
-
-    The validator's own node does not count as a sentry.
-    """
-    address = address_of(bytes.fromhex(history.pub_key))
-    height = max(history.requested_height, history.latest_block + 1)
-    views = [RpcObserver(NodeRpc(url), history.key_id, address).inspect(height) for url in chain.rpc]
-    sentries = [(blocks, problem) for blocks, problem in views if blocks is None or not blocks.is_own]
-    # Until its first block, a chain reports a tip of 0, whatever its initial height.
-    expected_tips = {height - 1, 0} if not history.latest_block else {height - 1}
-    for blocks, problem in sentries:
-        if problem or not blocks:
-            return False
-        if blocks.newest not in expected_tips:
-            return False
-    return bool(sentries)
+    return False
 
 
 # -------------------------------------------------------------------------------------------- operator confirmation
 
 
-def _warn_about_rpc(histories: Iterable[KeyHistory]) -> None:
-    """Warn about failing RPC endpoints, because the first vote may have to wait for them."""
-    problems = ((history.chain_id, f"rpc: {problem}") for history in histories for problem in history.rpc_problems)
+def _warn_about_rpc(histories: Collection[KeyHistory]) -> None:
+    """Warn about failing RPC endpoints, because the first vote may have to wait for them, and about a lack of any."""
+    problems = [(history.chain_id, f"rpc: {problem}") for history in histories for problem in history.rpc_problems]
+    problems += [(history.chain_id, str(NoBlockSource())) for history in histories if history.lacks_block_source]
     for line in summarize_problems(problems):
         typer.echo(printable(f"warning: {line}"), err=True)
-
-
-def _warn_if_isolated(options: _Options, history: KeyHistory) -> None:
-    """Warn if only the replica can reach `rpc`, as happens when this command runs in a container without a network."""
-    if options.chain_waits or options.never_signed or not history.rpc_responds:
-        return
-    chain = _chain_config(options.home, history.key_id)
-    if chain is None or not chain.rpc:
-        return
-    if _chain_needs_validator(chain, history) is None:
-        warning = (
-            f"warning: this command cannot query `rpc` for whether {history.chain_id} needs this validator. If it "
-            "does, skipping a height halts the chain; run the command on the replica's network, or add --chain-waits"
-        )
-        typer.echo(printable(warning), err=True)
 
 
 def _print_plan(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
@@ -438,7 +362,7 @@ def _describe_state_file(history: KeyHistory, member: str) -> str:
 def _describe_launch(point: StartingPoint) -> str:
     if point.initial != BEFORE_FIRST_BLOCK:
         return "as a new key that has never signed"
-    return "after the first block, or at once if the chain needs this key. For a new key, pass --never-signed instead"
+    return "after the first block. For a new key, pass --never-signed instead"
 
 
 def _print_plan_table(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
@@ -481,43 +405,20 @@ def _first_height(point: StartingPoint) -> str:
 
 
 def _confirm_warnings(key_id: KeyId, point: StartingPoint, options: _Options) -> None:
-    if not (warnings := _warnings_to_confirm(point, options)):
+    if not point.warnings:
         return
-    reason = ". ".join(point.warnings[warning] for warning in warnings)
+    reason = ". ".join(point.warnings.values())
     if options.is_unattended:
         raise OperatorError(f"{reason}. To activate anyway, add --confirm {quote(chain_of(key_id))}")
     typer.echo(printable(reason), err=True)
     confirm_by_chain_id(key_id, options.confirm, "activate anyway")
 
 
-def _skip_chains_with_warnings(chains: PendingChains, points: Mapping[KeyId, StartingPoint], options: _Options) -> None:
+def _skip_chains_with_warnings(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
     for key_id, point in points.items():
-        if warnings := ", ".join(warning.value for warning in _warnings_to_confirm(point, options)):
+        if warnings := ", ".join(warning.value for warning in point.warnings):
             command = f"`cmkms cluster activate {quote(chain_of(key_id))}`"
             chains.problems[key_id] = f"{warnings}. Run {command} to see the details and activate it"
-
-
-def _warnings_to_confirm(point: StartingPoint, options: _Options) -> list[StartWarning]:
-    """Return the warnings that need a confirmation of their own."""
-    if options.yes:
-        return list(point.warnings)
-    # The prompt about other signers asks about a stale request too.
-    return [warning for warning in point.warnings if warning is not StartWarning.STALE_REQUEST]
-
-
-def _confirm_other_signers_stopped(
-    chains: PendingChains, points: Mapping[KeyId, StartingPoint], options: _Options
-) -> None:
-    """Have the operator confirm that no other signer uses any of the keys, and exit otherwise."""
-    stale = [chain for chain in chains.ready if StartWarning.STALE_REQUEST in points[chain].warnings]
-    when = ""
-    if stale and not options.yes:
-        # Signers that were stopped before the oldest request were also stopped before all the later ones.
-        oldest = max(stale, key=lambda chain: chains.histories[chain].request_age)
-        typer.echo(f"{oldest}: {points[oldest].warnings[StartWarning.STALE_REQUEST]}", err=True)
-        when = " before that request"
-    keys = "this key" if chains.is_single else "these keys"
-    ask_operator(f"Have you permanently stopped every other signer for {keys}{when}?", yes=options.yes)
 
 
 def _activate(
@@ -527,7 +428,7 @@ def _activate(
     options: _Options,
     require_request: Callable[[KeyHistory], None],
 ) -> None:
-    """Activate each chain above anything signed since the prompt, and wait until all are active."""
+    """Activate each chain above anything signed since the prompt."""
     raised_start_notices: dict[str, str] = {}
 
     def request_activation(history: KeyHistory) -> None:
@@ -536,64 +437,52 @@ def _activate(
         chain = history.key_id
         point = _starting_point(options, history)
         confirmed = confirmed_points[chain]
-        # The request may have become stale merely because the operator took a while to confirm.
-        accepted = {*confirmed.warnings, StartWarning.STALE_REQUEST}
-        if new := [warning.value for warning in point.warnings if warning not in accepted]:
+        if new := [warning.value for warning in point.warnings if warning not in confirmed.warnings]:
             raise OperatorError(f"the situation changed after you confirmed: {', '.join(new)}. Run the command again")
         if point.initial != confirmed.initial:
             raised_start_notices[chain] = (
                 f"more votes were signed after you confirmed; signing starts after {point.initial.hrs.words}"
             )
-        if options.chain_waits:
-            initial = _confirm_requested_height(history, point, options.confirm)
-        elif StartWarning.CHAIN_NEEDS_VALIDATOR in point.warnings:
-            initial = starting_at(history.requested_height)
-        else:
-            initial = point.initial
         members = [member for member in history.members if member not in options.without]
-        replica.call(Activate(chain=chain, initial=initial, members=members))
+        replica.call(Activate(chain=chain, initial=point.initial, members=members))
 
     chains.poll_until(request_activation, "activating")
     for line in summarize_problems(raised_start_notices.items(), total=len(chains.histories)):
         typer.echo(printable(line))
-    chains.poll_until(_require_active)
-    _print_activated(chains)
 
 
-def _print_activated(chains: PendingChains) -> None:
+def _print_activated(chains: PendingChains, unproven: Collection[KeyId]) -> None:
     """Say which members can now sign for which chains, and what any of those chains is still waiting for."""
-    signing = ((", ".join(chains.histories[chain].signers), chain) for chain in chains.ready)
+    for chain in chains.ready:
+        if chain in unproven:
+            typer.echo(printable(f"done: {chain} is active, and needs a confirmation before it signs"))
+            history = chains.histories[chain]
+            _point_to_confirmation(history, max(history.requested_height, history.highest_vote.height + 1))
+    ready = [chain for chain in chains.ready if chain not in unproven]
+    signing = ((", ".join(chains.histories[chain].signers), chain) for chain in ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
-    waiting = ((chain, reason) for chain in chains.ready if (reason := chains.histories[chain].waiting_for))
+    waiting = ((chain, reason) for chain in ready if (reason := chains.histories[chain].waiting_for))
     for line in summarize_problems(waiting):
         typer.echo(printable(f"warning: {line}"), err=True)
 
 
-def _require_active(history: KeyHistory) -> None:
-    """Raise NotYetError until the key can sign, or lacks only the first block of a chain that has yet to launch."""
+def _require_active(history: KeyHistory, *, awaits_operator: bool) -> None:
+    """Raise NotYetError until the key can sign, or lacks only a confirmation or its chain's first block."""
     if not history.is_active:
         raise NotYetError(history.waiting_for or "its guards are not ready yet")
     has_no_blocks = history.rpc_responds and not history.latest_block
     awaits_launch = has_no_blocks and history.skipped_height > 0
-    if history.waiting_for and not awaits_launch:
+    lacks_only_proof = awaits_launch or (awaits_operator and history.skipped_height > 0)
+    if history.waiting_for and not lacks_only_proof:
         raise NotYetError(history.waiting_for)
-
-
-def _confirm_requested_height(history: KeyHistory, point: StartingPoint, confirm: str | None) -> InitialWatermark:
-    """Return a watermark that allows the requested height, once the operator confirms it has not been signed."""
-    if not history.is_requesting or history.requested_height <= point.height:
-        raise OperatorError(f"--chain-waits: no node is requesting a height above {point.height}; start the node first")
-    purpose = f"confirm that {UNSIGNED.format(height=history.requested_height)}"
-    confirm_by_chain_id(history.key_id, confirm, purpose)
-    return starting_at(history.requested_height)
 
 
 # --------------------------------------------------------------------------------------- chains that are already active
 
 
 def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _Options, deadline: Deadline) -> None:
-    """Reclaim an exported key, raise the guards if another signer has used the key, and apply `--chain-waits`."""
+    """Reclaim an exported key, and raise the guards if another signer has used the key."""
     is_reclaim = history.is_exported
     if is_reclaim:
         history = _reclaim_key(replica, history, deadline, options.confirm)
@@ -602,55 +491,26 @@ def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _
         history, state = _read_state(replica, history, options.source)
     chain = history.chain_id
     last = history.highest_vote
-    above = options.above
-    fixed_height = None if above == NOW else above
-    if fixed_height is not None and parse_above(fixed_height, reached=0) > last:
+    if options.above is not None and options.above > last:
         raise OperatorError(
             f"chain {chain} is already active, at {last.words}, and --above has no effect on an active chain. If "
             "another signer has used the key since, pass its state with --from"
         )
 
-    is_import = state is not None and state.hrs > last
-    if state is not None and is_import:
+    if state is not None and state.hrs > last:
         _raise_guards(replica, history, state, options.source[0], deadline)
     elif is_reclaim:
         typer.echo(f"done: reclaimed the key for {chain}")
-
-    # A repeated command has nothing left to reclaim or import, so neither may decide whether a height is confirmed.
-    has_changed = is_reclaim or is_import
-    asks_to_confirm = options.chain_waits and above is None
-    if asks_to_confirm and has_changed:
-        history = _wait_for_held_vote(replica, deadline)
-    if asks_to_confirm and history.skipped_height:
-        _warn_about_rpc([history])
-        confirm_height(options.home, history.key_id, history.skipped_height, options.confirm)
-    elif not has_changed:
+    else:
         typer.echo(f"chain {chain} is already active, at {last.words}; nothing was changed")
-        _point_to_confirmation(history)
-    elif asks_to_confirm:
-        typer.echo("--chain-waits: no vote is being held, so no height was confirmed", err=True)
+        if history.skipped_height:
+            _point_to_confirmation(history, history.skipped_height)
 
 
-def _wait_for_held_vote(replica: ReplicaClient, deadline: Deadline) -> KeyHistory:
-    """Return the key's history once a connected node has had the time to request a vote that the guards hold."""
-    asked_by = time.monotonic() + min(ASKING_SECONDS, deadline.remaining / 2)
-
-    def require_held_vote() -> KeyHistory:
-        history = replica.call(GetKeyHistory())
-        if history.chain_node_count and not history.skipped_height and time.monotonic() < asked_by:
-            raise NotYetError("waiting for the node to request a vote")
-        return history
-
-    return deadline.wait_for(require_held_vote)
-
-
-def _point_to_confirmation(history: KeyHistory) -> None:
-    if not (height := history.skipped_height):
-        return
+def _point_to_confirmation(history: KeyHistory, height: int) -> None:
     advice = (
-        f"The guards are not signing height {height}, because the key may already have signed it. Only if the chain is "
-        f"waiting for this validator and {UNSIGNED.format(height=height)}, run `cmkms chain allow-height "
-        f"{quote(history.chain_id)} {height}`"
+        f"The guards are not signing height {height}, because the key may already have signed it. Only if "
+        f"{UNSIGNED.format(height=height)}, run `cmkms chain allow-height {quote(history.chain_id)} {height}`"
     )
     typer.echo(printable(advice), err=True)
 
@@ -726,5 +586,6 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline
         return current
 
     history = deadline.wait_for(require_reclaimed)
-    typer.echo(f"{', '.join(history.signers)} will resume signing after the next block")
+    proof = "once you run `cmkms chain allow-height`" if history.lacks_block_source else "after the next block"
+    typer.echo(f"{', '.join(history.signers)} will resume signing {proof}")
     return history

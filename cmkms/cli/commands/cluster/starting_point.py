@@ -27,7 +27,7 @@ from cmkms.core.guard.initial_watermark import (
     InitialWatermark,
     WatermarkKind,
 )
-from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, Step, end_of
+from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step, end_of
 from cmkms.keys.state_file import initial_watermark
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.actions import Action
@@ -40,19 +40,6 @@ from cmkms.problems.commands import (
 )
 from cmkms.replica.control.replies import KeyHistory
 
-NOW: Final = "now"
-MARGIN: Final = 20
-"""Number of heights that `--above now` skips, in case another signer is ahead of the requesting node."""
-FRESH_SECONDS: Final = 8.0
-"""Maximum age of a request that `MARGIN` covers, assuming 0.4 s blocks."""
-UNATTENDED_MARGIN: Final = 40
-"""The equivalent of `MARGIN` for `--yes`, where nobody confirms when the previous signer was stopped.
-
-By default, the Cosmos SDK jails a validator that misses more than 50 of 100 blocks (x/slashing/types/params.go). The
-requested height and the cutover itself also count toward that, so the margin has to stay well below it.
-"""
-UNATTENDED_SECONDS: Final = 16.0
-"""Maximum age of a request that `UNATTENDED_MARGIN` covers."""
 _MANY_HEIGHTS: Final = 1000
 """If `--above HEIGHT` skips more heights than this, it is probably a typo that would stop signing for months."""
 
@@ -63,10 +50,7 @@ class StartWarning(Enum):
     TOO_LOW = "the chain is ahead of the key's last known signature"
     TOO_HIGH = "a large number of heights would be skipped"
     UNPROVEN = "the key's last signature cannot be verified"
-    NODE_BEHIND = "the node is behind the chain"
-    STALE_REQUEST = "the node's request is stale"
     OTHER_SIGNER = "the node is connected to another signer"
-    CHAIN_NEEDS_VALIDATOR = "the chain needs this validator"
 
 
 class StartingPoint(Struct, frozen=True):
@@ -76,42 +60,31 @@ class StartingPoint(Struct, frozen=True):
     warnings: dict[StartWarning, str]
 
     @property
-    def height(self) -> int:
-        return self.initial.hrs.height
+    def is_from_state_file(self) -> bool:
+        """Whether the watermark is a previous signer's last vote, as opposed to a whole height or no vote at all."""
+        hrs = self.initial.hrs
+        return hrs.height > 0 and hrs.step is not Step.NONE and hrs.round != MAX_ROUND
 
 
-def find(
-    history: KeyHistory,
-    source: Sequence[str],
-    above: str | None,
-    *,
-    never_signed: bool = False,
-    unattended: bool = False,
-) -> StartingPoint:
+def find(history: KeyHistory, source: Sequence[str], above: HRS | None, *, never_signed: bool = False) -> StartingPoint:
     """Determine the starting point from the options of `cmkms cluster activate`.
 
-    `unattended` means that nobody can confirm that the previous signer was stopped before the node's request. Raises
-    OperatorError if there is no usable evidence.
+    Raises OperatorError if there is no usable evidence.
     """
-    needs_wider_margin = unattended and history.request_age > FRESH_SECONDS
     unproven_point: str | None = None  # How the warnings refer to a starting point that nothing proves.
     if never_signed:
         initial = NEVER_SIGNED
     elif above is not None:
-        margin = UNATTENDED_MARGIN if needs_wider_margin else MARGIN
-        reached = max(history.requested_height, history.latest_block)
-        initial = InitialWatermark(WatermarkKind.STATE, parse_above(above, reached, margin))
-        unproven_point = f"height {above}"
+        initial = InitialWatermark(WatermarkKind.STATE, above)
+        unproven_point = f"height {above.height}"
     else:
         initial, is_proven = _highest_known_state(history, source)
         if not is_proven:
             unproven_point = f"the unsigned state at {initial.hrs.words}"
-    warnings = dict(_warnings(history, initial.hrs.height, above, unproven_point))
-    if needs_wider_margin and history.request_age <= UNATTENDED_SECONDS:
-        warnings.pop(StartWarning.STALE_REQUEST, None)  # The wider margin covers a request of this age.
+    warnings = dict(_warnings(history, initial.hrs.height, unproven_point))
     if never_signed and history.requested_height > 1:
         # By accepting the warning, the operator confirms that the key is new, so no height needs to be skipped.
-        initial = starting_at(history.requested_height)
+        initial = InitialWatermark(WatermarkKind.STATE, HRS(history.requested_height, 0, Step.NONE))
     return StartingPoint(initial, warnings)
 
 
@@ -128,7 +101,7 @@ def _highest_known_state(history: KeyHistory, source: Sequence[str]) -> tuple[In
         note = f". The state file on {unused} is at height 0, so it does not show what has been signed"
         raise OperatorError(
             f"cannot look up what the key for {history.key_id} has signed: {_describe_missing_rpc(history)}. "
-            "Alternatively, use --from PATH with the previous signer's state, --above now, or --never-signed for "
+            "Alternatively, use --from PATH with the previous signer's state, --above HEIGHT, or --never-signed for "
             f"a new key{note if unused else ''}"
         )
     is_signed = highest.sign_bytes is not None
@@ -157,20 +130,13 @@ def _watermark_from_rpc(history: KeyHistory) -> InitialWatermark:
     return UNKNOWN if history.rpc_lag else BEFORE_FIRST_BLOCK
 
 
-def starting_at(height: int) -> InitialWatermark:
-    """Return a watermark that allows signing from the start of `height`."""
-    return InitialWatermark(WatermarkKind.STATE, HRS(height, 0, Step.NONE))
-
-
-def _warnings(
-    history: KeyHistory, height: int, above: str | None, unproven_point: str | None
-) -> list[tuple[StartWarning, str]]:
+def _warnings(history: KeyHistory, height: int, unproven_point: str | None) -> list[tuple[StartWarning, str]]:
     """Return the warnings about starting above `height`. `unproven_point` describes it, unless it is verified."""
     warnings: list[tuple[StartWarning, str]] = []
     if history.requested_height > height + 1:
         text = (
             f"The node is {history.requested_height - height - 1} heights ahead. If this key has signed any of them, "
-            "starting here could double-sign. --above now starts above them"
+            f"starting here could double-sign. --above {history.requested_height - 1} starts above them"
         )
         warnings.append((StartWarning.TOO_LOW, text))
     reported_heights = [reported for reported in (history.requested_height, history.latest_block) if reported]
@@ -178,23 +144,13 @@ def _warnings(
     missed = height + 1 - reached if reached else 0
     if unproven_point and missed > _MANY_HEIGHTS:
         text = f"The chain is at height {reached}, so the validator would miss {missed} blocks"
-        warnings.append((StartWarning.TOO_HIGH, f"{text}. --above now misses at most about {UNATTENDED_MARGIN}"))
+        warnings.append((StartWarning.TOO_HIGH, text))
     if unproven_point and not history.is_requesting:
         text = (
             f"Cannot verify that {unproven_point} is at or above this key's last signature. Start the node so that "
             "its next request can confirm it"
         )
         warnings.append((StartWarning.UNPROVEN, text))
-    if above == NOW and history.rpc_lag:
-        text = f"{history.rpc_lag}. A node that is behind may request heights that have already been signed"
-        warnings.append((StartWarning.NODE_BEHIND, text))
-    if above == NOW and history.request_age > FRESH_SECONDS:
-        text = (
-            f"The node requested height {history.requested_height} {history.request_age:.0f} s ago and has been "
-            "waiting since. If another signer was still running after that, it may have signed later heights for a "
-            "different node; in that case, restart the node and try again"
-        )
-        warnings.append((StartWarning.STALE_REQUEST, text))
     if problem := other_signer(history):
         warnings.append((StartWarning.OTHER_SIGNER, str(problem)))
     return warnings
@@ -210,17 +166,18 @@ def missing_request(history: KeyHistory) -> Problem:
     if history.running_instead:
         return NodeRunsOtherChain(history.running_instead)
     if history.node_count and history.chain_node_count:
-        return NodeRequestsNothing(MARGIN)
+        return NodeRequestsNothing()
     if history.node_problems:
         return NodesUnreachable(tuple(map(Verbatim, history.node_problems)))
     return NodeNotStarted()
 
 
-def parse_above(text: str, reached: int, margin: int = MARGIN) -> HRS:
-    """Parse the value of `--above`, given the chain's current height `reached`."""
-    if text != NOW and not (text.isascii() and text.isdigit()):
-        raise OperatorError(f"--above {text!r}: expected a height or `now`")
-    height = reached + margin if text == NOW else int(text)
+def parse_above(text: str) -> HRS:
+    """Parse the value of `--above`."""
+    digits = text.strip()
+    if not (digits.isascii() and digits.isdigit()):
+        raise OperatorError(f"--above {text!r}: expected a height, such as that of the chain's latest block")
+    height = int(digits)
     if not 0 < height <= MAX_HEIGHT:
         raise OperatorError(f"--above {height}: expected a height from 1 to {MAX_HEIGHT}")
     return end_of(height)
@@ -237,6 +194,6 @@ def _read_source(history: KeyHistory, source: Sequence[str]) -> LastSignature:
         raise OperatorError(
             f"{source[0]} is at height 0, so it does not show what has been signed. Nodes that use a remote signer "
             "write such files, as do replicas that have never been the leader. Pass the state of the signer that "
-            "signed last, or use --above now"
+            "signed last, or use --above HEIGHT"
         )
     return last
