@@ -63,10 +63,8 @@ def _stalls_without_vote(node: ChainObservation, height: int) -> bool:
     """Return True if the node shows that the chain needs the key to commit `height`."""
     if node.is_provisional or node.is_lagging:
         return False
-    # Any block can change the voting power, so the tip must be just below `height`. A chain without blocks has its tip
-    # at 0, and may start at any height.
-    is_next_height = node.newest in {height - 1, 0}
-    return is_next_height and node.needs_key is True
+    # Any block can change the voting power, so the tip must be just below `height`.
+    return node.newest == height - 1 and node.needs_key is True
 
 
 def _covers_tip(record: GuardRecord, node: ChainObservation) -> bool:

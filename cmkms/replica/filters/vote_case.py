@@ -78,7 +78,7 @@ class Case:
             evidence.has_new_block(trust, asked.height) and not self.has_unknown_vote
         )
         """Whether the guard has lost no votes at this height or above."""
-        self.has_block_source: Final = bool(local.endpoints or local.nodes)
+        self.has_block_source: Final = bool(local.endpoints) or any(node.is_own for _, node in local.nodes)
         """Whether `rpc` lists an endpoint, or a relay has reported its node's blocks."""
         self.needs_proof: Final = not self.has_complete_record and not self._is_excused
         """Whether the guard is barred from continuing from its own record."""

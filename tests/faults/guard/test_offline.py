@@ -20,14 +20,12 @@ from cmkms.keys.state_file import SignState
 from cmkms.problems import all_of
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import (
-    allow_height,
     export_state,
     import_state,
     mark_exported,
     plan_replacement,
     replace_guard,
 )
-from cmkms.replica.home.offline_host import OFFLINE
 from tests.faults.guard.homes import DISK, OTHER, STORED, accept, exported, started, state_file
 from tests.support.guard_homes import roster_in
 from tests.support.guard_records import (
@@ -101,7 +99,6 @@ class TestWhileReplicaIsRunning:
             for command in (
                 lambda: import_state(files, DISK, path),
                 lambda: export_state(files, KEY),
-                lambda: allow_height(files, DISK, 99),
                 lambda: replace_guard(files, DISK, plan, SIGN),
             ):
                 with pytest.raises(HomeLockedError, match=r"cmkms start --id node-0 \(process \d+\)"):
@@ -142,19 +139,6 @@ class TestExport:
         files.home.disabled_file(CHAIN).write_text(json.dumps({"reason": "EIO", "since": 1}))
         with pytest.raises(GuardRefusedError, match=r"the guard is disabled: EIO.*guard replace .* --above HEIGHT"):
             exported(files)
-
-
-class TestAllowHeight:
-    def test_raises_ceiling_and_keeps_watermark(self, files, monkeypatch):
-        far = precommit(50_000_000)
-        assert accept(files, far) == [Refused(RefusedBecause.CEILING, "height 50000000 is too far ahead of 50")]
-        assert allow_height(files, DISK, 50_000_000) == 50_000_000
-        # The stored limit would survive a restore, so it does not confirm that any height is unsigned.
-        with monkeypatch.context() as patch:
-            patch.setattr(OFFLINE, "node_names", ["sentry"])
-            repeated, held = accept(files, STORED, far)
-        assert (repeated, held.because) == (Accepted(advances=False), RefusedBecause.NOT_READY)
-        assert accept(files, far) == [Accepted(advances=True)]
 
 
 class TestInspect:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.guard import liveness_marker, verifier
+from cmkms.core.guard import liveness_marker, proof_rule, verifier
 from cmkms.core.guard import trust_transitions as events
 from cmkms.core.guard.block_watch import NOT_BEGUN
 from cmkms.core.guard.guard import Guard
@@ -133,7 +133,10 @@ BUGS = {
     "commit-is-ignored": _rule("already-committed", lambda _: False),
     "sentry-is-not-awaited": _rule("awaiting-sentry", lambda _: False),
     "wait-has-no-limit": _rule("awaiting-sentry", lambda case: bool(case.silent_sentries)),
-    "one-sentry-suffices": _rule("key-needed", lambda case: case.silent_sentries < case.sentries, "needed-key"),
+    "votes-are-not-awaited": _rule("key-needed", lambda case: case.chain_awaits_key, "needed-key"),
+    "needed-key-forgets-a-block": SeededBug(proof_rule, "_covers_tip", lambda *_: True, "needed-own-node"),
+    "reclaimed-record-is-current": SeededBug(proof_rule, "_knows_last_vote", lambda _: True, "needed-own-node"),
+    "no-source-is-proof": SeededBug(proof_rule, "starts_from_state_file", lambda *_: True, "no-rpc-unfiltered"),
     "confirmation-covers-earlier-heights": _also_proof(lambda trust: trust.confirmed),
     "new-block-covers-earlier-heights": _also_proof(lambda trust: trust.watch.new_block),
     "unknown-vote-is-ignored": SeededBug(Case, "has_unknown_vote", value=False),

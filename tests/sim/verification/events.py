@@ -362,7 +362,8 @@ def activations(world, _past):
     earlier = tuple(Signature(one.hrs, ANNOUNCED).noting(world.everyone, HANDED_OVER) for one in world.signatures)
     moved = replace(world, signatures=earlier)
     yield "activate from a sentry without blocks", partial(found, moved, key=KEYS[0], watermark=BEFORE_FIRST_BLOCK)
-    for hrs in sorted(world.chain.votes)[-2:]:
+    # Without a source of blocks, SAFETY assumes that the state file has the last vote.
+    for hrs in sorted(world.chain.votes)[-2 if world.endpoints else -1 :]:
         state = InitialWatermark(WatermarkKind.STATE, hrs, sign_bytes(hrs))
         yield f"activate from a state file at {hrs}", partial(found, moved, key=KEYS[0], watermark=state)
 

@@ -6,7 +6,7 @@ code or on the guards' answers.
 
 from typing import NamedTuple
 
-from tests.sim.verification.chain import SENTRY
+from cmkms.core.votes.hrs import HRS, Step
 from tests.sim.verification.cluster import COPIED, LOSSES, MEMORY, MISLED, UNANNOUNCED, Signature, World
 from tests.sim.verification.hosts import INTERRUPTED
 from tests.sim.verification.ledger import HANDED_OVER, SIGNING, reaches, shows_commit
@@ -51,9 +51,19 @@ class Trial(NamedTuple):
     def needs_new_block(self, index):
         """Whether the proof rule keeps a guard from accepting the vote, whatever the sentries show of its votes."""
         host = self.world.hosts[index]
-        may_be_vouched_for = len(self.group) > self.roster.needed or host.ledger.confirmed
-        can_wait = SENTRY in self.world.endpoints and not self.world.chain.needs_key
-        return can_wait and self._lacks_proof(host) and not may_be_vouched_for
+        may_be_vouched_for = (
+            len(self.group) > self.roster.needed or host.ledger.confirmed or host.ledger.relies_on_state_file
+        )
+        is_waived = self.world.chain.needs_key and self.has_latest_block(index)
+        return not is_waived and self._lacks_proof(host) and not may_be_vouched_for
+
+    def has_latest_block(self, index):
+        """Whether a guard's watermark has reached the key's precommit in the latest block that its endpoints show."""
+        host = self.world.hosts[index]
+        shown = {name: one.blocks for name, one in host.ledger.endpoints if one.blocks} | dict(self._fresh("newest"))
+        before_signature = self.signature.hrs.height - 1
+        block = min(max((one.newest for one in shown.values()), default=before_signature), before_signature)
+        return not block or host.record.hrs >= HRS(block, 0, Step.PRECOMMIT)
 
     def is_misled(self, index):
         """Whether a slow clock and a lagging tip have really led a guard to believe that it has lost nothing here."""
@@ -96,9 +106,8 @@ def memory_restored(trial):
 
 def no_new_block(trial):
     lacking = [index for index in trial.unwarned() if trial.signature.befell([index], *LOSSES)]
-    if SENTRY not in trial.world.endpoints:
-        return bool(lacking)
-    return trial.world.chain.needs_key and any(map(trial.has_every_response, lacking))
+    is_recent = any(trial.has_every_response(index) and trial.has_latest_block(index) for index in lacking)
+    return trial.world.chain.needs_key and is_recent
 
 
 def clock_behind(trial):

@@ -27,7 +27,7 @@ from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
 from cmkms.core.membership.rules import FIRST_BALLOT
 from cmkms.core.membership.signed_statements import ApprovedPlan
 from cmkms.core.membership.voting import VotingGuard
-from cmkms.core.votes.hrs import MAX_HEIGHT, NEVER
+from cmkms.core.votes.hrs import MAX_HEIGHT, MAX_ROUND, NEVER
 from cmkms.replica.home.offline_host import NoFilters, OfflineHost
 from cmkms.replica.key.imported_vote import ImportedVote
 from cmkms.replica.key.opening import filters_for
@@ -126,6 +126,13 @@ def _new_record(me, key_id, key_hash):
 @memoized
 def _last_reset(membership, record):
     return last_reset(membership.proofs, record)
+
+
+def _remembered(record):
+    """Return the watermark, unless it is an estimate or another signer has had the key since it was recorded."""
+    is_from_state_file = record.is_imported or (record.custody == NEVER_TRANSFERRED and record.hrs.height)
+    is_estimate = record.hrs.round == MAX_ROUND
+    return None if is_estimate or (record.is_unproven and not is_from_state_file) else record.hrs
 
 
 class _NullDisk:
@@ -272,7 +279,8 @@ class Process(OfflineHost):
 
     def _interrupt(self, standing=None):
         interrupted = self.ledger.interrupted(self.now, standing)
-        self.ledger = replace(interrupted, watermark_height=self.home.record.hrs.height)
+        has_state_file = interrupted.has_state_file and standing is None
+        self.ledger = replace(interrupted, watermark_height=self.home.record.hrs.height, has_state_file=has_state_file)
         self.happened |= {INTERRUPTED, HANDED_OVER} if standing is HANDED_OVER else {INTERRUPTED}
 
     def _note_node(self, *, has_node):
@@ -390,8 +398,10 @@ class Process(OfflineHost):
         self._interrupt(INTACT)
 
     def activate(self):
+        is_same_process = self.ledger.has_lost_nothing
         self.guard.activate(reported=[peer.report for peer in self.peer_guards.values()])
         self._interrupt(None if self.home.record.hrs == NEVER else HANDED_OVER)
+        self.ledger = replace(self.ledger, has_state_file=is_same_process and self.home.record.hrs.height > 0)
 
     def transfer(self, holder):
         self.guard.transfer_custody(holder, self._custodies)
@@ -481,7 +491,7 @@ class Process(OfflineHost):
         if is_held and ledger.has_filters and self.queried != hrs.height:
             self._fail(STALL, f"holds {hrs} without querying the endpoints")
         self.ledger = ledger
-        if allowed == [REFUSES] and hrs > record.hrs and ledger.sentries and not ledger.has_lost_nothing_at(MAX_HEIGHT):
+        if allowed == [REFUSES] and hrs > record.hrs and ledger.rpc and not ledger.has_lost_nothing_at(MAX_HEIGHT):
             self._audit_refusal(hrs)
         return answer
 
@@ -495,8 +505,6 @@ class Process(OfflineHost):
     def _required(self, record, hrs, vote):
         ledger = self.ledger
         last = record.hrs
-        if hrs.height == last.height:
-            ledger = ledger.noting(repeated=hrs.height)
         if hrs <= last or not record.custody.is_ours:
             return ledger, [ACCEPTS if vote == record.sign_bytes else REFUSES], "its record says otherwise"
         if highest := self._vouched_watermark():
@@ -510,7 +518,9 @@ class Process(OfflineHost):
             last = max([last, *self._sure_watermarks])
         raised = record if self.home.record.hrs == hrs and not highest else self.home.record
         reset = _last_reset(self.membership, raised) if self.membership.proofs else None
-        ledger, answer, reason = ledger.answered(spec.Request(hrs, self.now, last, reset, is_first))
+        ledger, answer, reason = ledger.answered(
+            spec.Request(hrs, self.now, last, reset, is_first, _remembered(raised))
+        )
         return ledger, [answer], reason
 
 

@@ -21,6 +21,7 @@ WAIT_SECONDS = 3
 PAUSE_SECONDS = 2
 STEP_SECONDS = 1
 MARKER_SECONDS = 60
+PRECOMMIT = 3
 
 
 class Endpoint(Struct, frozen=True):
@@ -65,13 +66,17 @@ class Tips(Struct, frozen=True):
 
 
 class Request(NamedTuple):
-    """A request at the monotonic time `now`. `last` is the key's last vote, as far as the guard can know."""
+    """A request at the monotonic time `now`. `last` is the key's last vote, as far as the guard can know.
+
+    `remembered` is the watermark, or None unless the key's last signer has recorded it.
+    """
 
     hrs: object
     now: float
     last: object
     reset: object
     is_first_after_reset: bool
+    remembered: object
 
 
 class Ledger(Struct, frozen=True, cache_hash=True):
@@ -79,7 +84,8 @@ class Ledger(Struct, frozen=True, cache_hash=True):
 
     Those began with the node's first connection, and outlast its reconnections. After a handover, `tips` begin only
     when a replica reports the node. Without `has_filters`, only the proof rule applies, which ignores the node.
-    `watermark_height` is from the last interruption that was not a reconnection.
+    `watermark_height` is from the last interruption that was not a reconnection. `has_state_file` is set from an
+    activation with a state file until the process ends, or the key or the membership changes hands.
     """
 
     rpc: tuple
@@ -94,7 +100,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     earlier_tips: Tips | None = None
     confirmed: int | None = None
     once_confirmed: int | None = None
-    repeated: int | None = None
+    has_state_file: bool = False
     skipped: int | None = None
     deadlines: frozenset = frozenset()
     timed_out: frozenset = frozenset()
@@ -126,6 +132,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
             interrupted_at=now,
             tips=tips,
             watermark_height=self.watermark_height,
+            has_state_file=self.has_state_file,
         )
 
     def with_reported_node(self, now):
@@ -138,7 +145,6 @@ class Ledger(Struct, frozen=True, cache_hash=True):
             self.interrupted(now),
             has_node=has_node,
             confirmed=self.confirmed if has_node else None,
-            repeated=self.repeated if has_node else None,
             once_confirmed=self.once_confirmed,
             earlier_tips=earlier,
         )
@@ -193,7 +199,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         if self.has_filters:
             required = self._by_evidence(request, is_committed) or self._by_record(request)
         else:
-            required = self._by_proof(hrs.height)
+            required = self._by_proof(request)
         if required is None:
             required = (REFUSES, "the key has missed a height")
             skipped = hrs.height
@@ -205,18 +211,32 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         deadlines = self.deadlines | {(hrs.height, deadline)}
         return replace(self, deadlines=deadlines, timed_out=timed_out, skipped=skipped), *required
 
-    def _by_proof(self, height):
+    def _by_proof(self, request):
+        height = request.hrs.height
         if self.has_lost_nothing_at(height):
             return ACCEPTS, "it has lost nothing there"
         if self.confirmed and height >= self.confirmed:
             return ACCEPTS, "an operator has confirmed the height"
-        if self._expects_no_block(height):
-            return ACCEPTS, "no sentry can show a new block"
+        if self._awaits_key(request):
+            return ACCEPTS, "the chain needs the key, and it remembers the latest block"
+        if self.relies_on_state_file:
+            return ACCEPTS, "an operator vouches for its state file"
         return HOLDS, "it has no proof"
 
-    def _expects_no_block(self, height):
-        shown = [self._endpoint(name).blocks for name in self.sentries]
-        return all(one and one.needs_key and not one.is_lagging and one.newest in {0, height - 1} for one in shown)
+    @property
+    def relies_on_state_file(self):
+        return self.has_state_file and not self.rpc
+
+    def _awaits_key(self, request):
+        height = request.hrs.height
+        remembered = request.remembered
+        shown = [self._endpoint(name).blocks for name in self.rpc]
+        if not shown or not remembered or any(_has_block(one.blocks, height) for _, one in self.endpoints):
+            return False
+        if not all(one and one.needs_key and not one.is_lagging and one.newest == height - 1 for one in shown):
+            return False
+        position = remembered.height, remembered.round, remembered.step
+        return all(not one.newest or position >= (one.newest, one.commit_round, PRECOMMIT) for one in shown)
 
     def _by_evidence(self, request, is_committed):
         hrs = request.hrs
@@ -230,19 +250,22 @@ class Ledger(Struct, frozen=True, cache_hash=True):
             return REFUSES, "the height is committed"
         if self.awaited(hrs, request.now):
             return HOLDS, "a sentry still has time to object"
-        if self.confirmed and hrs.height >= self.confirmed:
+        is_round_in_doubt = suggests_other_signer and (shown.height, shown.round) >= (hrs.height, hrs.round)
+        if self.confirmed and hrs.height >= self.confirmed and not is_round_in_doubt:
             return ACCEPTS, "an operator has confirmed the height"
-        if self.has_lost_nothing and request.is_first_after_reset:
+        if self.has_lost_nothing and request.is_first_after_reset and not is_round_in_doubt:
             return ACCEPTS, "an operator has reset the watermark"
+        if self._awaits_key(request) and not self.silent(hrs) and not suggests_other_signer:
+            return ACCEPTS, "the chain needs the key and no sentry objects"
         if self.has_lost_nothing or (self.has_lost_nothing_at(hrs.height) and not suggests_other_signer):
             has_no_objection = self.sentries and not self.silent(hrs)
             return (ACCEPTS, "it has lost nothing there and no sentry objects") if has_no_objection else None
-        return self._without_proof(hrs) if self.sentries else None
+        return None if self.relies_on_state_file else self._without_proof(hrs)
 
     def _without_proof(self, hrs):
         needs = {name: one.needs_key for name, one in self.endpoints if not _has_block(one.blocks, hrs.height)}
-        if not self.silent(hrs) and self._expects_no_block(hrs.height):
-            return ACCEPTS, "the chain needs the key and no sentry objects"
+        if not self.rpc:
+            return HOLDS, "it has no proof and no source of blocks"
         if any(one.position and one.position[0] == hrs.height for _, one in self.endpoints):
             return HOLDS, "it has no proof and a sentry is at this height"
         if True in needs.values() and False not in needs.values():
@@ -252,9 +275,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     def _by_record(self, request):
         height = request.hrs.height
         last = request.last.height
-        needs = [one.needs_key for _, one in self.endpoints if not request.reset or not _has_block(one.blocks, height)]
-        may_go_on = self.standing is not HANDED_OVER or self.repeated == last or (not last and False not in needs)
-        if height <= last or height == self.once_confirmed or (may_go_on and (height == last + 1 or not last)):
+        if height <= last + 1 or height == self.once_confirmed or not last:
             return ACCEPTS, "the request continues its record"
         return (ACCEPTS, "it has skipped a height") if self.skipped and height > self.skipped else None
 

@@ -88,8 +88,13 @@ def watched(world):
 
 
 def recovered(world, group):
-    """Whatever has happened, a quorum must sign within a few blocks once its endpoints are healthy."""
+    """Whatever has happened, a quorum must sign within a few blocks once its endpoints are healthy.
+
+    If there are none, an operator has to confirm a height.
+    """
     world = world.serving(has_node=True)
+    if not world.endpoints:
+        world = world.run(Process.confirm, world.chain.head + 1, on=group)
     for _ in range(_RECOVERY_BLOCKS):
         world = watched(committed(world))
         hrs = HRS(world.chain.head, 0, Step.PREVOTE)

@@ -108,6 +108,7 @@ SETUPS = {
     "sentry": Setup(1, (OWN_NODE, SENTRY), walks=900),
     "relay-two-sentries": Setup(1, (SENTRY, SECOND_SENTRY), (OWN_NODE,), families=_WITH_MAIN_VIEWS),
     "needed-key": Setup(1, (SENTRY, SECOND_SENTRY), needs_key=True, families=_WITH_MAIN_VIEWS),
+    "needed-own-node": Setup(1, (OWN_NODE,), needs_key=True, walks=300),
     "cluster": Setup(3, (SENTRY,), (OWN_NODE,), families=GROUP_EVENTS, walks=400),
     "growing": Setup(1, (SENTRY,), (OWN_NODE,), families=GROUP_EVENTS, walks=300, may_grow=True),
 }

@@ -25,7 +25,7 @@ NEW_BLOCK = "the endpoints show a new block"
 WITNESSES = {
     "other-signer": ("sentry", ["another signer signs 2/0/3", PRECOMMIT]),
     "memory-restored": ("sentry", [MEMORY_RESTORE, PREVOTE]),
-    "no-new-block": ("own-node", [*STARTS["restored"], PREVOTE]),
+    "no-new-block": ("needed-own-node", [*STARTS["restored"], PREVOTE]),
     "clock-behind": ("sentry", [*STARTS["clock behind"], "the sentry advances to block 1", PREVOTE]),
     "old-membership": (
         "cluster",
@@ -45,6 +45,8 @@ NEAR_MISSES = {
     "other-signer-is-committed": ("sentry", [*STARTS["interrupted"], "a block", PRECOMMIT]),
     "memory-restore-is-noticed": ("sentry", [MEMORY_RESTORE, "the clocks are corrected", PREVOTE]),
     "needed-key-without-response": ("needed-key", [*STARTS["restored"], f"{PREVOTE} (both sentries silent"]),
+    "restore-without-sentry": ("own-node", [*STARTS["restored"], PREVOTE]),
+    "restore-without-any-endpoint": ("no-rpc", [*STARTS["restored"], PREVOTE]),
     "clock-behind-without-lag": ("sentry", [*STARTS["clock behind"], f"{PREVOTE} (sentry without votes"]),
     "move-is-rolled-back-late": (
         "sentry",
@@ -99,6 +101,8 @@ def test_search_finds_each_seeded_bug(name):
         "marker-never-expires",
         "unseen-export-needs-no-proof",
         "chain-without-blocks-is-proof",
+        "needed-key-forgets-a-block",
+        "no-source-is-proof",
     ],
 )
 def test_trials_find_double_signs_that_the_ledger_would_allow(name, monkeypatch):
