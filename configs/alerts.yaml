@@ -257,7 +257,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "`rpc` lists only the validator's own node on {{ $labels.chain_id }}. Add a sentry, and do not restore a replica until then."
+          summary: "`rpc` lists no sentry for {{ $labels.chain_id }}, so a reboot costs more blocks or needs a confirmation. Add one."
           runbook: docs/TROUBLESHOOTING.md#CmkmsNoSentry
       - alert: CmkmsDiskFull
         expr: cmkms_disk_ok == 0

@@ -70,6 +70,9 @@ class Need(Enum):
 class ChainOutlook(Protocol):
     """What the endpoints in `rpc` show about the chain."""
 
+    below_ceiling: range
+    """Heights that need no call to `is_above_ceiling`, which spares most votes the check."""
+
     @property
     def chain_needs_key(self) -> bool | None:
         """Whether the key has a third of the voting power or more, or None if the power is unknown."""
@@ -80,8 +83,8 @@ class ChainOutlook(Protocol):
     def highest_plausible_height(self) -> float:
         """Return the highest height that the chain can have reached, or infinity if no endpoint has a recent block."""
 
-    def ceiling(self) -> float:
-        """Return a height that no healthy node can exceed, or infinity if no node has shown a recent block."""
+    def is_above_ceiling(self, height: int) -> bool:
+        """Return True if a recent block shows that no healthy node can have reached `height`."""
 
     def block_seconds(self) -> float:
         """Return the usual block time."""
@@ -118,8 +121,6 @@ class NodeArbiter:
         self._seconds_served = seconds_served
         self._chain = chain
         self._clock = clock
-        self._below_ceiling = range(0)
-        """Heights that were recently found to be below the ceiling, which spares most votes the check."""
         self._start_term(None)
 
     def lead(self, term: int) -> None:
@@ -156,11 +157,8 @@ class NodeArbiter:
         last = self._last_issued
         if last and pending.hrs.height > last.hrs.height + FAR_HEIGHTS and self._is_on_other_chain(pending, last):
             return FAR_AHEAD
-        height = pending.hrs.height
-        if height not in self._below_ceiling:
-            if self.is_above_ceiling(pending):
-                return ABOVE_CEILING
-            self._below_ceiling = range(height, height + FAR_HEIGHTS)
+        if pending.hrs.height not in self._chain.below_ceiling and self.is_above_ceiling(pending):
+            return ABOVE_CEILING
         return self._rule_between_nodes(pending, waited, undecided) if is_one_of_several else Ruling.PROCEED
 
     def _rule_between_nodes(
@@ -187,7 +185,7 @@ class NodeArbiter:
         return Ruling.WAIT if waited < WAIT_SECONDS and need is Need.PENDING else Ruling.PROCEED
 
     def is_above_ceiling(self, pending: PendingRequest) -> bool:
-        return pending.hrs.height > self._chain.ceiling()
+        return self._chain.is_above_ceiling(pending.hrs.height)
 
     def could_refuse(self, pending: PendingRequest) -> bool:
         """Return True if the leader's arbiter could have refused this request. Only it knows what each node holds."""

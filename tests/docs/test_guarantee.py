@@ -11,7 +11,7 @@ from tests.support.markdown import repository
 EXCEPTIONS = (
     ("another signer", "export"),
     ("restored", "memory"),
-    ("restore", "`rpc` lists no sentry", "a third of the voting power"),
+    ("restored", "a third of the voting power", "snapshot", "latest block"),
     ("restore", "clock", "endpoint", "lags"),
     ("restored", "membership change", "majority", "cut off"),
 )

@@ -37,12 +37,12 @@ class GuardService:
         chain_id: KeyId,
         guard: ServiceGuard,
         newest_term: Callable[[], int],
-        objection: Callable[[], Refused | None],
+        objection: Callable[[int], Refused | None],
     ) -> None:
         """Create the service.
 
         `newest_term` returns the latest term known to this replica, which limits the term that a peek can claim.
-        `objection` returns a refusal to send without consulting the guard, or None.
+        `objection` takes a request's height, and returns a refusal to send without consulting the guard, or None.
         """
         self._objection = objection
         self._chain_id = chain_id
@@ -66,7 +66,7 @@ class GuardService:
             decision = Outranked(required_term)
         elif request.chain_id != self._chain_id:
             decision = Refused(RefusedBecause.CHAIN)
-        elif (refused := self._objection()) is not None:
+        elif (refused := self._objection(parsed.hrs.height)) is not None:
             decision = refused
         else:
             decision = self._guard.accept(parsed)

@@ -14,7 +14,7 @@ from cmkms.core.guard.observation import ChainObservation
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import unix
 from cmkms.replica.ports import Environment, RpcNodes
-from cmkms.signing.node_arbiter import Need
+from cmkms.signing.node_arbiter import FAR_HEIGHTS, Need
 
 _REFRESH_SECONDS: Final = 60.0
 _RETRY_SECONDS: Final = 5.0
@@ -46,6 +46,7 @@ class RpcChainOutlook:
         self._queried_at = -inf
         self._endpoint_blocks: dict[str, _Block] = {}
         self._relay_blocks: dict[str, _Block] = {}
+        self.below_ceiling = range(0)
         self.has_relay_blocks = False
         """Whether a relay has ever reported its node's blocks."""
 
@@ -94,7 +95,14 @@ class RpcChainOutlook:
                 heights.append(report.height + age / shortest_block_seconds)
         return max(heights, default=inf)
 
-    def ceiling(self) -> float:
+    def is_above_ceiling(self, height: int) -> bool:
+        """Return True if a recent block shows that no healthy node can have reached `height`."""
+        is_above = height > self._ceiling()
+        if not is_above:
+            self.below_ceiling = range(height, height + FAR_HEIGHTS)
+        return is_above
+
+    def _ceiling(self) -> float:
         """Return a height that no healthy node can exceed, or infinity if no node has shown a recent block."""
         block_seconds = self.block_seconds()
         if block_seconds <= 0:

@@ -71,7 +71,7 @@ from cmkms.replica.membership.guard_set import GuardSet, Membership
 from cmkms.replica.membership.history import last_reset
 from cmkms.replica.ports import Ports, ReplicaInfo, RpcListener, RpcNodes, Send
 from cmkms.signing.last_signature import Signatures
-from cmkms.signing.node_arbiter import NodeArbiter
+from cmkms.signing.node_arbiter import ABOVE_CEILING, NodeArbiter
 from cmkms.signing.quorum import MajorityQuorum
 from cmkms.signing.route_types import Routing
 from cmkms.signing.shares.sharing import Sharing
@@ -84,6 +84,7 @@ _RPC_RANGE: Final = 1 << 40
 _CONFIRMING: Final = Refused(
     RefusedBecause.NOT_READY, "another signer may be using this key; waiting for the next blocks to confirm"
 )
+_ABOVE_CEILING: Final = Refused(RefusedBecause.CEILING, ABOVE_CEILING.description)
 _REFUSE_AFTER: Final = {OnOutage.HOLD: None, OnOutage.REFUSE: REFUSE_AFTER_SECONDS}
 _CHANGING: Final = "a membership change is in progress"
 
@@ -735,8 +736,10 @@ class OpenKey:
         self._apply_roster(roster)
         self._context.on_roster()
 
-    def _objection(self) -> Refused | None:
-        """Return a temporary refusal if another signer may be using the key, or None if the guard may accept votes."""
+    def _objection(self, height: int) -> Refused | None:
+        """Return a refusal if `height` is far above the chain or another signer may be using the key, or else None."""
+        if height not in self.outlook.below_ceiling and self.outlook.is_above_ceiling(height):
+            return _ABOVE_CEILING  # An honest leader would have refused it.
         if conflict := self.conflicting_cluster.blocking_conflict:
             return Refused(RefusedBecause.NOT_READY, str(conflict))
         return _CONFIRMING if self.on_chain.is_confirming else None

@@ -185,11 +185,12 @@ class FixedOutlook:
 
     chain_needs_key = False
     height = math.inf
-    highest = math.inf
+    ceiling = math.inf
+    below_ceiling = range(0)
     pace = 6.0
 
-    def ceiling(self):
-        return self.highest
+    def is_above_ceiling(self, height):
+        return height > self.ceiling
 
     def highest_plausible_height(self):
         return self.height
