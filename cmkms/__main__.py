@@ -9,6 +9,7 @@ import sys
 
 def main() -> None:
     """Run the CLI and exit."""
+    _occupy_standard_descriptors()
     if os.getpid() == 1:
         # As PID 1 in a container, a process only receives signals for which it has installed a handler.
         for number in (signal.SIGTERM, signal.SIGHUP):
@@ -19,6 +20,15 @@ def main() -> None:
         run()
     except KeyboardInterrupt:
         sys.exit(130)
+
+
+def _occupy_standard_descriptors() -> None:
+    """Open /dev/null in place of a closed standard stream. Otherwise the log could be written into a guard file."""
+    for descriptor in range(3):
+        try:
+            os.fstat(descriptor)
+        except OSError:
+            os.open(os.devnull, os.O_RDWR)  # This takes the lowest free number.
 
 
 if __name__ == "__main__":

@@ -12,8 +12,8 @@ import os
 import socket
 import struct
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
@@ -225,6 +225,22 @@ async def _wait_until_writable(sock: socket.socket, seconds: float | None) -> No
             await ready.wait()
     finally:
         loop.remove_writer(descriptor)
+
+
+@contextmanager
+def given_to_loop(sock: socket.socket) -> Generator[None]:
+    """Enclose the call that makes a transport of `sock`. The loop owns the descriptor, even if that call fails.
+
+    asyncio closes a connection through its socket object, whereas uvloop closes the descriptor itself. If that happens
+    during the call, as after an early reset, uvloop may leave the number in `sock`. Closing or collecting `sock` would
+    then close whichever file has received that number since.
+    """
+    closes_socket_object = isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop)
+    try:
+        yield
+    finally:
+        if not closes_socket_object:
+            sock.detach()
 
 
 _ADVICE: Final = {

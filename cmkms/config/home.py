@@ -429,4 +429,7 @@ class HomeLock:
         self.close()
 
     def close(self) -> None:
-        os.close(self._descriptor)
+        """Release the lock. A second call does nothing, because the number may belong to another file by then."""
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1

@@ -5,6 +5,7 @@ Secrets never appear in errors and cannot be passed on the command line, where e
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import sys
@@ -65,16 +66,28 @@ def read_source(source: str, home: Path, what: str, *, again: bool = False) -> b
     return secret
 
 
-@cache
 def _read_descriptor(number: int, what: str) -> bytes:
     try:
-        with os.fdopen(number, "rb") as stream:
-            return stream.read(_MAX_BYTES)
+        return _consume(number)
     except OSError as error:
         reason = f"cannot read file descriptor {number}: {error.strerror}"
         raise OperatorError(
             f"{what}: {reason}; open it when you start cmkms, for example: cmkms start {number}</run/passphrase"
         ) from None
+
+
+@cache
+def _consume(descriptor: int) -> bytes:
+    """Read a descriptor that this process has inherited, and let go of the file behind it. May raise `OSError`."""
+    if not os.get_inheritable(descriptor):
+        # The operator did not pass this number, and one of our own files has received it.
+        raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+    with os.fdopen(descriptor, "rb", closefd=False) as stream:
+        content = stream.read(_MAX_BYTES)
+    # The number must stay in use, or the next file to be opened could become standard input.
+    with Path(os.devnull).open("rb") as nothing:
+        os.dup2(nothing.fileno(), descriptor)
+    return content
 
 
 def _read_credential(name: str, what: str) -> bytes:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from cmkms.common.dns import PROMPT_SECONDS, ResolveError, host_named
 from cmkms.common.reports import LinkReport, ListedNode, NodeSeen, NodeState
-from cmkms.common.tcp import connect, connect_unix, dial
+from cmkms.common.tcp import connect, connect_unix, dial, given_to_loop
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_status import ConnectionStatus
@@ -286,13 +286,10 @@ class NodeLink:
 
         The socket is connected first, so that a failed dial creates no transport or protocol.
         """
-        loop = asyncio.get_running_loop()
         address = self.address
         if address.scheme is Scheme.UNIX:
             remove_if_stale(address.path)
-            sock = await connect_unix(address.path)
-            _, connection = await loop.create_unix_connection(partial(self.caller.connect, address), sock=sock)
-            return connection
+            return await self._open(await connect_unix(address.path))
         is_pinned = address.node_id is not None  # The handshake then verifies that we reached the right node.
         sock = await dial(self._host, self._connect_tcp, authenticates=is_pinned)
         if is_pinned or self._host.is_numeric:
@@ -301,7 +298,10 @@ class NodeLink:
 
     async def _open(self, sock: socket.socket) -> NodeConnection:
         create = partial(self.caller.connect, self.address)
-        _, connection = await asyncio.get_running_loop().create_connection(create, sock=sock)
+        loop = asyncio.get_running_loop()
+        open_transport = loop.create_unix_connection if sock.family == socket.AF_UNIX else loop.create_connection
+        with given_to_loop(sock):
+            _, connection = await open_transport(create, sock=sock)
         return connection
 
     async def _open_unless_dns_disagrees(self, sock: socket.socket) -> NodeConnection:

@@ -12,6 +12,7 @@ from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECONDS, SHUTDOWN_SECONDS, dial
 from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.common.dns import ResolveError
+from cmkms.common.tcp import given_to_loop
 from cmkms.core.sandbox_hints import explain_limit
 
 OTHER_KEY: Final = (
@@ -27,7 +28,7 @@ _Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
 async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Callable[[], _Protocol]) -> _Protocol:
     """Dial a peer and return the new connection's protocol. Raises `OSError`, which includes `ssl.SSLError`."""
     sock = await dial(link.host, link.peer.addr.port)
-    try:
+    with given_to_loop(sock):
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             _, protocol = await asyncio.get_running_loop().create_connection(
                 make_protocol,
@@ -37,9 +38,6 @@ async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Ca
                 ssl_handshake_timeout=LOOP_HANDSHAKE_SECONDS,
                 ssl_shutdown_timeout=SHUTDOWN_SECONDS,
             )
-    except BaseException:
-        sock.close()
-        raise
     return protocol
 
 

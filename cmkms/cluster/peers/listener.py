@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from cmkms.cluster.peers.session import Session
 from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECONDS, SHUTDOWN_SECONDS, set_options
+from cmkms.common.tcp import given_to_loop
 from cmkms.monitoring.unhandled import begin_job, run_callback
 
 MAX_UNKNOWN_CALLERS: Final = 16
@@ -108,14 +109,16 @@ class Listener:
     async def _tls_handshake(self, caller: _UnknownCaller) -> Session:
         # Keep our own reference instead of using the return value, because uvloop wraps the protocol.
         session = self._new_session(caller.host)
-        async with asyncio.timeout(HANDSHAKE_SECONDS):
-            await self._loop.connect_accepted_socket(
-                lambda: session,
-                caller.sock,
-                ssl=self._tls_context(),
-                ssl_handshake_timeout=LOOP_HANDSHAKE_SECONDS,
-                ssl_shutdown_timeout=SHUTDOWN_SECONDS,
-            )
+        context = self._tls_context()
+        with given_to_loop(caller.sock):
+            async with asyncio.timeout(HANDSHAKE_SECONDS):
+                await self._loop.connect_accepted_socket(
+                    lambda: session,
+                    caller.sock,
+                    ssl=context,
+                    ssl_handshake_timeout=LOOP_HANDSHAKE_SECONDS,
+                    ssl_shutdown_timeout=SHUTDOWN_SECONDS,
+                )
         return session
 
     def _clean_up_caller(self, task: asyncio.Task[None], caller: _UnknownCaller) -> None:

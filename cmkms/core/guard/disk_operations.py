@@ -77,6 +77,8 @@ class OpenFile:
 
     def write(self, offset: int, data: bytes) -> None:
         """Write `data` without syncing it. A short write is an error."""
+        if not self._has_descriptor():
+            raise OSError(f"the descriptor of {self._path} was closed by mistake")
         written = os.pwrite(self._descriptor, data, offset)
         if written != len(data):
             raise OSError(f"only {written} of {len(data)} bytes were written to {self._path}")
@@ -86,16 +88,26 @@ class OpenFile:
         os.fdatasync(self._descriptor)
 
     def still_named_by_its_path(self) -> bool:
-        """Return True if the path still refers to this file. Otherwise another process could lock the replacement."""
+        """Return True if both the path and the descriptor still refer to the file that was locked."""
         try:
-            status = self._path.lstat()
+            status = os.lstat(self._path)
         except FileNotFoundError:
             return False
-        return (status.st_dev, status.st_ino) == self._inode
+        return (status.st_dev, status.st_ino) == self._inode and self._has_descriptor()
 
     def close(self) -> None:
-        """Close the file and release its lock."""
-        os.close(self._descriptor)
+        """Close the file and release its lock. A second call does nothing."""
+        if self._has_descriptor():
+            os.close(self._descriptor)
+        self._descriptor = -1
+
+    def _has_descriptor(self) -> bool:
+        """Return False if the descriptor has been closed, after which its number can refer to any other file."""
+        try:
+            status = os.fstat(self._descriptor)
+        except OSError:
+            return False
+        return (status.st_dev, status.st_ino) == self._inode
 
 
 def _lock_holder(status: os.stat_result) -> int:

@@ -225,12 +225,13 @@ class GuardFile:
         # Any exception from here on leaves the file unusable, because we could not tell what reached the disk.
         self._usable = False
         try:
+            self._file.write(offset, data)
+            self._file.sync()
+            # This check comes last, so that it shows that the record is in the file that the next process will open.
             if not self._file.still_named_by_its_path():
                 raise GuardCorruptError(
                     f"the guard file {self._path} was replaced or removed while the signer was running"
                 )
-            self._file.write(offset, data)
-            self._file.sync()
         except OSError as error:
             raise DiskError(f"cannot write the guard file {self._path}: {error}") from error
         self._usable = True

@@ -13,7 +13,7 @@ from cmkms.cluster.peers import sockets
 from cmkms.cluster.peers.dialing import explain_dial_error
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.common.dns import host_named
-from cmkms.common.tcp import connect, dial, listen, loopback_problem
+from cmkms.common.tcp import connect, dial, given_to_loop, listen, loopback_problem
 from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.core.errors import UnavailableError
 from cmkms.diagnosis.doctor import Finding
@@ -98,4 +98,5 @@ async def _connect(address: ValidatorAddress) -> tuple[asyncio.StreamReader, asy
         async with asyncio.timeout(_DIAL_SECONDS):
             return await asyncio.open_unix_connection(address.path)
     sock = await dial(host_named(address.host), lambda host: connect(host, address.port, _DIAL_SECONDS))
-    return await asyncio.open_connection(sock=sock)
+    with given_to_loop(sock):
+        return await asyncio.open_connection(sock=sock)

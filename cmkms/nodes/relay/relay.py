@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from cmkms.common.dns import FailedLookups
 from cmkms.common.name_follower import NameFollower
-from cmkms.common.tcp import listen, loopback_problem
+from cmkms.common.tcp import given_to_loop, listen, loopback_problem
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.votes.names import ChainId, KeyId
 from cmkms.keys.identity import Identity
@@ -230,7 +230,8 @@ async def _adopt(connection: OpenConnection, resume: Callable[[ConnectionState],
     loop = asyncio.get_running_loop()
     sock = socket.socket(fileno=connection.descriptor)
     sock.settimeout(0)
-    _, protocol = await loop.connect_accepted_socket(partial(resume, connection.state), sock)
+    with given_to_loop(sock):
+        _, protocol = await loop.connect_accepted_socket(partial(resume, connection.state), sock)
     return protocol
 
 
