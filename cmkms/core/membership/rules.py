@@ -273,9 +273,12 @@ def plan_of(roster: Roster) -> Plan:
 def watermark_after_install(watermark: Watermark, missed: Sequence[Roster]) -> Watermark:
     """Return the watermark of a guard that installs the last roster in `missed`, skipping the earlier ones.
 
-    Unless there was a watermark reset, a guard that is above the roster's starting point keeps its own watermark.
+    Unless there was a watermark reset, a guard that is above the roster's starting point keeps its own watermark. The
+    starting point's vote may never have been signed, so it must not replace what the guard holds at the same HRS.
     """
     start = missed[-1].starting_point
     if any(roster.lowered for roster in missed):
-        return start
+        return Watermark(start.hrs)
+    if watermark.hrs == start.hrs and watermark != start:
+        return Watermark(start.hrs)
     return watermark if watermark.hrs > start.hrs else start

@@ -195,6 +195,10 @@ class VotingGuard(Guard):
         store_rosters(self._files, self._disk, history)
         old_watermark = Watermark(record.hrs, record.sign_bytes)
         new_watermark = watermark_after_install(old_watermark, [proof.roster for proof in missed])
+        if self.verifier.trust.has_doubt:
+            # A stored vote is repeated without proof. This one may be unsigned, and conflict with a vote that restored
+            # guards have forgotten. That includes the guard's own vote, for which a smaller majority could now suffice.
+            new_watermark = Watermark(new_watermark.hrs)
         self._enter(roster, new_watermark)
         self._closed = None
         self._arm(roster.members, link=roster.link)

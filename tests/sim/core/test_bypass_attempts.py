@@ -91,6 +91,33 @@ def elect(roster, closes, approved, voters):
     return MembershipProof(roster, choice.roster, 2, tuple(one.guard.vote(choice, agreed, one.sign) for one in voters))
 
 
+@pytest.mark.parametrize(
+    "staying", ["abcd", "ab", "abd", "a", "b"], ids=["grows", "removal", "replacement", "only a", "only b"]
+)
+def test_membership_change_does_not_spread_a_vote_that_conflicts_with_a_forgotten_one(start, staying):
+    """Only `a` accepts one vote, and `b` and `c` sign another, which `b` then loses. The ballot leaves out `c`."""
+    a, b, c, _ = machines = start("abc", new="d")
+    roster = begin([a, b, c])
+    vote([a, b, c], roster, BEFORE)
+    snapshot = b.files.path.read_bytes()
+    a.service.accept(Accept(1, 0, CHAIN, KEY_HASH, roster.id, OTHER))
+    vote([b, c], roster, ONE)
+    b.stop()
+    b.files.path.write_bytes(snapshot)
+    b.start()
+    members = [machine for machine in machines if machine.name in staying]
+    plan = approve(roster, members, a)
+    closes = tuple(machine.guard.promise(roster, 2, plan, machine.sign) for machine in (a, b))
+    proof = elect(roster, closes, plan, [a, b])
+    assert proof.roster.starting_point == Watermark(AT, OTHER)
+
+    for machine in members:
+        machine.guard.install(roster, (proof,))
+
+    holders = [machine.name for machine in members if machine.record.sign_bytes == OTHER]
+    assert holders == (["a"] if len(members) > 1 else [])
+
+
 def test_new_guard_rejects_invented_members(start):
     a, b, c, d = start("abc", new="d")
     vote([a, b], begin([a, b, c]), ONE)

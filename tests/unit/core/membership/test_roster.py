@@ -142,13 +142,13 @@ class TestWatermarkAfterChange:
     def test_guard_above_initial_watermark_keeps_its_vote(self):
         assert watermark_after_install(at(9, b"y"), [self.SECOND]) == at(9, b"y")
 
-    def test_rosters_bytes_win_at_the_initial_watermark(self):
-        assert watermark_after_install(at(6, b"y"), [self.SECOND]) == at(6, b"x")
+    def test_rosters_vote_does_not_replace_another_at_the_same_hrs(self):
+        assert watermark_after_install(at(6, b"y"), [self.SECOND]) == at(6, None)
 
     def test_guard_that_missed_a_watermark_reset_is_reset_too(self):
         lowered = following(replace(ABC.unchanged_plan, lowers_to=NEVER), Watermark(NEVER))
         third = following(ABD, at(2, b"x"), lowered)
-        assert watermark_after_install(at(900, b"y"), [lowered, third]) == at(2, b"x")
+        assert watermark_after_install(at(900, b"y"), [lowered, third]) == at(2, None)
 
 
 class TestLegacyChange:
