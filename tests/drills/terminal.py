@@ -75,6 +75,12 @@ async def in_turn(coroutines):
     await together(take_turn(index, coroutine) for index, coroutine in enumerate(coroutines))
 
 
+def discard_option(refusal):
+    """Return the `--discard` option that a refused reset asks for, or nothing."""
+    asked = re.search(r"add (--discard) (\S+)$", refusal)
+    return asked.groups() if asked else ()
+
+
 class Terminal:
     """Runs commands on a site's hosts, or on the operator's workstation if `machine` is None."""
 
@@ -114,7 +120,7 @@ class Terminal:
                 break
             self._require_prompt(result)
             has_remedy = machine and await self.follow(result.refusal, machine, time.monotonic() - result.seconds)
-            confirmation = self._confirm_removed_chain(result.refusal)
+            confirmation = self._confirm_removed_chain(result.refusal) or discard_option(result.refusal)
             require(has_remedy or confirmation or _RUN_AGAIN.search(result.refusal), f"no usable remedy: {result}")
             await asyncio.sleep(_TYPING_SECONDS)
             result = await self._execute(machine, (*words, *confirmation))

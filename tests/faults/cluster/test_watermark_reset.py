@@ -1,6 +1,7 @@
 """Watermark reset with `cmkms cluster lower`, for a testnet that restarts under the same chain ID."""
 
 import asyncio
+import subprocess
 from subprocess import PIPE
 
 import pytest
@@ -54,6 +55,33 @@ async def test_restarted_chain_is_signed_from_height_one_after_reset(cluster, no
         lambda: {str(status.last_signed) for status in cluster.statuses().values()} == {"4/0/2"}, cluster.logs
     )
     assert not any(warnings(cluster.replica(member), "BACKWARDS") for member in cluster.members)
+
+
+async def reset_everywhere(cluster, *more):
+    """Run `cmkms cluster reset-watermark` on every replica, and return the distinct refusals."""
+
+    def run(member):
+        words = ("cluster", "reset-watermark", "--home", cluster.replica(member).home, "--to", "0", "--confirm", CHAIN)
+        return subprocess.run([*CMKMS, *words, *more], capture_output=True, text=True, check=False)
+
+    results = await asyncio.gather(*(asyncio.to_thread(run, member) for member in cluster.members))
+    return {result.stderr for result in results if result.returncode}
+
+
+@pytest.mark.slow
+async def test_repeated_reset_is_refused_although_the_new_chain_has_reached_the_same_watermark(cluster, node):
+    await eventually(lambda: all_connected(cluster), cluster.logs, READY)
+    await signed_up_to(node, OLD_HEIGHT)
+    await eventually(lambda: all_armed(cluster), cluster.logs, READY)
+    named = ("--discard", f"{OLD_HEIGHT}/0/2@1")
+    assert not await reset_everywhere(cluster, *named)
+    await signed_up_to(node, OLD_HEIGHT)
+    for more in (named, ()):
+        (refusal,) = await reset_everywhere(cluster, *more)
+        assert f"add --discard {OLD_HEIGHT}/0/2@2" in refusal
+    with pytest.raises(RemoteSignerError):
+        await signed(node, vote(OLD_HEIGHT, block=1))
+    assert not await reset_everywhere(cluster, "--discard", f"{OLD_HEIGHT}/0/2@2")
 
 
 @pytest.mark.slow

@@ -14,12 +14,14 @@ from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
 from cmkms.cli.commands.cluster.split_key import split_keys
 from cmkms.cli.deadline import Deadline
+from cmkms.cli.discarded_watermarks import Discard, Discarded, require_named
 from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import ConfirmChain, HomeDir, OnlyChain, Timeout, Yes, flag
-from cmkms.cli.replica_client import ReplicaClient
+from cmkms.cli.replica_client import ReplicaClient, home_at
 from cmkms.cli.terminal import confirm, confirm_by_chain_id
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
+from cmkms.core.votes.names import KeyId
 from cmkms.replica.control.replies import (
     PlanReply,
     ServedKey,
@@ -91,6 +93,7 @@ def reset_watermark(
     home: HomeDir = None,
     yes: Yes = False,
     confirm: ConfirmChain = None,
+    discard: Discard = None,
     seconds: Timeout = 300,
 ) -> None:
     """Reset the watermark after a testnet restarts with the same chain ID.
@@ -105,20 +108,29 @@ def reset_watermark(
     plan = replica.call(PlanChange(lower_to=height))
     name = chain_named(plan.key_id)
     replica.chain = name
+    discarded = _watermarks_above(replica, height)
+    require_named(home_at(home), name, list(discarded.values()), discard)
     typer.echo(
         f"chain        {name}, signed up to {plan.watermark}\nreset to     {plan.lowers_to}; the guards will forget "
         f"everything above it\nrequires     this command on each of {', '.join(plan.members)}"
     )
     purpose = f"make this guard forget what it signed above height {height}"
     confirm_by_chain_id(plan.key_id, confirm, purpose, yes=yes)
-    if replica.call(PlanChange(lower_to=height)).watermark != plan.watermark:
+    if _watermarks_above(replica, height) != discarded:
         raise OperatorError(
             f"chain {name} is still running: the key signed more votes while you were confirming. Nothing was "
             "changed. If the chain really was reset, stop its old nodes and try again"
         )
     approve(
-        [replica], lambda key: PlanChange(lower_to=height) if key.height > height else None, deadline, confirmed=plan
+        [replica], lambda key: PlanChange(lower_to=height) if key.id in discarded else None, deadline, confirmed=plan
     )
+
+
+def _watermarks_above(replica: ReplicaClient, height: int) -> dict[KeyId, Discarded]:
+    """Return what a reset to `height` would discard, for each of the chain's keys that it affects."""
+    too_high = [key for key in replica.served_keys() if key.is_active and key.height > height]
+    plans = [replica.for_key(key).call(PlanChange(lower_to=height)) for key in too_high]
+    return {plan.key_id: Discarded(plan.watermark, plan.generation) for plan in plans}
 
 
 def show_plan(plan: PlanReply) -> None:
