@@ -6,7 +6,6 @@ import asyncio
 import random
 import time
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from cmkms.cluster.peers.journal import PeerJournal
@@ -15,6 +14,7 @@ from cmkms.cluster.peers.session import until_next
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.terms import FileTermStore
 from cmkms.core.guard.disk_operations import Disk
+from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.roster import Roster
 from cmkms.core.votes.names import ChainId, KeyId, number_of
 from cmkms.daemon.chain_nodes import NodeServices
@@ -24,7 +24,6 @@ from cmkms.daemon.rpc_polling import PolledNodes
 from cmkms.monitoring.history import History
 from cmkms.monitoring.history_log import KEYS
 from cmkms.monitoring.metrics import Metrics
-from cmkms.replica.home.compat import open_marker
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import Environment, KeyHome, NetworkSetup, NodeView, Ports
 from cmkms.replica.rotation.files import retired_addresses
@@ -147,7 +146,7 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
             config.home.data_dir / "@term",
             lambda reason: log.warning("cannot read or write the election term file", trouble=reason),
         ),
-        liveness=partial(open_marker, config.home, config.id),
+        liveness=LivenessMarker,
         keys=keys,
         network=network,
         rpc=rpc,

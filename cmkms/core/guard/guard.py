@@ -56,7 +56,7 @@ from cmkms.core.guard.roster_id import (
 from cmkms.core.guard.status import PHASE_TRANSITIONS, GuardPhase, GuardStatus, short_reason, with_custody
 from cmkms.core.guard.trust_transitions import Interrupted, Vouched
 from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
-from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of, just_below
+from cmkms.core.votes.hrs import HRS, NEVER, Step, chain_and_hrs_of
 from cmkms.core.votes.names import KeyId, chain_of
 
 
@@ -103,8 +103,8 @@ class Guard:
             self._members = members_in(files.founders_file, record)  # A guard has no marker until it is active.
         self.joins = False
         """Whether the guard is waiting for a roster that includes it, instead of taking part in an activation."""
-        self.sequence_at_open: Final = 0 if file is None else file.sequence_at_open
-        """The file's sequence number when it was opened."""
+        self.record_at_open: Final = record
+        """The record that the previous process left, or None if the guard has no file."""
         self._load()
 
     def _load(self) -> None:
@@ -210,7 +210,7 @@ class Guard:
         self.verifier.apply(Interrupted())
 
     @updates_guard()
-    def load_liveness(self, open_marker: Callable[[bytes], LivenessMarker] = LivenessMarker) -> Mark | None:
+    def load_liveness(self, open_marker: Callable[[bytes], LivenessMarker]) -> Mark | None:
         """Take over this guard file's liveness marker, and return what the previous process left in it.
 
         A recent marker that matches the file ends the doubt about lost votes.
@@ -218,7 +218,7 @@ class Guard:
         if (record := self.record) is None:
             return None
         marker = open_marker(record.file_id)
-        self.verifier.start(record, marker, self.sequence_at_open)
+        self.verifier.start(record, marker, self.record_at_open)
         return marker.found
 
     def tick(self) -> None:
@@ -423,13 +423,6 @@ class Guard:
         if watermark.hrs < record.hrs:
             # Only a watermark reset gets here, and these fields concern the heights that it has released.
             entered = replace(entered, is_unproven=False, is_imported=False, allowed_height=None)
-        is_unchanged = watermark == Watermark(record.hrs, record.sign_bytes)
-        stores_other_vote = watermark.sign_bytes is not None and not is_unchanged
-        if stores_other_vote and watermark.hrs <= record.hrs:
-            # The file rejects a record with sign-bytes at a lower HRS, or with different ones at the same HRS, so step
-            # down to a blocked HRS just below first.
-            self._write(replace(entered, hrs=just_below(watermark.hrs), sign_bytes=None))
-            entered = replace(entered, sequence=entered.sequence + 1)
         self._write(entered)
 
     def _check_members(self, record: GuardRecord, link: bytes, members: tuple[Member, ...]) -> None:
@@ -499,7 +492,7 @@ class Guard:
             self._file.close()
 
     def _write(self, record: GuardRecord) -> None:
-        """Check a record's invariants, make it durable and inform the verifier. A `DiskError` disables the guard."""
+        """Check a record's invariants, inform the verifier and make it durable. A `DiskError` disables the guard."""
         file = self._file
         if file is None:
             raise GuardInvariantError(f"guard {self.path} has no file to write to")
@@ -517,6 +510,8 @@ class Guard:
                 raise GuardInvariantError(
                     f"invalid transition from {old_phase.name} to {new_phase.name} for guard {self.path}"
                 )
+        # The liveness marker is written first, so that it still matches if the process is killed during the slow sync.
+        self.verifier.sync_with_record(record)
         started = self._clocks.monotonic()
         try:
             file.write(record)
@@ -526,7 +521,6 @@ class Guard:
             raise
         if file.record != record:
             raise GuardInvariantError(f"guard {self.path} wrote {record.hrs} but holds {file.record.hrs}")
-        self.verifier.sync_with_record(record)
         self._host.synced(self._clocks.monotonic() - started)
 
     def _usable_record(self) -> GuardRecord:

@@ -1,4 +1,4 @@
-"""The liveness marker: a guard file's sequence number and a time, kept in shared memory to detect a restore.
+"""The liveness marker: a digest of a guard's state and a time, kept in shared memory to detect a restore.
 
 The marker survives a process restart, but not a reboot. A host that keeps running also keeps the marker while its home
 signs on another host and is then restored, so the marker expires soon after its process has ended.
@@ -7,41 +7,45 @@ signs on another host and is then restored, so the marker expires soon after its
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import os
 import stat
 import struct
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from cmkms.core.guard.record_format import GuardRecord
 
 FOLDER: Final = Path("/dev/shm")  # noqa: S108 - always in memory, and outlives the process
 LIFETIME_SECONDS: Final = 60.0
 """Long enough for a restart or an upgrade, and too short to move a home, sign there and move a backup of it back."""
-_SEQUENCE: Final = struct.Struct(">Q")
-_SEQUENCE_AND_TIME: Final = struct.Struct(">Qd")
+_LAYOUT: Final = struct.Struct(">Qd32s")
+"""The record's sequence number, which only the previous release reads after a downgrade, the time and the digest."""
 
 
-class Mark(NamedTuple):
-    """A marker's contents: at the monotonic time `at`, the guard file was at `sequence` and had lost no votes.
+def state_digest(record: GuardRecord) -> bytes:
+    """Hash everything in a record but its sequence number, which advances whenever the file is opened."""
+    # This runs for every vote, and `encode_record` is several times slower.
+    return hashlib.sha256(msgpack.encode(replace(record, sequence=0))).digest()
 
-    `at` is None in a marker from an earlier release, which stored no time.
-    """
 
-    sequence: int
-    at: float | None
+class Mark(Struct, frozen=True):
+    """A marker's contents: at the monotonic time `at`, the guard had this `state_digest` and had lost no votes."""
 
-    def matches(self, sequence: int) -> bool:
-        """Return True if the marker describes a guard file with this sequence number."""
-        # The file is one ahead if the process was killed between writing the file and writing the marker.
-        writes_ahead = sequence - self.sequence
-        return 0 <= writes_ahead <= 1
+    digest: bytes
+    at: float
 
-    def vouches(self, sequence: int, now: float) -> bool:
-        """Return True if the marker matches the guard file and is recent enough to show that no votes were lost."""
-        if self.at is None:
-            return False
+    def matches(self, record: GuardRecord) -> bool:
+        return self.digest == state_digest(record)
+
+    def vouches(self, record: GuardRecord, now: float) -> bool:
+        """Return True if the marker matches the record and is recent enough to show that no votes were lost."""
         age = now - self.at
-        return self.matches(sequence) and 0 <= age <= LIFETIME_SECONDS
+        return self.matches(record) and 0 <= age <= LIFETIME_SECONDS
 
 
 class LivenessMarker:
@@ -49,17 +53,17 @@ class LivenessMarker:
 
     def __init__(self, file_id: bytes, folder: Path = FOLDER) -> None:
         """Lock the marker, read it into `found` and clear it. If it cannot be opened, every method does nothing."""
-        self._file = _open(folder / f"cmkms-{file_id.hex()}")
+        self._file = open_locked(marker_path(file_id, folder))
         self.found = None if self._file is None else _read(self._file)
         """What the previous process on this host left behind."""
         # The marker stays empty until this process knows that the guard has lost no votes.
         self.clear()
 
-    def write(self, sequence: int, now: float) -> None:
-        """Store the file's sequence number. Call this only while the guard is known to have lost no votes."""
+    def write(self, record: GuardRecord, now: float) -> None:
+        """Vouch for `record`. Call this only while the guard is known to have lost no votes."""
         if self._file is not None:
             with suppress(OSError):
-                os.pwrite(self._file, _SEQUENCE_AND_TIME.pack(sequence, now), 0)
+                os.pwrite(self._file, _LAYOUT.pack(record.sequence, now, state_digest(record)), 0)
 
     def close(self) -> None:
         """Close the marker, leaving it in place for the next process that opens this guard."""
@@ -76,17 +80,18 @@ class LivenessMarker:
 
 def _read(descriptor: int) -> Mark | None:
     """Return the marker's contents, or None if it is empty or truncated."""
-    data = os.pread(descriptor, _SEQUENCE_AND_TIME.size, 0)
-    if len(data) == _SEQUENCE_AND_TIME.size:
-        sequence, at = _SEQUENCE_AND_TIME.unpack(data)
-        return Mark(sequence, at)
-    if len(data) == _SEQUENCE.size:
-        (sequence,) = _SEQUENCE.unpack(data)
-        return Mark(sequence, at=None)
-    return None
+    data = os.pread(descriptor, _LAYOUT.size, 0)
+    if len(data) != _LAYOUT.size:
+        return None
+    _sequence, at, digest = _LAYOUT.unpack(data)
+    return Mark(digest, at)
 
 
-def _open(path: Path) -> int | None:
+def marker_path(file_id: bytes, folder: Path = FOLDER) -> Path:
+    return folder / f"cmkms-{file_id.hex()}"
+
+
+def open_locked(path: Path) -> int | None:
     """Open and lock the marker. Return None if that fails or another user owns it."""
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)

@@ -121,8 +121,7 @@ def readable_record(path: Path) -> GuardRecord | None:
 class LowersWatermarkError(OperatorError):
     """An operation would lower a guard's watermark.
 
-    This is allowed only during a membership change: either every operator approved a watermark reset, or the watermark
-    is lowered briefly so that the new roster's initial vote can be recorded.
+    This is allowed only in a watermark reset, which every operator has approved.
     """
 
 
@@ -135,8 +134,6 @@ class GuardFile:
         self.record = record
         self._usable = True
         self.damage: Final = damage
-        self.sequence_at_open: Final = record.sequence
-        """The sequence number when the file was opened."""
 
     @staticmethod
     def create(disk: Disk, path: Path, record: GuardRecord, *, lowers: bool = False) -> None:

@@ -64,8 +64,8 @@ class GuardVerifier:
         self._host = host
         self._trust = trust_at_start(now)
         self._liveness: LivenessMarker | None = None
-        self._record_sequence = 0
-        """The sequence number of the durable record, for which the liveness marker vouches."""
+        self._record: GuardRecord | None = None
+        """The guard's latest record, for which the liveness marker vouches."""
         self._watermark_height = 0
         """The height of that record's watermark."""
         self._marker_renewed_at = now
@@ -100,7 +100,8 @@ class GuardVerifier:
             return None  # `decide` refuses such a request itself, and it must not affect the trust.
         # A request can follow an interruption before any heartbeat does.
         self.check_clocks()
-        self._notice_other_signer(record)
+        if record.is_unproven:
+            self._notice_other_signer()
         self._host.filters.prepare(record, asked.hrs)
         # In every other case, `decide` accepts nothing but the vote that is already stored.
         is_new_vote = asked.hrs > record.hrs and record.custody.is_ours
@@ -172,12 +173,12 @@ class GuardVerifier:
         recovered = self._recover_from_peers(record, asked=None)
         return recovered if isinstance(recovered, Watermark) else None
 
-    def _notice_other_signer(self, record: GuardRecord) -> None:
-        """Raise the doubt about another signer if the record is unproven, even if an event has ended that doubt.
+    def _notice_other_signer(self) -> None:
+        """Raise the doubt about another signer for an unproven record, even if an event has ended that doubt.
 
         The record takes precedence because it keeps the doubt across restarts.
         """
-        if record.is_unproven and not self._trust.had_other_signer:
+        if not self._trust.had_other_signer:
             self.apply(SignedElsewhere())
 
     # --------------------------------------------------------------------------------------------------------- evidence
@@ -209,23 +210,25 @@ class GuardVerifier:
             return _INTACT
         return encode_verification(skipped=filters.skipped, height_to_confirm=filters.height_to_confirm)
 
-    def start(self, record: GuardRecord, liveness: LivenessMarker, sequence_at_open: int) -> None:
+    def start(self, record: GuardRecord, liveness: LivenessMarker, at_open: GuardRecord | None) -> None:
         """Begin to watch for a new block, and end the doubt about lost votes if the marker vouches for the file."""
         self._liveness = liveness
         self._watermark_height = record.hrs.height
         mark = liveness.found
-        is_vouched_for = mark is not None and mark.vouches(sequence_at_open, self._clocks.monotonic())
+        now = self._clocks.monotonic()
+        is_vouched_for = mark is not None and at_open is not None and mark.vouches(at_open, now)
         self.apply(Vouched() if is_vouched_for else Interrupted())
         self.sync_with_record(record)
 
     def sync_with_record(self, record: GuardRecord) -> None:
-        """Bring the trust and the liveness marker in line with the durable record, whether or not it has changed.
+        """Bring the trust and the liveness marker in line with the guard's record, whether or not it has changed.
 
         An unproven record raises the doubt about another signer. If the guard has no doubt, this writes the marker.
         """
-        self._record_sequence = record.sequence
+        self._record = record
         self._watermark_height = record.hrs.height
-        self._notice_other_signer(record)
+        if record.is_unproven:
+            self._notice_other_signer()
         self._renew_marker(self._clocks.monotonic())
 
     def close(self) -> None:
@@ -237,8 +240,8 @@ class GuardVerifier:
     def _renew_marker(self, now: float) -> None:
         """Vouch for the record to the next process, unless the guard has a doubt."""
         self._marker_renewed_at = now
-        if self._liveness is not None and not self._trust.has_doubt:
-            self._liveness.write(self._record_sequence, now)
+        if self._liveness is not None and self._record is not None and not self._trust.has_doubt:
+            self._liveness.write(self._record, now)
 
 
 def _response_to(objection: Objection, height: int) -> Refused | Blocked:

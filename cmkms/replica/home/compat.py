@@ -1,31 +1,38 @@
-"""Use what an earlier release has left on a host."""
+"""Use what the previous release has left on a host."""
 
 from __future__ import annotations
 
-import time
+import os
+import struct
 from contextlib import suppress
+from pathlib import Path
+from typing import Final
 
-from cmkms.config.home import Home
-from cmkms.core.errors import OperatorError
-from cmkms.core.guard.liveness_marker import LivenessMarker
-from cmkms.monitoring.history import read_history
-from cmkms.monitoring.times import unix
-from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
+from cmkms.core.guard.liveness_marker import marker_path, open_locked, state_digest
+from cmkms.core.guard.record_file import readable_record
 
-
-def open_marker(home: Home, member_id: str, file_id: bytes) -> LivenessMarker:
-    """Open a liveness marker. If an earlier release left one without a time, date it by that release's last stop."""
-    marker = LivenessMarker(file_id)
-    if marker.found is not None and marker.found.at is None and (stopped := _stopped_at(home, member_id)):
-        # Convert the Unix time of the stop to the monotonic clock.
-        marker.found = marker.found._replace(at=SYSTEM_CLOCKS.monotonic() - (time.time() - stopped))
-    return marker
+_SEQUENCE_AND_TIME: Final = struct.Struct(">Qd")
+"""The previous release's liveness marker. The current one adds a digest to these fields."""
 
 
-def _stopped_at(home: Home, member_id: str) -> float | None:
-    """Return the Unix time of the replica's last graceful stop, or None if it has none on record."""
-    texts = {f"{member_id} stopped", f"{member_id} has stopped"}
-    with suppress(OperatorError, OSError):
-        stops = [entry.time for entry in read_history(home.history_file) if entry.text in texts]
-        return unix(stops[-1]) if stops else None
-    return None
+def upgrade_marker(guard_file: Path) -> None:
+    """Add the digest to a liveness marker of the previous release, or clear the marker if it is for another record.
+
+    Call this before opening the guard file. Opening it advances its sequence number, which could make a restored file
+    match.
+    """
+    record = readable_record(guard_file)
+    if record is None or not marker_path(record.file_id).exists():
+        return
+    descriptor = open_locked(marker_path(record.file_id))
+    if descriptor is None:
+        return
+    with suppress(OSError), os.fdopen(descriptor, "r+b") as marker:
+        contents = marker.read()
+        if len(contents) != _SEQUENCE_AND_TIME.size:
+            return
+        sequence, _at = _SEQUENCE_AND_TIME.unpack(contents)
+        if sequence == record.sequence:
+            marker.write(state_digest(record))
+        else:
+            marker.truncate(0)

@@ -73,6 +73,7 @@ from cmkms.problems.guards import (
     StateUnreadable,
 )
 from cmkms.problems.membership import GuardAwaitsMembers, GuardNotActivated, Inactive
+from cmkms.replica.home.compat import upgrade_marker
 from cmkms.replica.home.guard_index import GuardIndex
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
@@ -109,6 +110,7 @@ def open_guard(
         return VotingGuard(files, None, disabled_state, clocks, host)  # A disabled guard's file is never opened.
     marker = read_expected_guard(files.marker_file)
     proofs = _read_proofs(files)
+    upgrade_marker(files.path)
     try:
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:

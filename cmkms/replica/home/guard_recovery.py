@@ -31,7 +31,7 @@ from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
-from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, key_hash, majority
+from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, RosterId, key_hash, majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.key import GuardedKey, Unsignable, granted_by
 from cmkms.core.membership.files import read_rosters, roster_of, store_rosters
@@ -62,7 +62,7 @@ from cmkms.replica.home.guard_opening import (
     reconstruct_marker,
     recovery_hint,
 )
-from cmkms.replica.home.offline_host import OFFLINE
+from cmkms.replica.home.offline_host import OFFLINE, OfflineMarker
 from cmkms.replica.home.stored_doubt import read_doubt, store_doubt
 
 # ---------------------------------------------------------------------------------------------------- import and export
@@ -171,8 +171,6 @@ def mark_exported(files: GuardFiles, disk: Disk) -> Doubt:
     Raises the same errors as `import_state`.
     """
     with _opened(files, disk, "cmkms state export") as guard:
-        # This also keeps a valid marker valid, so that a repeated export finds no doubt that the first one did not.
-        guard.load_liveness()
         doubt = _doubt_of(files, guard)
         store_doubt(files, disk, doubt)
         guard.mark_exported()
@@ -210,6 +208,7 @@ def _opened(files: GuardFiles, disk: Disk, command: str) -> Generator[Guard]:
                 raise GuardRefusedError(f"{problem}. What to do: {recovery_hint(files)}")
             if guard.phase is not GuardPhase.ARMED:
                 raise GuardRefusedError(_not_activated(files))
+            guard.load_liveness(OfflineMarker)
             yield guard
         finally:
             guard.close()
@@ -417,6 +416,8 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
     with HomeLock(files.home, "cmkms guard replace"):
         _refuse_if_busy(files, disk)
         # Validate again, because the signer may have kept signing while the operator was reading the plan.
+        if plan.lowers and _watermark_of(readable_record(files.path)) != _watermark_of(plan.readable):
+            raise GuardRefusedError("the guard has changed since this reset was planned. Nothing was changed")
         plan = plan_replacement(files, plan.source, lowers=plan.lowers)
 
         # Elect a roster whose only member is the new guard file.
@@ -452,10 +453,14 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         if plan.lowers:
             # The operator has confirmed that nothing is signed on the new chain, so the new guard has lost nothing.
             with closing(LivenessMarker(record.file_id)) as liveness:
-                liveness.write(record.sequence, SYSTEM_CLOCKS.monotonic())
+                liveness.write(record, SYSTEM_CLOCKS.monotonic())
         if disabled_file.exists():
             _set_aside(disk, disabled_file, "replaced")
         return record
+
+
+def _watermark_of(record: GuardRecord | None) -> tuple[HRS, RosterId] | None:
+    return None if record is None else (record.hrs, record.roster_id)
 
 
 def _elect_successor(
@@ -470,7 +475,8 @@ def _elect_successor(
     else:
         # No file describes the lost roster, so build a stand-in from whatever the old record still shows.
         lost_id = plan.readable.roster_id if plan.readable else NO_ROSTER
-        before = Roster(files.key_id, files.key_hash, lost_id.number, lost_id.hash, members=(member,), needed=1)
+        number = max(lost_id.number, FIRST_ROSTER)  # The successor must not pass for a roster that was never reset.
+        before = Roster(files.key_id, files.key_hash, number, lost_id.hash, members=(member,), needed=1)
     begins = Watermark(plan.seal)
     roster = Roster(
         files.key_id,

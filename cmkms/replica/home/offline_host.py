@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from cmkms.core.guard.host import Filters
+from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.status import ObservedGuard
@@ -28,6 +29,14 @@ class NoFilters:
 
     def objection(self, record: GuardRecord, asked: HRS, /) -> None:
         """Leave every vote to the proof rule."""
+
+
+class OfflineMarker(LivenessMarker):
+    """A liveness marker that follows a command's changes, but still expires a minute after the replica has stopped."""
+
+    def write(self, record: GuardRecord, now: float) -> None:  # noqa: ARG002 - a command must not renew the marker
+        if self.found is not None:
+            super().write(record, self.found.at)
 
 
 class OfflineHost:

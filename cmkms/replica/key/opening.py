@@ -177,7 +177,8 @@ def _proof_reason(guard: Guard, mark: Mark | None) -> ProofReason:
         return ProofReason.MEMBERSHIP
     if mark is None:
         return ProofReason.NO_MARKER
-    return ProofReason.EXPIRED_MARKER if mark.matches(guard.sequence_at_open) else ProofReason.CHANGED_FILE
+    is_unchanged = guard.record_at_open is not None and mark.matches(guard.record_at_open)
+    return ProofReason.EXPIRED_MARKER if is_unchanged else ProofReason.CHANGED_FILE
 
 
 def log_disabled_guard(guard: Guard, files: GuardFiles, reason: str, log: Log) -> None:

@@ -191,6 +191,13 @@ class TestReplace:
             assert (marker.found is not None) is lowers
         assert record.is_unproven is not lowers
 
+    def test_reset_is_refused_if_the_key_has_signed_since_it_was_planned(self, files):
+        plan = plan_replacement(files, 0, lowers=True)
+        accept(files, prevote(51))
+        with pytest.raises(GuardRefusedError, match="has changed since"):
+            replace_guard(files, DISK, plan, SIGN)
+        assert inspect_guard(files).record.hrs == hrs(51, 0, 2)
+
     def test_new_guard_has_new_roster_and_refuses_the_old_one(self, files):
         before = started(files)
         before.close()

@@ -10,7 +10,7 @@ import pytest
 from cmkms.core.guard.liveness_marker import FOLDER
 from judge.errors import NodeSideError
 from tests.support import standalone_replica
-from tests.support.releases import Build, command_of, previous_and
+from tests.support.releases import Build, command_of
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, precommit, signs, vote
 
@@ -47,10 +47,9 @@ def has_heard_sentry(chain):
     return "confirmation-needed" in chain["warnings"] and "last block" in str(chain["proof"]["endpoints"])
 
 
-@previous_and(Build.WITHOUT_RELAY_HANDOVER)
-async def test_upgrade_during_a_halt_needs_no_operator(replica, node, halted, tmp_path, monkeypatch, build):
+async def test_upgrade_during_a_halt_needs_no_operator(replica, node, halted, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(standalone_replica, "CMKMS", command_of(build, tmp_path))
+        patch.setattr(standalone_replica, "CMKMS", command_of(Build.PREVIOUS, tmp_path))
         await stop_at_the_halt(replica, node, halted[0], reboots=False)
     await replica.start()
     assert (await replica.chain_status())["guard"]["verification"]["trust"] == "intact"

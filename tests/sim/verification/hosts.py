@@ -148,7 +148,6 @@ class _Home:
     path = marker_file = joins_file = founders_file = rosters_file = change_file = _NOWHERE
     typed = frozenset()
     members = ()
-    sequence_at_open = 0
 
     def __init__(self, key_id, key_hash, me):
         self.key_id = key_id
@@ -161,6 +160,13 @@ class _Home:
         self.record = record
 
 
+class _Mark(Mark):
+    """A mark that matches any record, because a restore in the search discards the marker."""
+
+    def matches(self, _record):
+        return True
+
+
 class _Marker:
     found = None
 
@@ -170,8 +176,8 @@ class _Marker:
         self.found = None
         return SimpleNamespace(found=left, write=self.write, clear=self.clear, close=self.close)
 
-    def write(self, sequence, now):
-        self.found = Mark(sequence, now)
+    def write(self, _record, now):
+        self.found = _Mark(b"", now)
 
     def clear(self):
         self.found = None
@@ -207,7 +213,7 @@ class Process(OfflineHost):
         self.now = host.monotonic
         self.membership = host.membership
         self.home.record = host.record
-        self.marker.found = None if host.marked_at is None else Mark(0, host.marked_at)
+        self.marker.found = None if host.marked_at is None else _Mark(b"", host.marked_at)
         self.node_names = host.ledger.rpc
         self.peer_guards = {peer.member_id: peer for peer in peers}
         self.guard._members = self.roster.members if self.roster else ()

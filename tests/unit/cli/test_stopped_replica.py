@@ -38,7 +38,7 @@ def rebooted(ready):
 def intact(rebooted):
     record = record_of(rebooted)
     with closing(LivenessMarker(record.file_id)) as marker:
-        marker.write(record.sequence, SYSTEM_CLOCKS.monotonic())
+        marker.write(record, SYSTEM_CLOCKS.monotonic())
     return rebooted
 
 

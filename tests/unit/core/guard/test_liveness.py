@@ -1,17 +1,18 @@
 """The liveness marker, kept in the host's memory, which vouches for an unchanged guard file at a prompt restart."""
 
 import struct
-import time
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
-from cmkms.config.home import Home
-from cmkms.core.guard.liveness_marker import FOLDER, LivenessMarker, Mark
-from cmkms.monitoring.history import History
-from cmkms.replica.home.compat import open_marker
-from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
-from tests.support.guard_records import FILE_ID
+from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.liveness_marker import LivenessMarker, Mark, marker_path, state_digest
+from cmkms.core.guard.roster_id import RosterId
+from tests.support.guard_records import FILE_ID, hrs, prevote, record
+
+RECORD = record(hrs(5, 0, 2), prevote(5), sequence=7)
+MARK = Mark(state_digest(RECORD), 100.0)
 
 
 def found(folder):
@@ -19,59 +20,52 @@ def found(folder):
         return marker.found
 
 
-@pytest.mark.parametrize(("sequence", "expected"), [(7, True), (8, True), (6, False), (9, False)])
-def test_marker_vouches_for_unchanged_file(tmp_path, sequence, expected):
-    """If the process is killed between the two writes, the file is one sequence number ahead."""
-    with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
-        assert marker.found is None
-        marker.write(7, 100.0)
-    assert found(tmp_path).vouches(sequence, 101.0) is expected
+@pytest.mark.parametrize("sequence", [7, 8, 20])
+def test_marker_vouches_for_the_same_state_however_often_the_file_was_opened(sequence):
+    assert MARK.vouches(replace(RECORD, sequence=sequence), 101.0)
 
 
 @pytest.mark.parametrize(
-    ("at", "expected"), [(100.0, True), (40.0, True), (39.9, False), (100.1, False), (None, False)]
+    "change",
+    [
+        {"hrs": hrs(4, 0, 2), "sign_bytes": prevote(4)},
+        {"sign_bytes": prevote(5, number=2)},
+        {"roster_id": RosterId(2, bytes(32))},
+        {"custody": Custody(1, Holder.EXPORTED)},
+        {"is_unproven": True},
+        {"armed": False},
+    ],
+    ids=lambda change: next(iter(change)),
 )
-def test_marker_vouches_only_for_a_minute(at, expected):
-    assert Mark(7, at).vouches(7, 100.0) is expected
+def test_marker_does_not_vouch_for_another_state_with_the_same_sequence_number(change):
+    assert not MARK.vouches(replace(RECORD, **change), 101.0)
+
+
+@pytest.mark.parametrize(("now", "expected"), [(100.0, True), (160.0, True), (160.1, False), (99.9, False)])
+def test_marker_vouches_only_for_a_minute(now, expected):
+    assert MARK.vouches(RECORD, now) is expected
 
 
 def test_marker_is_read_only_once(tmp_path):
     with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
-        marker.write(7, 100.0)
-    assert [found(tmp_path), found(tmp_path)] == [Mark(7, 100.0), None]
+        marker.write(RECORD, 100.0)
+    assert [found(tmp_path), found(tmp_path)] == [MARK, None]
 
 
 def test_cleared_marker_vouches_for_nothing(tmp_path):
     with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
-        marker.write(7, 100.0)
+        marker.write(RECORD, 100.0)
         marker.clear()
     assert found(tmp_path) is None
 
 
 def test_marker_in_use_does_not_vouch_for_a_copy(tmp_path):
     with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
-        marker.write(7, 100.0)
+        marker.write(RECORD, 100.0)
         assert found(tmp_path) is None
 
 
-def test_earlier_release_can_read_the_sequence_number_after_a_downgrade(tmp_path):
+def test_previous_release_can_read_the_marker_after_a_downgrade(tmp_path):
     with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
-        marker.write(7, 100.0)
-    assert (tmp_path / f"cmkms-{FILE_ID.hex()}").read_bytes()[:8] == struct.pack(">Q", 7)
-
-
-@pytest.mark.parametrize(
-    ("text", "age", "expected"),
-    [("a stopped", 50, True), ("a has stopped", 50, True), ("a stopped", 61, False), ("a started", 1, False)],
-)
-def test_earlier_releases_marker_expires_a_minute_after_the_stop_in_its_history(tmp_path, text, age, expected):
-    home = Home(tmp_path)
-    file_id = time.time_ns().to_bytes(16)
-    home.data_dir.mkdir()
-    history = History(home.history_file, lambda: time.time() - age)
-    history.note("note", text)
-    history.write()
-    (file := FOLDER / f"cmkms-{file_id.hex()}").write_bytes(struct.pack(">Q", 7))
-    with closing(open_marker(home, "a", file_id)) as marker:
-        file.unlink()
-        assert marker.found.vouches(7, SYSTEM_CLOCKS.monotonic()) is expected
+        marker.write(RECORD, 100.0)
+    assert marker_path(FILE_ID, tmp_path).read_bytes().startswith(struct.pack(">Qd", 7, 100.0))

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from cmkms.core.guard.liveness_marker import Mark
+from cmkms.core.guard.liveness_marker import Mark, state_digest
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, encode_verification
@@ -48,8 +48,8 @@ class Marker:
         self.at = None
         self.is_closed = False
 
-    def write(self, sequence, now):
-        self.sequence = sequence
+    def write(self, record, now):
+        self.sequence = record.sequence
         self.at = now
 
     def clear(self):
@@ -73,11 +73,11 @@ class Scene(OfflineHost):
         self.logged = []
         self.announcements = 0
         self.record = replace(record(mark), is_unproven=kind is UNPROVEN)
-        self.marker = Marker(Mark(self.record.sequence, self.now - stopped) if kind is INTACT else None)
+        self.marker = Marker(Mark(state_digest(self.record), self.now - stopped) if kind is INTACT else None)
         self.identifying = ()
         self.filters = filters or filters_for(self, lambda: self.now)
         self.verifier = GuardVerifier(CHAIN, GuardClocks(lambda: self.time + self.skew, lambda: self.now), self)
-        self.verifier.start(self.record, self.marker, self.record.sequence)
+        self.verifier.start(self.record, self.marker, self.record)
         if has_node:
             self.tick()
         self.show(*nodes)
