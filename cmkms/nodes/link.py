@@ -299,7 +299,7 @@ class NodeLink:
     async def _open(self, sock: socket.socket) -> NodeConnection:
         create = partial(self.caller.connect, self.address)
         loop = asyncio.get_running_loop()
-        open_transport = loop.create_unix_connection if sock.family == socket.AF_UNIX else loop.create_connection
+        open_transport = loop.create_unix_connection if self.address.scheme is Scheme.UNIX else loop.create_connection
         with given_to_loop(sock):
             _, connection = await open_transport(create, sock=sock)
         return connection

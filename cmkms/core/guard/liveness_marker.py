@@ -13,9 +13,9 @@ import stat
 import struct
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from msgspec import Struct, msgpack
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from cmkms.core.guard.record_format import GuardRecord
@@ -33,7 +33,7 @@ def state_digest(record: GuardRecord) -> bytes:
     return hashlib.sha256(msgpack.encode(replace(record, sequence=0))).digest()
 
 
-class Mark(Struct, frozen=True):
+class Mark(NamedTuple):
     """A marker's contents: at the monotonic time `at`, the guard had this `state_digest` and had lost no votes."""
 
     digest: bytes

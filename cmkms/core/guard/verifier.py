@@ -113,7 +113,7 @@ class GuardVerifier:
         Allowing the vote ends the guard's doubts.
         """
         hrs = asked.hrs
-        if (recovered := self._recover_from_peers(record, asked)) is not None:
+        if self._trust.may_have_lost_votes and (recovered := self._recover_from_peers(record, asked)) is not None:
             return recovered
         if (objection := self._host.filters.objection(record, hrs)) is not None:
             return _response_to(objection, hrs.height)
@@ -131,7 +131,7 @@ class GuardVerifier:
         If it is still behind them, return the result of `recovered_watermark`.
         """
         # The peers know only what cmkms has signed, so they cannot help once another signer has had the key.
-        if not self._trust.may_have_lost_votes or self._trust.had_other_signer:
+        if self._trust.had_other_signer:
             return None
         roster = self._host.roster
         if roster is None:
@@ -159,7 +159,7 @@ class GuardVerifier:
         step = (wall - self._heartbeat_wall) - pause
         self._heartbeat_at = now
         self._heartbeat_wall = wall
-        if pause > PAUSE_SECONDS or abs(step) > STEP_SECONDS:
+        if pause > PAUSE_SECONDS or not -STEP_SECONDS <= step <= STEP_SECONDS:
             self.apply(Interrupted())
         if now >= self._marker_renewed_at + _RENEW_SECONDS:
             self._renew_marker(now)
@@ -170,7 +170,7 @@ class GuardVerifier:
         Return the watermark to which the caller must raise the guard to catch up with its intact peers, if any.
         """
         self.sync_with_record(record)
-        recovered = self._recover_from_peers(record, asked=None)
+        recovered = self._recover_from_peers(record, asked=None) if self._trust.may_have_lost_votes else None
         return recovered if isinstance(recovered, Watermark) else None
 
     def _notice_other_signer(self) -> None:
