@@ -31,7 +31,7 @@ from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.record_file import GuardBusyError, GuardFile, readable_record
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
-from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, RosterId, key_hash, majority
+from cmkms.core.guard.roster_id import FIRST_ROSTER, NO_ROSTER, Member, key_hash, majority
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.key import GuardedKey, Unsignable, granted_by
 from cmkms.core.membership.files import read_rosters, roster_of, store_rosters
@@ -416,7 +416,7 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
     with HomeLock(files.home, "cmkms guard replace"):
         _refuse_if_busy(files, disk)
         # Validate again, because the signer may have kept signing while the operator was reading the plan.
-        if plan.lowers and _watermark_of(readable_record(files.path)) != _watermark_of(plan.readable):
+        if plan.lowers and readable_record(files.path) != plan.readable:
             raise GuardRefusedError("the guard has changed since this reset was planned. Nothing was changed")
         plan = plan_replacement(files, plan.source, lowers=plan.lowers)
 
@@ -457,10 +457,6 @@ def replace_guard(files: GuardFiles, disk: Disk, plan: Replacement, sign: Sign) 
         if disabled_file.exists():
             _set_aside(disk, disabled_file, "replaced")
         return record
-
-
-def _watermark_of(record: GuardRecord | None) -> tuple[HRS, RosterId] | None:
-    return None if record is None else (record.hrs, record.roster_id)
 
 
 def _elect_successor(

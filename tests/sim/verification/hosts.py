@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder, next_custody
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Refused, RefusedBecause
 from cmkms.core.guard.disabled import DisabledState
-from cmkms.core.guard.liveness_marker import Mark
+from cmkms.core.guard.liveness_marker import Mark, state_digest
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.record_format import GuardRecord
@@ -42,7 +42,7 @@ UNFOUNDED_TRUST = "unfounded trust"
 STALL = "stall"
 INTERRUPTED = "interrupted"
 _NOWHERE = Path(__file__).with_name("no-such-home") / "no-such-file"
-_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_record_sequence"}
+_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_record"}
 _CACHES = []
 
 
@@ -160,13 +160,6 @@ class _Home:
         self.record = record
 
 
-class _Mark(Mark):
-    """A mark that matches any record, because a restore in the search discards the marker."""
-
-    def matches(self, _record):
-        return True
-
-
 class _Marker:
     found = None
 
@@ -176,8 +169,8 @@ class _Marker:
         self.found = None
         return SimpleNamespace(found=left, write=self.write, clear=self.clear, close=self.close)
 
-    def write(self, _record, now):
-        self.found = _Mark(b"", now)
+    def write(self, record, now):
+        self.found = Mark(state_digest(record), now)
 
     def clear(self):
         self.found = None
@@ -213,7 +206,7 @@ class Process(OfflineHost):
         self.now = host.monotonic
         self.membership = host.membership
         self.home.record = host.record
-        self.marker.found = None if host.marked_at is None else _Mark(b"", host.marked_at)
+        self.marker.found = None if host.marked_at is None else Mark(state_digest(host.record), host.marked_at)
         self.node_names = host.ledger.rpc
         self.peer_guards = {peer.member_id: peer for peer in peers}
         self.guard._members = self.roster.members if self.roster else ()
@@ -221,7 +214,7 @@ class Process(OfflineHost):
         self.filters = self._real_filters if host.ledger.has_filters else NoFilters()
         for part, memory in zip(self._parts, host.memory, strict=False):  # A new host has no memory yet.
             vars(part).update(memory)
-        self.guard.verifier._record_sequence = 0
+        self.guard.verifier._record = host.record
         self.happened = set()
         self.queried = None
 
@@ -242,7 +235,7 @@ class Process(OfflineHost):
         mark = self.marker.found
         return (
             mark is not None
-            and self.home.record.sequence - mark.sequence <= 1
+            and mark.matches(self.home.record)
             and self.now - mark.at <= spec.MARKER_SECONDS
         )
 
@@ -303,6 +296,7 @@ class Process(OfflineHost):
             self.filters = filters_for(self, self.clocks.monotonic)
         self.imported = ImportedVote(self.home.record)
         self.guard.verifier = GuardVerifier(self.home.key_id, self.clocks, self)
+        self.guard.record_at_open = self.home.record
         self.guard.load_liveness(lambda *_: self.marker.reopened())
 
     def stop(self):
