@@ -74,7 +74,8 @@ def test_valid_marker_survives(files, mark, open_file):
 @pytest.mark.parametrize("times", [1, 2, 3])
 def test_marker_of_a_reverted_guard_never_matches_again(files, mark, open_file, times):
     snapshot = files.path.read_bytes()
-    accept(files, prevote(51))
+    with opened(files) as guard:
+        guard.raise_to(hrs(51, 0, 2), prevote(51))
     mark(readable_record(files.path), SYSTEM_CLOCKS.monotonic())
     files.path.write_bytes(snapshot)
     for _ in range(times):

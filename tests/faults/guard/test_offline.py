@@ -193,7 +193,7 @@ class TestReplace:
 
     def test_reset_is_refused_if_the_key_has_signed_since_it_was_planned(self, files):
         plan = plan_replacement(files, 0, lowers=True)
-        accept(files, prevote(51))
+        import_state(files, DISK, state_file(files, signed(prevote(51))))
         with pytest.raises(GuardRefusedError, match="has changed since"):
             replace_guard(files, DISK, plan, SIGN)
         assert inspect_guard(files).record.hrs == hrs(51, 0, 2)
