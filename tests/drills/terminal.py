@@ -77,7 +77,7 @@ async def in_turn(coroutines):
 
 def discard_option(refusal):
     """Return the `--discard` option that a refused reset asks for, or nothing."""
-    asked = re.search(r"add (--discard) (\S+)$", refusal)
+    asked = re.search(r"add (--discard) ([\w/@,]+)", refusal)
     return asked.groups() if asked else ()
 
 

@@ -152,10 +152,8 @@ async def membership(sh, site):
         return len(watermarks) > 1 and f"the replicas disagree on the last vote: {watermarks}"
 
     await until(problem)
-    for reset in ("cluster lower --to 1", "cluster reset-watermark --to 0"):
-        plan = await sh.run("cluster change --member kms-0 --member kms-1 --plan", a)
-        watermark, version = re.search(r"signed up to (\S+).*membership version (\d+)", plan, re.DOTALL).groups()
-        await sh.run_on(f"{reset} testnet-1 --discard {watermark}@{version} {CONFIRM}", (a, b, c))
+    await sh.run_on(f"cluster lower --to 1 testnet-1 {CONFIRM}", (a, b, c))
+    await sh.run_on(f"cluster reset-watermark --to 0 testnet-1 {CONFIRM}", (a, b, c))
 
 
 async def rotation(sh, site):

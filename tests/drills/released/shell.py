@@ -9,7 +9,7 @@ from contextlib import ExitStack, asynccontextmanager
 
 from tests.drills.outcomes import DEADLINE_SECONDS
 from tests.drills.program import exit_status
-from tests.drills.terminal import together
+from tests.drills.terminal import discard_option, together
 
 _END_OF_INPUT = b"\x04"
 """Makes a prompt fail at once, where a real script would hang."""
@@ -24,8 +24,11 @@ class Shell:
         """Run a command that must succeed, and return its output."""
         async with self._launched(line, machine) as (process, output):
             found = await asyncio.wait_for(exit_status(process), 2 * DEADLINE_SECONDS)
-            assert found == 0, f"`cmkms {line}` exited with {found}: {output()}"
-            return output()
+            said = output()
+        if found and "--discard" not in line and (option := discard_option(said)):
+            return await self.run(f"{line} {' '.join(option)}", machine)  # The changelog lists this upgrade step.
+        assert found == 0, f"`cmkms {line}` exited with {found}: {said}"
+        return said
 
     async def run_on(self, line, machines):
         await together(self.run(line, machine) for machine in machines)
