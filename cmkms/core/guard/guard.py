@@ -103,8 +103,6 @@ class Guard:
             self._members = members_in(files.founders_file, record)  # A guard has no marker until it is active.
         self.joins = False
         """Whether the guard is waiting for a roster that includes it, instead of taking part in an activation."""
-        self.record_at_open: Final = record
-        """The record that the previous process left, or None if the guard has no file."""
         self._load()
 
     def _load(self) -> None:
@@ -218,7 +216,7 @@ class Guard:
         if (record := self.record) is None:
             return None
         marker = open_marker(record.file_id)
-        self.verifier.start(record, marker, self.record_at_open)
+        self.verifier.start(record, marker)
         return marker.found
 
     def tick(self) -> None:

@@ -210,13 +210,13 @@ class GuardVerifier:
             return _INTACT
         return encode_verification(skipped=filters.skipped, height_to_confirm=filters.height_to_confirm)
 
-    def start(self, record: GuardRecord, liveness: LivenessMarker, at_open: GuardRecord | None) -> None:
+    def start(self, record: GuardRecord, liveness: LivenessMarker) -> None:
         """Begin to watch for a new block, and end the doubt about lost votes if the marker vouches for the file."""
         self._liveness = liveness
         self._watermark_height = record.hrs.height
         mark = liveness.found
         now = self._clocks.monotonic()
-        is_vouched_for = mark is not None and at_open is not None and mark.vouches(at_open, now)
+        is_vouched_for = mark is not None and mark.vouches(record, now)
         self.apply(Vouched() if is_vouched_for else Interrupted())
         self.sync_with_record(record)
 

@@ -281,4 +281,4 @@ def watermark_after_install(watermark: Watermark, missed: Sequence[Roster]) -> W
         return Watermark(start.hrs)
     if watermark.hrs == start.hrs and watermark != start:
         return Watermark(start.hrs)
-    return watermark if watermark.hrs > start.hrs else start
+    return max(watermark, start, key=lambda candidate: candidate.hrs)

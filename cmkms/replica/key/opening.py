@@ -177,7 +177,7 @@ def _proof_reason(guard: Guard, mark: Mark | None) -> ProofReason:
         return ProofReason.MEMBERSHIP
     if mark is None:
         return ProofReason.NO_MARKER
-    is_unchanged = guard.record_at_open is not None and mark.matches(guard.record_at_open)
+    is_unchanged = guard.record is not None and mark.matches(guard.record)
     return ProofReason.EXPIRED_MARKER if is_unchanged else ProofReason.CHANGED_FILE
 
 

@@ -29,9 +29,9 @@ def believe_one_guard(product):
 
 
 def trust_each_start(product):
-    def start(verifier, record, liveness, at_open, start=verifier.GuardVerifier.start):
+    def start(verifier, record, liveness, start=verifier.GuardVerifier.start):
         verifier.apply(Vouched())
-        start(verifier, record, liveness, at_open)
+        start(verifier, record, liveness)
 
     product.setattr(verifier.GuardVerifier, "start", start)
 

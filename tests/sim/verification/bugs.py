@@ -102,9 +102,9 @@ def _outlives_interruption(field):
     return SeededBug(events, "_without_evidence", patched, _UNFILTERED)
 
 
-def _start_trusting(verifier, record, liveness, at_open, start=GuardVerifier.start):
+def _start_trusting(verifier, record, liveness, start=GuardVerifier.start):
     verifier.apply(events.Vouched())
-    start(verifier, record, liveness, at_open)
+    start(verifier, record, liveness)
 
 
 def _adopt_quietly(guard, custody, adopt=Guard.adopt_custody):

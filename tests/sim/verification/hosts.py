@@ -233,11 +233,7 @@ class Process(OfflineHost):
     def _has_marker(self):
         """Whether the marker would vouch for the guard if the process were restarted now."""
         mark = self.marker.found
-        return (
-            mark is not None
-            and mark.matches(self.home.record)
-            and self.now - mark.at <= spec.MARKER_SECONDS
-        )
+        return mark is not None and mark.matches(self.home.record) and self.now - mark.at <= spec.MARKER_SECONDS
 
     @property
     def _claim(self):
@@ -296,7 +292,6 @@ class Process(OfflineHost):
             self.filters = filters_for(self, self.clocks.monotonic)
         self.imported = ImportedVote(self.home.record)
         self.guard.verifier = GuardVerifier(self.home.key_id, self.clocks, self)
-        self.guard.record_at_open = self.home.record
         self.guard.load_liveness(lambda *_: self.marker.reopened())
 
     def stop(self):

@@ -77,7 +77,7 @@ class Scene(OfflineHost):
         self.identifying = ()
         self.filters = filters or filters_for(self, lambda: self.now)
         self.verifier = GuardVerifier(CHAIN, GuardClocks(lambda: self.time + self.skew, lambda: self.now), self)
-        self.verifier.start(self.record, self.marker, self.record)
+        self.verifier.start(self.record, self.marker)
         if has_node:
             self.tick()
         self.show(*nodes)
