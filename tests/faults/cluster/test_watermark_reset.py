@@ -69,7 +69,7 @@ async def reset_everywhere(cluster, *more):
 
 
 @pytest.mark.slow
-async def test_repeated_reset_is_refused_although_the_new_chain_has_reached_the_same_watermark(cluster, node):
+async def test_repeated_reset_is_refused_although_the_new_chain_has_reached_the_same_watermark(cluster, node, seen):
     await eventually(lambda: all_connected(cluster), cluster.logs, READY)
     await signed_up_to(node, OLD_HEIGHT)
     await eventually(lambda: all_armed(cluster), cluster.logs, READY)
@@ -82,6 +82,7 @@ async def test_repeated_reset_is_refused_although_the_new_chain_has_reached_the_
     with pytest.raises(RemoteSignerError):
         await signed(node, vote(OLD_HEIGHT, block=1))
     assert not await reset_everywhere(cluster, "--discard", f"{OLD_HEIGHT}/0/2@2")
+    seen.clear()  # No guard covers the old chains' signatures any more.
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """Every descriptor has one owner, so that closing it never closes another file."""
 
+import ast
 import asyncio
 import os
 import socket
@@ -8,10 +9,12 @@ import struct
 import subprocess
 import sys
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 import uvloop
 
+import cmkms
 from cmkms.common.tcp import connect, given_to_loop
 
 
@@ -42,6 +45,25 @@ def test_reset_connection_is_closed_and_its_socket_object_keeps_no_number(new_lo
         assert loop.run_until_complete(number_left_after_a_reset(**tls)) == -1
     finally:
         loop.close()
+
+
+def makes_a_transport(node):
+    """Return True for a call that gives a connected socket to the event loop."""
+    if not isinstance(node, ast.Call):
+        return False
+    name = ast.unparse(node.func)
+    takes_socket = any(keyword.arg == "sock" for keyword in node.keywords)
+    return name.endswith("connect_accepted_socket") or (takes_socket and not name.endswith("_server"))
+
+
+def test_every_connected_socket_reaches_the_loop_through_given_to_loop():
+    sources = [path.read_text() for path in Path(cmkms.__file__).parent.rglob("*.py")]
+    nodes = [node for source in sources if "socket" in source for node in ast.walk(ast.parse(source))]
+    blocks = [node for node in nodes if isinstance(node, ast.With) and "given_to_loop" in ast.unparse(node.items[0])]
+    enclosed = {node for block in blocks for node in ast.walk(block)}
+    calls = [*filter(makes_a_transport, nodes)]
+    assert calls
+    assert [ast.unparse(call) for call in calls if call not in enclosed] == []
 
 
 def run_python(code, redirection="", given=b""):
