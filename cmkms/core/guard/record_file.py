@@ -121,8 +121,7 @@ def readable_record(path: Path) -> GuardRecord | None:
 class LowersWatermarkError(OperatorError):
     """An operation would lower a guard's watermark.
 
-    This is allowed only during a membership change: either every operator approved a watermark reset, or the watermark
-    is lowered briefly so that the new roster's initial vote can be recorded.
+    This is allowed only in a watermark reset, which every operator has approved.
     """
 
 
@@ -135,8 +134,6 @@ class GuardFile:
         self.record = record
         self._usable = True
         self.damage: Final = damage
-        self.sequence_at_open: Final = record.sequence
-        """The sequence number when the file was opened."""
 
     @staticmethod
     def create(disk: Disk, path: Path, record: GuardRecord, *, lowers: bool = False) -> None:
@@ -225,12 +222,13 @@ class GuardFile:
         # Any exception from here on leaves the file unusable, because we could not tell what reached the disk.
         self._usable = False
         try:
+            self._file.write(offset, data)
+            self._file.sync()
+            # This check comes last, so that it shows that the record is in the file that the next process will open.
             if not self._file.still_named_by_its_path():
                 raise GuardCorruptError(
                     f"the guard file {self._path} was replaced or removed while the signer was running"
                 )
-            self._file.write(offset, data)
-            self._file.sync()
         except OSError as error:
             raise DiskError(f"cannot write the guard file {self._path}: {error}") from error
         self._usable = True

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Holder, next_custody
 from cmkms.core.guard.decide import Accepted, AcceptRequest, Refused, RefusedBecause
 from cmkms.core.guard.disabled import DisabledState
-from cmkms.core.guard.liveness_marker import Mark
+from cmkms.core.guard.liveness_marker import Mark, state_digest
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.record_format import GuardRecord
@@ -42,7 +42,7 @@ UNFOUNDED_TRUST = "unfounded trust"
 STALL = "stall"
 INTERRUPTED = "interrupted"
 _NOWHERE = Path(__file__).with_name("no-such-home") / "no-such-file"
-_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_record_sequence"}
+_COLLABORATORS = {"_key_id", "_clocks", "_host", "_liveness", "_record"}
 _CACHES = []
 
 
@@ -148,7 +148,6 @@ class _Home:
     path = marker_file = joins_file = founders_file = rosters_file = change_file = _NOWHERE
     typed = frozenset()
     members = ()
-    sequence_at_open = 0
 
     def __init__(self, key_id, key_hash, me):
         self.key_id = key_id
@@ -170,8 +169,8 @@ class _Marker:
         self.found = None
         return SimpleNamespace(found=left, write=self.write, clear=self.clear, close=self.close)
 
-    def write(self, sequence, now):
-        self.found = Mark(sequence, now)
+    def write(self, record, now):
+        self.found = Mark(state_digest(record), now)
 
     def clear(self):
         self.found = None
@@ -207,7 +206,7 @@ class Process(OfflineHost):
         self.now = host.monotonic
         self.membership = host.membership
         self.home.record = host.record
-        self.marker.found = None if host.marked_at is None else Mark(0, host.marked_at)
+        self.marker.found = None if host.marked_at is None else Mark(state_digest(host.record), host.marked_at)
         self.node_names = host.ledger.rpc
         self.peer_guards = {peer.member_id: peer for peer in peers}
         self.guard._members = self.roster.members if self.roster else ()
@@ -215,7 +214,7 @@ class Process(OfflineHost):
         self.filters = self._real_filters if host.ledger.has_filters else NoFilters()
         for part, memory in zip(self._parts, host.memory, strict=False):  # A new host has no memory yet.
             vars(part).update(memory)
-        self.guard.verifier._record_sequence = 0
+        self.guard.verifier._record = host.record
         self.happened = set()
         self.queried = None
 
@@ -234,11 +233,7 @@ class Process(OfflineHost):
     def _has_marker(self):
         """Whether the marker would vouch for the guard if the process were restarted now."""
         mark = self.marker.found
-        return (
-            mark is not None
-            and self.home.record.sequence - mark.sequence <= 1
-            and self.now - mark.at <= spec.MARKER_SECONDS
-        )
+        return mark is not None and mark.matches(self.home.record) and self.now - mark.at <= spec.MARKER_SECONDS
 
     @property
     def _claim(self):
