@@ -18,6 +18,7 @@ import typer
 
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
 from cmkms.cli.deadline import Deadline, NotYetError
+from cmkms.cli.discarded_watermarks import Discard, discarded_by, require_named
 from cmkms.cli.migration.covering_state import CoveringState, FinalState, covering_state
 from cmkms.cli.migration.earlier_release import doubt_in_status
 from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for
@@ -214,6 +215,7 @@ def replace(
     lower: Annotated[
         bool, flag("--lower", "Allow a lower height, for a testnet that was reset with the same chain ID.")
     ] = False,
+    discard: Discard = None,
     home: HomeDir = None,
     yes: Yes = False,
     confirm: ConfirmChain = None,
@@ -253,6 +255,7 @@ def replace(
     for _, plan in plans:
         _print_replacement(chain, plan)
     if lower:
+        require_named(in_use.home, in_use.chain_id, [discarded_by(plan.readable) for _, plan in plans], discard)
         typer.echo(
             "THIS RESETS THE WATERMARK: the key will be able to sign different votes at heights it has already signed.",
             err=True,

@@ -129,7 +129,7 @@ class Machine:
             self.clocks,
             self.host,
         )
-        service = GuardService(CHAIN, self.guard, lambda: MAX_NUMBER, lambda: None)
+        service = GuardService(CHAIN, self.guard, lambda: MAX_NUMBER, lambda _: None)
         self.key = GuardedKey(KEY_HASH, lambda sign_bytes, _take: self.judge.see(sign_bytes))
         self.share = GuardedShare(service, self.guard, self._give_shares)
         self.service = service

@@ -155,8 +155,22 @@ def test_pending_key_stays_pending_when_a_state_file_without_a_signature_raises_
 
 def test_testnet_reset_lowers_every_key(home):
     home.import_vote(NEXT, 43)
-    assert home.operator.at_home("guard", "replace", CHAIN, "--lower", "--above", "0", "--yes").code == 0
+    reset = ("guard", "replace", CHAIN, "--lower", "--above", "0", "--yes")
+    named = home.operator.at_home(*reset).err.split()[-2:]
+    assert (named[0], home.heights) == ("--discard", [3, 43])
+    assert home.operator.at_home(*reset, *named).code == 0
     assert home.heights == [0, 0]
+
+
+@pytest.mark.parametrize("more", [(), ("--discard", "6/0/3@1")], ids=["unnamed", "named"])
+def test_repeated_reset_keeps_the_new_chains_votes_at_the_same_watermark(ready, tmp_path, more):
+    ready.activate()
+    (state := tmp_path / "state.json").write_text('{"height": "6", "round": 0, "step": 3}')
+    for code in (0, 2):
+        assert ready.at_home("state", "import", CHAIN, str(state)).code == 0
+        ran = ready.at_home("guard", "replace", CHAIN, "--lower", "--above", "0", "--confirm", CHAIN, *more)
+        assert ran.code == code
+    assert "add --discard 6/0/3@2" in ran.err
 
 
 def test_rotated_chain_is_added_again_without_its_deleted_first_key(ready):

@@ -124,7 +124,7 @@ class QuorumHarness:
         self.names = tuple(member.id for member in self.members)
         self.guards = {member.id: MemoryGuard(record_of(member, size)) for member in self.members}
         self.services = {
-            name: GuardService(CHAIN, guard, lambda: MAX_NUMBER, lambda: None) for name, guard in self.guards.items()
+            name: GuardService(CHAIN, guard, lambda: MAX_NUMBER, lambda _: None) for name, guard in self.guards.items()
         }
         self.clock = ManualClock()
         self.sent = []
