@@ -21,7 +21,6 @@ from cmkms.common.reports import NodeSeen
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
-from cmkms.keys.export_rule import Doubt
 from cmkms.problems.signing import CutOff, Electing
 from cmkms.signing.route_types import LocalLeader, NoLeader, Route, ViaPeer
 from cmkms.signing.shares.messages import LatestReports
@@ -68,8 +67,8 @@ class OtherReplica(Struct):
     """Its latest `ProofReport`, which older releases do not send."""
     starting_guards: frozenset[KeyId] = frozenset()
     """The keys in its latest `StartingGuards`."""
-    stopped_guards: dict[KeyId, Doubt] = field(default_factory=dict)
-    """The doubts in its latest `StoppedGuards`, which older releases do not send."""
+    proven_heights: dict[KeyId, int] = field(default_factory=dict)
+    """The heights in its latest `ProvenGuards`, which older releases do not send."""
     signing_time: SigningTime | None = None
     """Its latest `SigningTime`, which older releases do not send."""
 

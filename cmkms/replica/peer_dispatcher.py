@@ -31,6 +31,7 @@ from cmkms.cluster.peers.messages import (
     ObservedPrecommit,
     PeerList,
     ProofReport,
+    ProvenGuards,
     RaftMessage,
     RelayedStatus,
     Report,
@@ -40,7 +41,6 @@ from cmkms.cluster.peers.messages import (
     SigningTime,
     StartingGuards,
     Status,
-    StoppedGuards,
     TimingReport,
     UnsignedHeight,
     VitalsReport,
@@ -70,7 +70,7 @@ _MEMBERS_ONLY: Final = (
 )
 """Messages that obtain a signature, move a guard or elect a leader. Keys and shares have stricter checks."""
 _Activity = NodeList | TimingReport | DelayReport | Report | VitalsReport
-_Report = _Activity | NodeInfo | PeerList | ProofReport | StartingGuards | StoppedGuards | RelayedStatus | DisableGuard
+_Report = _Activity | NodeInfo | PeerList | ProofReport | StartingGuards | ProvenGuards | RelayedStatus | DisableGuard
 
 
 class PeerDispatcher:
@@ -128,8 +128,8 @@ class PeerDispatcher:
         self._send(member, PeerList(replica.info.members))
         self._send(member, replica.broadcast.proof_report)
         self._send(member, replica.broadcast.starting_guards)
-        if replica.broadcast.stopped_guards.guards:
-            self._send(member, replica.broadcast.stopped_guards)
+        if replica.broadcast.proven_guards.guards:
+            self._send(member, replica.broadcast.proven_guards)
         self._send(member, replica.broadcast.node_list)
         self._send(member, replica.meter.worst_time)
         # Report a slow disk right away, because the next slow write may end this connection.
@@ -198,8 +198,8 @@ class PeerDispatcher:
                 other.proof_report = message
             case StartingGuards(key_ids=key_ids):
                 other.starting_guards = frozenset(key_ids)
-            case StoppedGuards(guards=guards):
-                other.stopped_guards = {guard.key_id: guard.doubt for guard in guards}
+            case ProvenGuards(guards=guards):
+                other.proven_heights = {guard.key_id: guard.height for guard in guards}
             case _ if isinstance(message, _Activity):
                 self._record_activity(other.member, message)
             case RelayedStatus():

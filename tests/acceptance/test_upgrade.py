@@ -241,7 +241,7 @@ class MixedCluster:
                 await self._sees_all_stopped(running)
 
     async def _sees_all_stopped(self, number):
-        """Wait until a replica has seen every peer stop, without which it would not follow an old build's reclaim."""
+        """Wait until a replica has seen every peer stop, without which it would not follow a single peer's reclaim."""
 
         def participants():
             [chain] = ask_status(str(self._homes[number])).chains
@@ -299,7 +299,7 @@ async def test_membership_changes_in_a_mixed_cluster(mixed, node, upgraded, oper
 
 @pytest.mark.slow
 @pytest.mark.parametrize("upgraded", [1, 2])
-@previous_and(Build.WITHOUT_CUSTODY_COUNTER)
+@pytest.mark.parametrize("build", [Build.PREVIOUS])
 async def test_either_release_exports_and_reclaims_in_a_mixed_cluster(mixed, upgraded):
     if upgraded == 2:
         await mixed.stop(1)
@@ -311,7 +311,7 @@ async def test_either_release_exports_and_reclaims_in_a_mixed_cluster(mixed, upg
         await mixed.resume()
 
 
-@previous_and(Build.WITHOUT_CUSTODY_COUNTER, pytest.mark.slow)
+@pytest.mark.parametrize("build", [Build.PREVIOUS])
 async def test_replica_that_missed_a_reclaim_follows_it_with_either_release(mixed, earlier):
     await mixed.stop(1)
     mixed.start(1, NOW)

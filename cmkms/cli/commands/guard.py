@@ -5,11 +5,7 @@ Any operation that makes a guard forget a vote requires the operator's confirmat
 
 from __future__ import annotations
 
-import os
-import secrets
-from base64 import b64decode
 from collections.abc import Iterator, Sequence
-from difflib import get_close_matches
 from pathlib import Path
 from shlex import quote
 from typing import Annotated, Any, Final
@@ -17,11 +13,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from cmkms.cli.chain_keys import load_chains, load_keys, signer_of
-from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.migration.covering_state import CoveringState, FinalState, covering_state
-from cmkms.cli.migration.earlier_release import doubt_in_status
-from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for
-from cmkms.cli.open_chains import client_for_open_chain
+from cmkms.cli.commands.export import export
 from cmkms.cli.options import (
     Chain,
     ConfirmChain,
@@ -34,33 +26,18 @@ from cmkms.cli.options import (
     argument,
     flag,
 )
-from cmkms.cli.replica_client import ask_status
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, print_json, printable
-from cmkms.config.home import HomeLockedError
-from cmkms.config.load import load_config
-from cmkms.config.value_sources import Flags
-from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError, UnavailableError
-from cmkms.core.files import create_durably, remove_durably
+from cmkms.core.errors import OperatorError
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.record_format import GuardRecord, stored_allowed_height
 from cmkms.core.membership.signed_statements import signs
-from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.keys.export_rule import merged
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
-from cmkms.keys.state_file import SignState
-from cmkms.monitoring.status import NodeStatus, describe_guard
+from cmkms.monitoring.status import describe_guard
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.validator import ValidatorReader
-from cmkms.replica.control.replies import (
-    ExportReply,
-)
-from cmkms.replica.control.requests import (
-    ExportKey,
-    GetProgress,
-)
 from cmkms.replica.home import guard_recovery
 from cmkms.replica.home.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
 from cmkms.replica.home.key_loading import LoadedKey
@@ -71,10 +48,6 @@ _HOLDERS: Final = {
     Holder.EXPORTED: "exported to another signer",
     Holder.TAKEN: "taken by another signer, which was detected using it",
 }
-_EXPORT_SECONDS: Final = 10.0
-"""Timeout for an export. Peers normally stop signing within 0.2 s."""
-_TYPO_SIMILARITY: Final = 0.8
-"""Similarity to a signer's name above which a `--to` value is treated as a typo rather than a file name."""
 
 guard = typer.Typer()
 state = typer.Typer()
@@ -444,191 +417,4 @@ def _warn_of_limits(files: GuardFiles) -> None:
         typer.echo(str(warning), err=True)
 
 
-@state.command()
-def export(
-    chain: OnlyChain = None,
-    home: HomeDir = None,
-    to: Annotated[
-        str | None,
-        flag(
-            "--to SIGNER",
-            "Output format: tmkms, horcrux, cosmos-kms or cometbft (default). Any other value is used as --out.",
-        ),
-    ] = None,
-    out: Annotated[Path | None, flag("--out FILE", "Write to a new file instead of standard output.")] = None,
-) -> None:
-    """Export the last sign state and stop signing, to move to another signer.
-
-    First check that the other signer can use the key; with key shares, run `cmkms shares combine`. Then stop each node.
-    If the replicas are running, the exported state reflects a majority of the guards, so one file covers the whole
-    cluster. After an export, the replicas sign nothing for this chain, but keep signing for any others. Only if the
-    other signer is permanently stopped or was never started, run `cmkms cluster activate` to reclaim the key.
-
-    If the guards are waiting for proof, as after a reboot, the key may have signed more than they have recorded. The
-    exported state then also blocks the heights in question, and this command says what to wait for.
-    """
-    signer = ExportFormat.COMETBFT
-    if to in tuple(ExportFormat):
-        signer = ExportFormat(to)
-    elif to is not None:
-        _reject_misspelled_signer(to)
-        out = Path(to)  # In the first release, --to named the output file.
-    keys = _in_use_or_active(load_keys(home, chain, all_keys=True))
-    in_use = keys[0]
-    for key in keys:
-        guard_recovery.refuse_export(key.files)
-    if out is not None:
-        _require_creatable(out)
-    chain_id = in_use.config.chain_id
-
-    running = False
-    try:
-        stopped = _stop_signing_here(keys)
-    except HomeLockedError:
-        stopped = _stop_signing_everywhere(home, chain_id)
-        running = True
-    exported = covering_state(keys, stopped)
-    content = render_for(signer, exported.state)
-    if out is None:
-        typer.echo(content.decode(), nl=False)
-    else:
-        _write_exported(out, content, chain_id)
-    _print_export_advice(keys, exported, signer, running=running)
-
-
-def _reject_misspelled_signer(to: str) -> None:
-    """Raise OperatorError if a `--to` value looks more like a signer's name than a file name."""
-    if "." not in to and (suggestions := get_close_matches(to.lower(), tuple(ExportFormat), 1, _TYPO_SIMILARITY)):
-        raise OperatorError(
-            f"--to {to}: did you mean {suggestions[0]}? To write to a file with this name, use --out {to}"
-        )
-
-
-def _print_export_advice(
-    keys: Sequence[LoadedKey], exported: CoveringState, signer: ExportFormat, *, running: bool
-) -> None:
-    """Print any caveats about the exported state, and the next step. The key in use comes first in `keys`."""
-    in_use = keys[0]
-    chain_id = in_use.config.chain_id
-    if not running and not in_use.files.is_standalone:
-        typer.echo(
-            f"This is the state of only ONE of {len(member_ids(in_use.files))} guards, and the others can still "
-            "sign. To stop them and export the state of a majority, start the replicas without the node and run this "
-            "command again.",
-            err=True,
-        )
-    for warning in exported.warnings:
-        typer.echo(printable(warning), err=True)
-    last = exported.state
-    if last.sign_bytes is None and last.hrs != NEVER and not exported.is_raised:
-        typer.echo(
-            f"The file contains no signature for the {last.hrs.words}, so a chain on which this is the only "
-            "validator may halt there. Let the node sign another block, stop it, and export again.",
-            err=True,
-        )
-    if any(key.config.is_rotated for key in keys):
-        typer.echo(
-            printable("The key has been rotated. Give the new signer the key that `cmkms key show` lists as signing."),
-            err=True,
-        )
-    where = STATE_DESTINATIONS[signer].format(chain=quote(chain_id))
-    config = load_config(Flags(home=str(in_use.files.home.path)), os.environ)
-    if len(config.chain_ids) > 1:
-        remove = f"cmkms chain remove {quote(chain_id)}"
-        retire = f"run `{remove}` on every replica, and leave them running for the other chains"
-    else:
-        retire = "stop every replica and delete its key"
-    typer.echo(printable(f"Copy the file {where}. Before you start that signer, {retire}."), err=True)
-
-
-def _require_creatable(out: Path) -> None:
-    """Raise the error that creating `out` would, so that a bad path is reported before signing stops."""
-    if os.path.lexists(out):
-        raise AlreadyThereError(out)
-    # Use another name, so that an interruption cannot leave something that passes for the exported state.
-    probe = out.with_name(f".{out.name}.{secrets.token_hex(4)}")
-    try:
-        create_durably(probe, b"\n")
-        remove_durably(probe)
-    except DiskError as error:
-        raise DiskError(f"{str(error).replace(probe.name, out.name)}. Nothing was exported") from error.__cause__
-
-
-def _write_exported(out: Path, content: bytes, chain_id: str) -> None:
-    try:
-        create_durably(out, content)
-    except (AlreadyThereError, DiskError):
-        stopped = (
-            "Signing has stopped, but the file was not written. Run this command again with another --out, or "
-            f"reclaim the key with `cmkms cluster activate {quote(chain_id)}`."
-        )
-        typer.echo(printable(stopped), err=True)
-        raise
-    typer.echo(f"Wrote {out}", err=True)
-
-
-def _stop_signing_here(keys: Sequence[LoadedKey]) -> FinalState:
-    """Mark a stopped replica's guards as exported, and return the highest of their states.
-
-    Raises HomeLockedError if the replica is running.
-    """
-    states = [guard_recovery.export_state(loaded.files, loaded.key) for loaded in keys]
-    doubts = [guard_recovery.mark_exported(key.files, Disk()) for key in keys]
-    return FinalState(max(states, key=lambda state: state.hrs), merged(doubts))
-
-
-def _stop_signing_everywhere(home: str | None, chain_id: str) -> FinalState:
-    """Stop all replicas from signing with any of the chain's keys, and return their guards' highest state.
-
-    Raises UnavailableError if a node is still connected or if no majority responds.
-    """
-    replica = client_for_open_chain(home, chain_id)
-    request = ExportKey()
-    status_before = ask_status(home)
-    had_stopped = any(key.is_exported for key in replica.served_keys())
-
-    def export() -> ExportReply:
-        """Request the export, succeeding once no node is connected and too few guards remain to form a quorum."""
-        nonlocal request
-        reply = replica.call(request)
-        if reply.serving:
-            raise NotYetError(f"a node is connected to {reply.serving} and may request more signatures; stop the node")
-        if reply.is_returning:
-            raise NotYetError(
-                "some replicas may not know yet that the key was reclaimed; start them, or let the node connect once"
-            )
-        request = ExportKey(is_retry=True)
-        progress = replica.call(GetProgress())
-        still_signing = len(progress.members) - reply.stopped
-        if still_signing >= progress.quorum_size:
-            raise NotYetError(f"only {reply.stopped} of {len(progress.members)} replicas have stopped signing")
-        if reply.can_sign:
-            raise NotYetError("too few replicas have stopped signing with the new key")
-        return reply
-
-    exported = Deadline(_EXPORT_SECONDS).wait_for(export)
-    last = _state_of_majority(ask_status(home), chain_id, exported)
-    doubt = exported.doubt or doubt_in_status(status_before, chain_id, has_stopped=had_stopped)
-    return FinalState(last, doubt, exported.sentries, exported.latest_block)
-
-
-def _state_of_majority(status: NodeStatus, chain_id: str, exported: ExportReply) -> SignState:
-    """Return the highest watermark among a majority of the guards, with its signature if the replica has that."""
-    (chain,) = status.only(chain_id).chains
-    guards = [guard for member in status.replicas if member.connected for guard in member.guards]
-    active = [guard for guard in guards if guard.chain_id == chain_id and guard.state == "armed"]
-    watermarks = [
-        HRS(guard.height, guard.round, Step(guard.step))
-        for guard in active
-        if guard.generation == chain.guard.generation
-    ]
-    members = chain.guard.members
-    if len(watermarks) <= len(members) // 2:
-        raise UnavailableError(
-            f"only {len(watermarks)} of {len(members)} guards responded, and the others may have accepted a later vote"
-        )
-    hrs = max(exported.highest_vote or NEVER, *watermarks)
-    last = chain.last_signed
-    if last is None or (last.height, last.round, last.step) != (hrs.height, hrs.round, hrs.step):
-        return SignState(hrs)
-    return SignState(hrs, bytes.fromhex(last.signbytes), b64decode(last.signature))
+state.command()(export)

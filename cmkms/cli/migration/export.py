@@ -7,7 +7,8 @@ from base64 import b64encode
 from enum import StrEnum
 from typing import Final
 
-from cmkms.core.votes.hrs import MAX_ROUND, NEVER
+from cmkms.core.errors import OperatorError
+from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.core.votes.values import NIL_BLOCK
 from cmkms.keys.ed25519 import GROUP_ORDER, SEED_BYTES
@@ -26,10 +27,16 @@ class ExportFormat(StrEnum):
 
 STATE_DESTINATIONS: Final = {
     ExportFormat.TMKMS: "to the path set as state_file in tmkms.toml",
-    ExportFormat.HORCRUX: "to every Horcrux cosigner and run: horcrux state import {chain} < FILE",
+    ExportFormat.HORCRUX: (
+        "to state/{chain}_priv_validator_state.json in the home directory of a Horcrux single signer. In threshold "
+        "mode, run `horcrux state import {chain} < FILE` on every cosigner instead"
+    ),
     ExportFormat.COSMOS_KMS: "to state/{chain}.json in the cosmos/kms home directory",
     ExportFormat.COMETBFT: "to data/priv_validator_state.json in the node's home directory",
 }
+
+_TMKMS_END_OF_ROUND: Final = 3
+"""A step after the precommit, so that tmkms refuses the whole round as a regression, and nothing in the next one."""
 
 EXPORT_WARNING: Final = (
     "Warning: a key that is generated as shares may never be able to leave cmkms. Only half of such keys fit tmkms "
@@ -58,12 +65,16 @@ def key_for_tmkms(key: Ed25519ScalarKey) -> bytes | None:
 
 
 def render_for(signer: ExportFormat, state: SignState) -> bytes:
-    """Return a state file that prevents `signer` from signing anything new at or below `state`."""
+    """Return a state file with which `signer` signs nothing new at or below `state`, and everything above it.
+
+    Raises OperatorError if the signer's format cannot express that.
+    """
     match signer:
         case ExportFormat.TMKMS:
             return _tmkms(state)
         case ExportFormat.HORCRUX:
-            # `horcrux state import` reads only the height, round and step.
+            # `horcrux state import` reads only the height, round and step, and a single signer would misread
+            # CometBFT's hexadecimal sign-bytes as base64.
             return render_state(SignState(state.hrs))
         case _:
             return render_state(state)
@@ -72,25 +83,26 @@ def render_for(signer: ExportFormat, state: SignState) -> bytes:
 def _tmkms(state: SignState) -> bytes:
     """Render a tmkms state file, in which steps are numbered from 0.
 
-    At the stored step, tmkms will re-sign the stored block, or nil if there is none. If we do not know which block was
-    signed, we therefore store the next round's proposal step, and tmkms refuses that proposal.
+    At the stored step, tmkms signs the stored block again, and at the round's later steps it signs no other block.
+    Without the block, a file can therefore block a whole round, but not a part of one.
     """
     hrs = state.hrs
     block = NIL_BLOCK
     if state.sign_bytes is not None:
         block = parse_sign_bytes(state.sign_bytes).block_id
-        height = hrs.height
-        round_ = hrs.round
         step = int(hrs.step) - 1
-    elif hrs.round < MAX_ROUND and hrs != NEVER:
-        height = hrs.height
-        round_ = hrs.round + 1
-        step = 0
-    else:  # Either nothing has been signed, or the whole height is blocked.
-        height = 0 if hrs == NEVER else hrs.height + 1
-        round_ = 0
-        step = 0
+    elif hrs.step is Step.PRECOMMIT:
+        step = _TMKMS_END_OF_ROUND
+    elif hrs.step is Step.NONE:  # Nothing is signed in this round yet.
+        hrs = HRS(hrs.height, hrs.round - 1, Step.PRECOMMIT) if hrs.round else end_of(max(hrs.height - 1, 0))
+        step = 0 if hrs == NEVER else _TMKMS_END_OF_ROUND
+    else:
+        raise OperatorError(
+            f"a tmkms state file cannot express the {hrs.words}, because the guards do not know which block it was "
+            f"for. If the chain can advance without this key, pass --above {hrs.height}. Otherwise, let the node sign "
+            "another block first"
+        )
     parts = {"total": block.part_set_header.total, "hash": block.part_set_header.hash.hex().upper()}
     block_id = {"hash": block.hash.hex().upper(), "parts": parts}
-    fields = {"height": str(height), "round": str(round_), "step": step, "block_id": block_id}
+    fields = {"height": str(hrs.height), "round": str(hrs.round), "step": step, "block_id": block_id}
     return json.dumps(fields, separators=(",", ":")).encode()

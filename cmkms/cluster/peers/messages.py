@@ -76,7 +76,6 @@ from cmkms.core.guard.roster_id import FILE_ID_BYTES, RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
-from cmkms.keys.export_rule import Doubt, DoubtKind
 from cmkms.privval.message_reader import MAX_REQUEST_BYTES
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES, SignRawBytesRequest
 from cmkms.signing.answers import Answer, Rejected, RejectedBecause, Signed
@@ -152,13 +151,6 @@ CLAIM: Final = Record(
     reason=TEXT,
     state_file_signature=INITIAL,
     vote_digest=DIGEST_OR_NOTHING,
-)
-DOUBT: Final = Record(
-    Doubt,
-    kind=enumeration({kind.value: kind for kind in DoubtKind}),
-    proven_from=U64,
-    withheld=U64,
-    shown_vote=PLACE,
 )
 
 SECONDS: Final = within("d", 0, 1e9)
@@ -457,17 +449,17 @@ class StartingGuards(OwnMessage, frozen=True):
     key_ids: Annotated[tuple[KeyId, ...], Many("H", MAX_GUARDS, CHAIN_ID)] = ()
 
 
-class StoppedGuard(Struct, frozen=True):
-    """The doubt of a guard that has stopped signing because another signer has its key."""
+class ProvenGuard(Struct, frozen=True):
+    """A guard with a doubt, and the lowest height that a new block or a confirmation has shown to be unsigned."""
 
     key_id: KeyName
-    doubt: Annotated[Doubt, DOUBT]
+    height: Annotated[int, within("Q", 1, MAX_HEIGHT)]
 
 
-class StoppedGuards(OwnMessage, frozen=True):
-    """The sender's stopped guards, whose status cannot show whether they are intact. Optional, and for exports."""
+class ProvenGuards(OwnMessage, frozen=True):
+    """The sender's guards that have proof, but no vote has used it yet. Optional, and for exports."""
 
-    guards: Annotated[tuple[StoppedGuard, ...], Many("H", MAX_GUARDS, Record(StoppedGuard))] = ()
+    guards: Annotated[tuple[ProvenGuard, ...], Many("H", MAX_GUARDS, Record(ProvenGuard))] = ()
 
 
 class Echo(OwnMessage, frozen=True):
@@ -898,7 +890,7 @@ MESSAGES: Final = OneOf[Message](
             request=Rest(MAX_FORWARDED_BYTES),
         ),
         172: Record(StartingGuards),
-        173: Record(StoppedGuards),
+        174: Record(ProvenGuards),  # Earlier releases send 173, which must not be reused.
     },
     optional_from=FIRST_OPTIONAL,
 )

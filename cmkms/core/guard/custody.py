@@ -1,13 +1,15 @@
 """Custody: whether this cluster may sign with a key, and how the replicas agree on it.
 
-Every export, takeover and reclaim raises a counter, so a replica that was offline can tell which came last. A guard
-follows its peers under these rules:
+Every export, takeover and reclaim raises a counter. A replica that is cut off raises its counter too, so a higher one
+does not prove that a command came later. A stop therefore spreads by its counter alone, but a reclaim must show more:
 
-1. It adopts only a later custody: one with a higher counter or, at the same counter, one that stops signing.
+1. A guard adopts only a higher custody: one with a higher counter or, at the same counter, one that stops signing.
 2. It does not stop on a report while a node is being served, so a lying replica cannot stop a validator that is
    signing.
-3. It adopts a reclaim only if `Roster.min_reports` peers report that reclaim or a later one, and is then unproven.
-4. It ignores a counter that a single peer reports far ahead of all others, so a lying replica cannot exhaust them.
+3. A stopped guard resumes only on a reclaim that came after its stop. Either `Roster.min_reports` peers have shared
+   that stop and resumed since, or a quorum has the reclaim, which it could not if a majority had stopped later.
+4. If a quorum has stopped, it raises its counter to that of any other reclaim, so that the stop reaches that replica.
+5. A guard ignores a counter that a single peer reports far ahead of all others, so a lying replica cannot exhaust them.
 
 This module performs no I/O and reads no clock.
 """
@@ -43,7 +45,7 @@ class Holder(IntEnum):
 
 
 class Custody(Struct, frozen=True, order=True):
-    """A key's holder after `counter` transfers. A later custody compares greater."""
+    """A key's holder after `counter` transfers. At the same counter, a stop compares greater."""
 
     counter: int = 0
     holder: Holder = Holder.OURS
@@ -65,25 +67,45 @@ class Custody(Struct, frozen=True, order=True):
 NEVER_TRANSFERRED: Final = Custody()
 
 
-def next_custody(own: Custody, reported: Sequence[Custody], *, min_reports: int, is_served: bool) -> Custody:
+def next_custody(
+    own: Custody,
+    reported: Sequence[Custody],
+    *,
+    resumed: Sequence[Custody] = (),
+    min_reports: int = 1,
+    quorum: int,
+    is_served: bool,
+) -> Custody:
     """Return the custody that a guard should adopt, which is `own` if nothing changes.
 
     Args:
         own: The custody in the guard's record.
         reported: One custody for each of the other members that is connected.
-        min_reports: The number of reports that must confirm a reclaim.
+        resumed: The reports of the members that were seen to share this guard's stop, and that have resumed since.
+        min_reports: The number of those reports that must confirm a reclaim.
+        quorum: The number of members that it takes to sign.
         is_served: Whether any replica is connected to one of the chain's nodes.
     """
     credible = _credible(own, reported)
-    # A report also confirms every earlier reclaim, so the one at index i has at least i + 1 confirmations.
-    newest_reclaims_first = sorted((other for other in credible if other.is_ours), reverse=True)
-    confirmed_reclaims = newest_reclaims_first[min_reports - 1 :]
-    candidates = [own, *confirmed_reclaims]
-    # A report must not stop a validator that is signing, because it could be a lie.
-    is_signing = is_served and own.is_ours
-    if not is_signing:
-        candidates += [other for other in credible if not other.is_ours]
-    return max(candidates)
+    reclaims = [other for other in credible if other.is_ours]
+    stops = [other for other in credible if not other.is_ours]
+    if own.is_ours:
+        # Adopting a reclaim resumes nothing here, and only makes the guard unproven.
+        return max([own, *reclaims, *([] if is_served else stops)])
+
+    witnessed = [other for other in reclaims if other in resumed]
+    custody = max([own, *stops, *_confirmed(witnessed, min_reports), *_confirmed(reclaims, quorum)])
+    has_quorum_stopped = 1 + len(stops) >= quorum
+    if custody.is_ours or not has_quorum_stopped:
+        return custody
+    # A witnessed reclaim may still be waiting for its second report.
+    unwitnessed = [other for other in reclaims if other not in witnessed]
+    return Custody(max(other.counter for other in (custody, *unwitnessed)), custody.holder)
+
+
+def _confirmed(reclaims: Sequence[Custody], min_reports: int) -> list[Custody]:
+    """Return the reclaims that `min_reports` of these reports confirm. Each also confirms every earlier reclaim."""
+    return sorted(reclaims, reverse=True)[min_reports - 1 :]
 
 
 def _credible(own: Custody, reported: Sequence[Custody]) -> list[Custody]:

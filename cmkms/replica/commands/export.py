@@ -4,43 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from msgspec.structs import asdict
-
 from cmkms.core.errors import OperatorError
-from cmkms.keys.export_rule import merged
 from cmkms.replica.commands.context import Context
 from cmkms.replica.commands.served_keys import current_keys
 from cmkms.replica.control.replies import (
-    ExportReply,
+    ExportStatus,
     SigningState,
 )
 from cmkms.replica.control.requests import (
     ExportKey,
+    GetExportStatus,
     ReclaimKey,
 )
+from cmkms.replica.key.export_status import export_status
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.replica import Replica
 
 
-def export_key(context: Context, request: ExportKey) -> ExportReply:
-    """Stop signing with all of a chain's keys, or report why the export has to wait."""
+def get_export_status(context: Context, request: GetExportStatus) -> ExportStatus:
     keys = _ChainKeys(context.replica, context.key(request))
-    if serving := keys.in_use.nodes.serving_replicas:
-        return ExportReply(stopped=keys.in_use.custody.stopped_count, serving=", ".join(serving))
-    if any(key.custody.would_export_be_undone for key in keys.usable):
-        return ExportReply(stopped=0, is_returning=True)
-    _, *successors = keys.current
-    if not all(key.has_usable_guard for key in successors):
-        raise OperatorError("the guard of a new key is unusable on this replica; run this command on another replica")
-    # A retry only waits for the peers, and must not record a second export of the same key.
-    keys.apply([key for key in keys.usable if key.custody.own.is_ours or not request.is_retry], OpenKey.export_key)
-    on_chain = keys.in_use.on_chain.newest_report
-    return ExportReply(
-        **asdict(keys.state()),
-        doubt=merged([key.doubts.of_cluster for key in keys.current]),
-        sentries=tuple(sorted(keys.in_use.doubts.sentries)),
-        latest_block=0 if on_chain is None else on_chain.height,
-    )
+    return export_status(keys.current, keys.usable)
+
+
+def export_key(context: Context, request: ExportKey) -> ExportStatus:
+    """Stop signing with all of a chain's keys if that is safe, and return the status on which that was decided."""
+    keys = _ChainKeys(context.replica, context.key(request))
+    status = export_status(keys.current, keys.usable)
+    is_bounded = status.doubt is None or request.despite_doubt
+    if is_bounded and status.obstacle is None:
+        keys.apply(keys.usable, OpenKey.export_key)
+    return status
 
 
 def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
@@ -48,6 +41,8 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
     for key in keys.usable:
         if conflict := key.conflicting_cluster.blocking_conflict:
             raise OperatorError(f"{conflict}; stop that signer first")
+    for key in keys.current:
+        key.custody.require_reclaimable()
     keys.apply(keys.usable, OpenKey.reclaim_key)
     return keys.state(needs_second_replica=any(key.custody.needs_second_reclaim for key in keys.current))
 
@@ -86,6 +81,5 @@ class _ChainKeys:
         return SigningState(
             stopped=self.in_use.custody.stopped_count,
             needs_second_replica=needs_second_replica,
-            can_sign=any(key.custody.may_still_sign for key in self.current),
             highest_vote=max(key.guards.highest_vote for key in self.usable),
         )

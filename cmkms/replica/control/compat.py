@@ -17,7 +17,7 @@ from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
-from cmkms.replica.control.errors import UnknownRequestError
+from cmkms.replica.control.errors import TooFewMembersError, UnknownRequestError
 from cmkms.replica.control.replies import (
     KeyHistory,
     MachinesReply,
@@ -30,6 +30,7 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import CheckApprovals, GetKeys, GetMachines, GetStatus, Request
 
+TOO_FEW_MEMBERS: Final = "too-few-members"
 UNKNOWN_REQUEST: Final = "unknown-request"
 """The `Refusal.code` for an unknown request."""
 _UNKNOWN_SUFFIX: Final = "is nothing that this release does"
@@ -54,7 +55,7 @@ _ADDED_FIELDS: Final[Mapping[type[Struct], Mapping[str, object]]] = {
         "node_troubles": (),
         "rpc_problems": (),
     },
-    SigningState: {"left": 0, "needs_second_replica": False, "can_sign": False, "stands": to_builtins(NEVER)},
+    SigningState: {"left": 0, "needs_second_replica": False, "stands": to_builtins(NEVER)},
     MachinesReply: {"catching_up": False, "cut_off": False, "others_sign": False, "unreached": {}, "load_errors": {}},
     PlanReply: {"changes": True, "identities": {}},
     SharesReply: {"overdue": 0, "keeps_old": False, "splitting": False},
@@ -85,10 +86,12 @@ def refuse_unknown(quoted_tag: str) -> Refusal:
     return Refusal(f"{quoted_tag} {_UNKNOWN_SUFFIX}", UNKNOWN_REQUEST)
 
 
-def error_for(refusal: Refusal) -> OperatorError:
+def error_for(refusal: Refusal) -> OperatorError | UnavailableError:
     """Convert a refusal from any release into an exception."""
     if refusal.code == UNKNOWN_REQUEST or refusal.reason.endswith(_UNKNOWN_SUFFIX):
         return UnknownRequestError(f"{_OTHER_RELEASE} does not support this command. {_REMEDY}")
+    if refusal.code == TOO_FEW_MEMBERS:
+        return TooFewMembersError(refusal.reason)
     return OperatorError(refusal.reason)
 
 

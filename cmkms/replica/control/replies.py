@@ -6,13 +6,15 @@ unless it has a default and is omitted when set to that default.
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 from msgspec import Struct, field
 
 from cmkms.common.reports import UNUSED_STATE, KeyState
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
-from cmkms.keys.export_rule import Doubt
+from cmkms.keys.state_file import SignState
 from cmkms.signing.shares.status import SharesStatus
 
 
@@ -197,41 +199,42 @@ class ConfirmationReply(Struct, frozen=True, kw_only=True):
 
 
 class SigningState(Struct, frozen=True, kw_only=True):
-    """Whether a chain's guards are signing, after a request to export, reclaim or open a height.
+    """Whether a chain's guards are signing, after a request to reclaim a key or open a height.
 
     Attributes:
         stopped: The number of members that have stopped signing with the current key.
         needs_second_replica: Whether the request must be repeated on another replica to take effect.
-        can_sign: Whether enough members remain to sign with any current key.
         highest_vote: The highest vote that any guard has accepted, across all of the chain's keys.
     """
 
     stopped: int = field(name="left")
     needs_second_replica: bool
-    can_sign: bool
     highest_vote: HRS = field(name="stands")
 
 
-class ExportReply(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The fields of `SigningState` after an export. A postponed export sets only `stopped` and the cause.
+class ExportDoubt(StrEnum):
+    """Why the guards cannot rule out a vote above the state that they would export. The gravest reason comes first."""
+
+    TAKEN = "taken"
+    EXPORTED = "exported"
+    OTHER_SIGNER = "other-signer"
+    LOST_VOTES = "lost-votes"
+
+
+class ExportStatus(Struct, frozen=True, kw_only=True):
+    """What the guards know about all of a chain's keys, and how far an export has come.
 
     Attributes:
-        serving: The replicas that are still connected to a node, for display.
-        is_returning: Whether a member with an earlier release still announces a reclaim, which would undo the export.
-        doubt: The guards' doubt about all current keys. Earlier releases report neither this nor the following fields.
-        sentries: The endpoints in `rpc` that are not known to be the validator's own node.
-        latest_block: The latest block that an endpoint has shown to the replica, or 0.
+        last: The state that covers every vote that the guards know of.
+        doubt: Why the keys may have signed more than that, or None if they cannot have.
+        obstacle: For display, what keeps the guards from stopping for now, or None.
+        has_stopped: Whether a majority of the guards have recorded this replica's export.
     """
 
-    stopped: int = field(name="left")
-    needs_second_replica: bool | None = None
-    can_sign: bool | None = None
-    highest_vote: HRS | None = field(name="stands", default=None)
-    serving: str | None = field(name="served", default=None)
-    is_returning: bool = False
-    doubt: Doubt | None = None
-    sentries: tuple[str, ...] | None = None
-    latest_block: int = 0
+    last: SignState
+    doubt: ExportDoubt | None = None
+    obstacle: str | None = None
+    has_stopped: bool = False
 
 
 # ----------------------------------------------------------------------------------------------------------- membership

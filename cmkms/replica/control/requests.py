@@ -17,7 +17,7 @@ from cmkms.replica.control.replies import (
     AbortRotationReply,
     ConfirmationReply,
     Done,
-    ExportReply,
+    ExportStatus,
     KeyHistory,
     KeysReply,
     MachinesReply,
@@ -128,14 +128,18 @@ class OpenHeight(Request[ConfirmationReply], tag="open", frozen=True, kw_only=Tr
     height: int
 
 
-class ExportKey(Request[ExportReply], tag="leave", frozen=True, kw_only=True):
-    """Stop signing with all of a chain's keys, so that another signer can take over.
+class GetExportStatus(Request[ExportStatus], tag="export status", frozen=True, kw_only=True):
+    """Report what an export of a chain's keys would contain, without changing anything."""
+
+
+class ExportKey(Request[ExportStatus], tag="export", frozen=True, kw_only=True):
+    """Stop signing with all of a chain's keys, unless the reply has an obstacle or a doubt. It predates the stop.
 
     Attributes:
-        is_retry: Whether the export has been recorded, and the request only waits for the other replicas to follow.
+        despite_doubt: Whether the operator has named a height above which nothing is signed.
     """
 
-    is_retry: bool = False
+    despite_doubt: bool = False
 
 
 class ReclaimKey(Request[SigningState], tag="come back", frozen=True, kw_only=True):

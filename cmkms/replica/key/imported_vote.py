@@ -3,8 +3,8 @@
 That signer may have signed more than its state file shows, and the other guards could form a quorum by themselves. The
 replica therefore reclaims the key, which reaches every guard, even one that is offline.
 
-The reclaim waits until a quorum reports that the key is ours. Otherwise, a replica that has missed an export could undo
-it by importing a file.
+The reclaim waits until a quorum reports that the key is ours. Otherwise, its counter might be too low for the others to
+follow it.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class ImportedVote:
             return False
         # The peers follow only a counter above their own, which may be ahead of this guard's.
         reported = [peer.custody or NEVER_TRANSFERRED for peer in peers]
-        latest = next_custody(record.custody, reported, min_reports=1, is_served=False)
+        latest = next_custody(record.custody, reported, quorum=roster.needed, is_served=False)
         guard.adopt_custody(latest.transferred(Holder.OURS))
         self._finish()
         return True
@@ -67,23 +67,6 @@ class ImportedVote:
     def _finish(self) -> None:
         self.is_pending = False
         self.needs_reclaim = False
-
-
-def reports_needed(own: Custody, roster: Roster, peers: Collection[GuardStatus], *, has_state_file: bool) -> int:
-    """Return how many peers must report a reclaim before the local guard adopts it.
-
-    That is normally `Roster.min_reports`, which may be two. The reclaim that follows an import, however, starts with a
-    single report, and a guard that adopted a false one would supply the second report itself. One report is therefore
-    enough only if the reclaim cannot undo an export, or if the local operator has supplied a state file too.
-    """
-    if not _is_ours_by_quorum(own, roster, peers):
-        return roster.min_reports
-    # If every member is at our custody counter or one ahead, any export from now on gets a counter at least as high as
-    # the reclaim's. An export wins a tie, so the reclaim cannot undo it.
-    is_everyone_connected = 1 + len(peers) == len(roster.members)
-    counter_leads = {(peer.custody or NEVER_TRANSFERRED).counter - own.counter for peer in peers}
-    loses_to_any_export = is_everyone_connected and counter_leads <= {0, 1}
-    return 1 if loses_to_any_export or has_state_file else roster.min_reports
 
 
 def _is_ours_by_quorum(own: Custody, roster: Roster, peers: Collection[GuardStatus]) -> bool:

@@ -56,7 +56,6 @@ from cmkms.replica.key.catch_up import CatchUp
 from cmkms.replica.key.chain_outlook import RpcChainOutlook
 from cmkms.replica.key.conflicting_cluster import ConflictingCluster
 from cmkms.replica.key.custody import KeyCustody
-from cmkms.replica.key.doubts import KeyDoubts
 from cmkms.replica.key.guard_transport import GuardTransport
 from cmkms.replica.key.nodes import KeyNodes
 from cmkms.replica.key.on_chain_signatures import OnChainSignatures
@@ -211,7 +210,6 @@ class OpenKey:
         signatures = self.signatures
         self.saved_signature: Final = SavedSignature(guards, signatures, ports.disk, environment)
         self.custody: Final = KeyCustody(guards, log)
-        self.doubts: Final = KeyDoubts(guards, self.filters, self.custody, rpc, ports.disk)
         self._catch_up = CatchUp(guards, self.custody, ports.disk, signatures, log)
         self.on_chain: Final = OnChainSignatures(
             guards, signatures, rpc.ask, environment, send, in_shares=sharing is not None
@@ -508,7 +506,6 @@ class OpenKey:
             self.highest_request = max(self.highest_request, self.requested_hrs.height)
         peers = self.guards.peers
         self._advance_guard(peers)
-        self.doubts.step()
         self.roster_change.step()
         self.update_report()
         self.skipped_heights.recheck(self.reported_status, peers)
@@ -542,8 +539,6 @@ class OpenKey:
                 self.proof_forecast.saw_unknown_vote()
             if (is_taken or is_split_brain) and self.custody.own.is_ours:
                 self.custody.transfer(Holder.TAKEN)
-            if self.custody.stopped_count:
-                self.doubts.note_before_stop()
             self.custody.follow(roster, peers, is_served=is_served)
             if self.custody.share_import(roster):
                 self._context.announce()
@@ -626,9 +621,7 @@ class OpenKey:
         Raises:
             OperatorError: If this replica has no guard or the write fails.
         """
-        self.doubts.note_before_stop()
         self.custody.transfer(Holder.EXPORTED)
-        self.doubts.step()
 
     def reclaim_key(self) -> None:
         """Resume signing, even if so far only other members have stopped. Does nothing if none has.
@@ -752,7 +745,7 @@ class OpenKey:
     def report_changed(self, member: str) -> None:
         """Handle a change in a peer's guard status, retrying the guard at once if it was failing."""
         self._is_step_due = True
-        self.custody.compare_import()
+        self.custody.note_reports()
         if self.custody.is_reclaimed_by(member) or self.custody.has_unshared_import:
             self._advance_guard(self.guards.peers)  # The operator may start the node as soon as a reclaim returns.
         if self.transport.quorum is not None and member in self.transport.quorum.problems:
@@ -760,7 +753,7 @@ class OpenKey:
 
     def peer_up(self, member: str, *, has_missed_news: bool = False) -> None:
         self._is_step_due = True
-        self.custody.compare_import()
+        self.custody.note_reports()
         self.transport.peer_up(member)
         self.roster_change.peer_up(member, has_missed_news=has_missed_news)
 

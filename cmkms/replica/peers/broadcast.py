@@ -15,14 +15,15 @@ from cmkms.cluster.peers.messages import (
     FailingKey,
     NodeList,
     ProofReport,
+    ProvenGuard,
+    ProvenGuards,
     StartingGuards,
     Status,
-    StoppedGuard,
-    StoppedGuards,
     WatermarkUpdate,
 )
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import key_problem
+from cmkms.replica.key.export_status import proven_height
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.queries import is_guard_starting
 from cmkms.replica.peers.leader_placement import LeaderPlacement
@@ -65,7 +66,7 @@ class StatusBroadcast:
         self._last_broadcast: Status | None = None
         self.proof_report = ProofReport(ports.environment.booted_at, ())
         self.starting_guards = StartingGuards()
-        self.stopped_guards = StoppedGuards()
+        self.proven_guards = ProvenGuards()
         self.node_list = NodeList()
         """The report and the lists that the connected peers have received."""
         self.node_count = 0
@@ -103,9 +104,9 @@ class StatusBroadcast:
             self.recount_nodes()
             self.send_node_info()
         self._is_announcement_due = False
-        # Send these before the status, which by itself would make a reopened guard look ready, and an export complete.
+        # Send these before the status, which by itself would make a reopened guard look ready, and lost proof valid.
         self._send_starting_guards()
-        self._send_stopped_guards()
+        self._send_proven_guards()
         self._broadcast(self._refreshed_status(), update=None)
         self._send_proof_report()
 
@@ -135,13 +136,13 @@ class StatusBroadcast:
             for member in self._others.names:
                 self._send(member, self.starting_guards)
 
-    def _send_stopped_guards(self) -> None:
-        doubts = ((key_id, key.doubts.reported) for key_id, key in self._keys.items())
-        guards = tuple(StoppedGuard(key_id, doubt) for key_id, doubt in doubts if doubt is not None)
-        if guards != self.stopped_guards.guards:
-            self.stopped_guards = StoppedGuards(guards)
+    def _send_proven_guards(self) -> None:
+        heights = ((key_id, proven_height(key)) for key_id, key in self._keys.items())
+        guards = tuple(ProvenGuard(key_id, height) for key_id, height in heights if height is not None)
+        if guards != self.proven_guards.guards:
+            self.proven_guards = ProvenGuards(guards)
             for member in self._others.names:
-                self._send(member, self.stopped_guards)
+                self._send(member, self.proven_guards)
 
     def repeat_activations(self) -> None:
         """Include the progress of every activation in the next broadcast, even if it has not changed."""
@@ -175,7 +176,7 @@ class StatusBroadcast:
         if self._is_announcement_due:
             return
         self._send_starting_guards()
-        self._send_stopped_guards()
+        self._send_proven_guards()
         self._send_proof_report()
         last_status = self._last_broadcast
         status = self._current_status()

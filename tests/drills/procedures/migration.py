@@ -18,18 +18,21 @@ from tests.drills.procedures.shares import renew
 from tests.drills.steps import IN_KMS, SEEDED_KEY, SHARES, WHOLE_KEY, step
 from tests.drills.terminal import in_turn, together
 
+_BLOCKS_PER_COMMAND = 1000
+"""More blocks than the chain commits while one command runs."""
+
 
 def _in_new_homes(**changes):
     fresh = {"custody": Custody.FILE, "threshold": 0, "pending": None, "discarded": None}
     return lambda layout: replace(layout, **(fresh | changes))
 
 
-async def _export(site, signer="tmkms"):
+async def _export(site, signer="tmkms", *flags):
     """Stop the node, export the last signed height and return the path of the state file."""
     node = site.main.node
     path = site.new_path("state.json")
     await node.stop()
-    words = ("state", "export", *site.chain_argument, "--to", signer, "--out", path)
+    words = ("state", "export", *site.chain_argument, "--to", signer, "--out", path, *flags)
     await site.terminal.run(site.any_machine(), *words, done="exists")
     exported = int(json.loads(path.read_text())["height"])
     require(exported >= node.last_vote.height, f"height {exported} was exported, but {node.last_vote.height} is signed")
@@ -64,9 +67,11 @@ async def _move_to_new_homes(site, key, *begin_flags, imported=None, prepare=lam
 @step("state export", "cluster activate")
 async def export(site):
     """Export the state and reclaim the key before another signer starts, twice in a row."""
-    # Earlier releases undo an export that directly follows a reclaim.
-    for _ in range(2 if site.layout.has_key_states else 1):
-        await _export(site)
+    await _export(site)
+    await _reclaim(site)
+    if site.layout.has_key_states:  # Earlier releases undo an export that directly follows a reclaim.
+        # The guards have had no proof since the reclaim, so the operator names a height just ahead of the chain.
+        await _export(site, "tmkms", "--above", site.main.chain.height + _BLOCKS_PER_COMMAND)
         await _reclaim(site)
     await site.main.node.start()
 

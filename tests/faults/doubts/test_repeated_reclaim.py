@@ -17,7 +17,7 @@ async def test_reclaim_confirms_the_height_that_a_connected_node_requests(tmp_pa
         await replica.run("state", "export")
         assert "no height was confirmed" in (await replica.run(*RECLAIM)).text
 
-        await replica.run("state", "export")
+        await replica.run("state", "export", "--above", HEIGHT - 1)
         await (await site.start_node()).pub_key()
         reclaim = asyncio.create_task(replica.run(*RECLAIM))
         await site.until(

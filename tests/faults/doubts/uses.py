@@ -18,6 +18,7 @@ from tests.support.standalone_replica import CHAIN, OTHER, SECRET
 
 FAILED = 1
 REFUSED = 2
+ABOVE = ("--above", HEIGHT)
 
 UNRELATED = {
     "relay": "has no guard, and runs on the node's host",
@@ -115,25 +116,26 @@ async def restart_as_a_new_key(_site, replica, _run):
 
 
 @use("state export")
-async def export(site, replica, _run):
+async def export(site, replica, run):
     await site.stop_node()
-    for signer in ("cometbft", "tmkms", "horcrux", "cosmos-kms"):
-        assert "height" in json.loads((await replica.run("state", "export", "--to", signer)).out)
+    assert "Nothing was exported" in (await replica.run("state", "export", expect=REFUSED)).text
+    for signer in ("cometbft", "tmkms", "horcrux", "cosmos-kms") if run else ():
+        assert "height" in json.loads((await replica.run("state", "export", "--to", signer, *ABOVE)).out)
 
 
 @use("state export")
 async def export_while_stopped(site, replica, _run):
     await site.stop_node()
     async with replica.stopped():
-        await replica.run("state", "export", "--to", "tmkms", "--out", path := site.new_output())
-    assert path.exists()
+        await replica.run("state", "export", "--to", "tmkms", "--out", path := site.new_output(), expect=REFUSED)
+    assert not path.exists()
 
 
 @use("state export", "cluster activate")
 async def export_and_reclaim(site, replica, run):
     if run == 0:
         await site.stop_node()
-        await replica.run("state", "export")
+        await replica.run("state", "export", *ABOVE)
     result = await replica.run("cluster", "activate", CHAIN, "--yes", *CONFIRM)
     assert ("reclaimed the key" if run == 0 else "nothing was changed") in result.text
 
@@ -237,7 +239,7 @@ async def initialize_again(site, replica, _run):
 @use("state export", "cluster init", "import")
 async def create_homes_from_an_export(site, replica, _run):
     await site.stop_node()
-    await replica.run("state", "export", "--out", state := site.new_output())
+    await replica.run("state", "export", *ABOVE, "--out", state := site.new_output())
     replicas = [f"--replica={member.name}={member.raft_addr}" for member in site.members]
     for words in (("cluster", "init", "--key", site.key_file, "--state", state), ("import", site.key_file, state)):
         await site.run(*words, *replicas, *site.settings, "--out", site.homes, expect=REFUSED)
@@ -273,7 +275,7 @@ async def export_during_rotation(site, replica, run):
     if run == 0:
         await _start_rotation(site, replica)
     await site.stop_node()
-    assert "rotated" in (await replica.run("state", "export")).text
+    assert "rotated" in (await replica.run("state", "export", *ABOVE)).text
 
 
 def _give_passphrase(replica):

@@ -1,11 +1,13 @@
 """Exports, takeovers and reclaims reach every replica in order, whichever of them a replica has missed."""
 
 import re
+from contextlib import closing
 from functools import partial
 
 import pytest
 from msgspec.structs import replace
 
+from cmkms.core.errors import OperatorError
 from cmkms.core.guard.custody import MAX_COUNTER, MAX_COUNTER_LEAD, Custody, Holder
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
@@ -15,14 +17,16 @@ from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.guards import GuardExported, GuardTaken, KeyExported, KeyTaken
 from cmkms.problems.signing import NotReady
-from cmkms.replica.control.requests import ExportKey, GetKeyHistory, ReclaimKey
-from cmkms.replica.home.guard_recovery import mark_exported
+from cmkms.replica.control.errors import TooFewMembersError
+from cmkms.replica.control.requests import ExportKey, GetExportStatus, GetKeyHistory, ReclaimKey
+from cmkms.replica.home.guard_opening import open_guard
+from cmkms.replica.home.offline_host import OFFLINE
 from cmkms.replica.key.on_chain_signatures import CONFIRMING_SECONDS
 from cmkms.replica.key.queries import waiting_for
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.control import handle
 from tests.sim.cluster.machines import Machines
-from tests.sim.cluster.operators import change, home_alone, lower, plan, renew_guard
+from tests.sim.cluster.operators import change, give_up_guard, home_alone, lower, plan, renew_guard
 from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import are_signed, restart, signed_up_to, stop_node
 from tests.support.votes import CHAIN, KEY, precommit, prevote
@@ -45,11 +49,22 @@ def send(cluster, name, request):
 
 
 def export(cluster, name=FIRST):
-    """Stop the node and run `cmkms state export`."""
+    """Stop the node, run `cmkms state export --above`, and return True if it completes."""
     stop_node(cluster)
-    send(cluster, name, ExportKey(chain=CHAIN))
+    send(cluster, name, ExportKey(chain=CHAIN, despite_doubt=True))
     cluster.run(1)
-    return send(cluster, name, ExportKey(chain=CHAIN, is_retry=True))
+    return send(cluster, name, GetExportStatus(chain=CHAIN)).has_stopped
+
+
+def transfer_offline(cluster, name, *holders):
+    """Stop a replica and record transfers that no peer sees, as the commands of an earlier release could."""
+    cluster.kill(name)
+    host = cluster.hosts[name]
+    with home_alone(host) as files:
+        guard = open_guard(replace(files, members=host.names), Disk(), OFFLINE, lambda _note: None)
+        with closing(guard):
+            for holder in holders:
+                guard.transfer_custody(holder)
 
 
 def reclaim(cluster, name=FIRST):
@@ -75,12 +90,11 @@ def signs_after_node_restart(cluster, height):
 
 class TestExport:
     def test_export_is_postponed_while_a_node_is_connected(self, cluster):
-        assert send(cluster, FIRST, ExportKey(chain=CHAIN)).serving
+        assert send(cluster, FIRST, ExportKey(chain=CHAIN)).obstacle
         assert custodies(cluster) == {Custody(0)}
 
     def test_nothing_is_signed_after_export(self, cluster):
-        reply = export(cluster)
-        assert (reply.stopped, reply.can_sign) == (3, False)
+        assert export(cluster)
         assert are_signed(cluster, 11, 12, 50, 51) == [False] * 4
         restart(cluster)
         assert are_signed(cluster, 52, 53) == [False] * 2
@@ -102,9 +116,7 @@ class TestExport:
         assert are_signed(cluster, 11, 12) == [False, True]
         assert not any(process.open_key.guard.record.is_unproven for process in cluster.running)
 
-    @pytest.mark.parametrize("size", [2, 3])
-    def test_reclaim_on_replica_that_has_not_followed_the_export(self, tmp_path, size):
-        cluster = signed_up_to(tmp_path, 10, size)
+    def test_reclaim_on_replica_that_has_not_followed_the_export(self, cluster):
         stop_node(cluster)
         last = cluster.running[-1]
         send(cluster, FIRST, ExportKey(chain=CHAIN))
@@ -116,21 +128,17 @@ class TestExport:
         assert custodies(cluster) == {Custody(2)}
         assert are_signed(cluster, 11, 12) == [False, True]
 
-    def test_repeated_export_overrides_reclaim_on_isolated_replica(self, cluster):
+    def test_reclaim_on_isolated_replica_is_refused(self, cluster):
         export(cluster)
         cluster.isolate(THIRD)
         cluster.run(3)
-        reclaim(cluster, THIRD)
-        export(cluster)
-        cluster.heal()
-        cluster.run(5)
-        assert custodies(cluster) == {Custody(2, Holder.EXPORTED)}
+        with pytest.raises(TooFewMembersError, match="only 1 of 3"):
+            reclaim(cluster, THIRD)
+        assert custodies(cluster) == {Custody(1, Holder.EXPORTED)}
 
     @pytest.mark.parametrize("is_served", [False, True])
     def test_reclaim_makes_guards_unproven_at_once_although_they_never_saw_the_export(self, cluster, is_served):
-        cluster.kill(THIRD)
-        with home_alone(cluster.hosts[THIRD]) as files:
-            mark_exported(replace(files, members=cluster.hosts[THIRD].names), Disk())
+        transfer_offline(cluster, THIRD, Holder.EXPORTED)
         if not is_served:
             stop_node(cluster)
         cluster.start(THIRD)
@@ -141,9 +149,7 @@ class TestExport:
 
     def test_guard_that_is_not_ours_does_not_count_as_available(self, cluster):
         cluster.sentries[0].connect(FIRST)
-        cluster.kill(THIRD)
-        with home_alone(cluster.hosts[THIRD]) as files:
-            mark_exported(replace(files, members=cluster.hosts[THIRD].names), Disk())
+        transfer_offline(cluster, THIRD, Holder.EXPORTED)
         start(cluster, THIRD)
         assert are_signed(cluster, 11) == [True]
         for process in cluster.running:
@@ -179,7 +185,7 @@ class TestOfflineReplica:
 
     def test_missed_export_is_followed(self, cluster):
         cluster.kill(THIRD)
-        assert not export(cluster).can_sign
+        assert export(cluster)
         start(cluster, THIRD)
         assert custodies(cluster) == {Custody(1, Holder.EXPORTED)}
 
@@ -200,6 +206,111 @@ class TestOfflineReplica:
         start(cluster, THIRD)
         assert custodies(cluster) == {Custody(3, Holder.EXPORTED)}
         assert are_signed(cluster, 11, 12) == [False, False]
+
+
+@pytest.mark.parametrize(("size", "threshold"), [(3, 0), (5, 0), (3, 2), (5, 4)], ids=str)
+class TestOldReclaim:
+    """One replica returns with a reclaim that has a higher counter than the cluster's stop, but came before it."""
+
+    @pytest.fixture
+    def cluster(self, tmp_path, size, threshold):
+        return signed_up_to(tmp_path, 10, size, threshold)
+
+    @staticmethod
+    def assert_stop_holds_until_reclaimed(cluster, holder):
+        start(cluster, THIRD)
+        assert {custody.holder for custody in custodies(cluster)} == {holder}
+        assert are_signed(cluster, 11, 12) == [False, False]
+        stop_node(cluster)
+        if reclaim(cluster, THIRD).needs_second_replica:
+            reclaim(cluster, FIRST)
+        assert signs_after_node_restart(cluster, 13)
+
+    @pytest.mark.parametrize("rehearsals", [1, 3])
+    def test_it_does_not_undo_an_export(self, cluster, rehearsals):
+        transfer_offline(cluster, THIRD, *(Holder.EXPORTED, Holder.OURS) * rehearsals)
+        assert export(cluster)
+        self.assert_stop_holds_until_reclaimed(cluster, Holder.EXPORTED)
+
+    def test_it_does_not_undo_a_takeover(self, cluster):
+        transfer_offline(cluster, THIRD, Holder.TAKEN, Holder.OURS)
+        stop_node(cluster)
+        cluster.process(FIRST).open_key.custody.transfer(Holder.TAKEN)
+        cluster.run(2)
+        self.assert_stop_holds_until_reclaimed(cluster, Holder.TAKEN)
+
+    def test_it_does_not_count_because_its_stop_was_seen_before_the_export(self, cluster):
+        cluster.sentries[0].connect(FIRST)
+        transfer_offline(cluster, THIRD, Holder.EXPORTED)
+        start(cluster, THIRD)
+        transfer_offline(cluster, THIRD, Holder.OURS)
+        cluster.run(3)
+        assert export(cluster)
+        self.assert_stop_holds_until_reclaimed(cluster, Holder.EXPORTED)
+
+    def test_it_does_not_undo_the_export_of_restored_guards(self, cluster):
+        images = {name: cluster.image(name) for name in cluster.others_than(THIRD)}
+        export(cluster)
+        if reclaim(cluster, THIRD).needs_second_replica:
+            reclaim(cluster, FIRST)
+        cluster.cut_power(*cluster.hosts)
+        for name, image in images.items():
+            cluster.roll_back(name, image)
+        start(cluster, *images)
+        assert export(cluster)
+        start(cluster, THIRD)
+        assert not any(cluster.process(name).open_key.custody.own.is_ours for name in images)
+        assert are_signed(cluster, 11, 12) == [False, False]
+
+
+class TestUnwitnessedReclaim:
+    def test_two_old_reclaims_do_not_undo_the_export_of_the_other_three(self, tmp_path):
+        cluster = signed_up_to(tmp_path, 10, 5)
+        for name in ("node-3", "node-4"):
+            transfer_offline(cluster, name, Holder.EXPORTED, Holder.OURS)
+        assert export(cluster)
+        start(cluster, "node-3", "node-4")
+        assert custodies(cluster) == {Custody(2, Holder.EXPORTED)}
+
+    def test_stopped_guard_that_meets_only_the_old_reclaim_stays_stopped(self, cluster):
+        transfer_offline(cluster, THIRD, Holder.EXPORTED, Holder.OURS)
+        export(cluster)
+        cluster.kill(FIRST)
+        start(cluster, THIRD)
+        assert are_signed(cluster, 11, 12) == [False, False]
+
+    def test_missed_reclaim_without_a_quorum_must_be_repeated_on_the_stopped_replica(self, cluster):
+        export(cluster)
+        cluster.kill(THIRD)
+        reclaim(cluster)
+        cluster.kill(SECOND)
+        start(cluster, THIRD)
+        with pytest.raises(OperatorError, match=f"run this command on {THIRD}"):
+            reclaim(cluster)
+        reclaim(cluster, THIRD)
+        assert signs_after_node_restart(cluster, 11)
+
+    def test_new_guard_neither_joins_nor_helps_an_old_reclaim(self, cluster):
+        transfer_offline(cluster, THIRD, Holder.EXPORTED, Holder.OURS)
+        export(cluster)
+        cluster.kill(FIRST)
+        give_up_guard(cluster.hosts[FIRST])
+        start(cluster, FIRST, THIRD)
+        assert [name for name in (SECOND, THIRD) if plan(cluster, name)["ok"]] == []
+        assert are_signed(cluster, 11, 12) == [False, False]
+
+    def test_old_reclaim_undoes_the_export_of_no_rotated_key(self, tmp_path):
+        site = RotationCluster(tmp_path)
+        cluster = site.cluster
+        site.rotate(FIRST)
+        cluster.isolate(THIRD)
+        for key in cluster.process(THIRD).replica.keys.values():
+            key.guard.adopt_custody(Custody(2))
+        cluster.run(3)
+        assert export(cluster)
+        cluster.heal()
+        cluster.run(5)
+        assert custodies(cluster) == custodies(cluster, NEXT) == {Custody(2, Holder.EXPORTED)}
 
 
 class TestRestore:
@@ -267,6 +378,9 @@ class TestMembership:
         cluster.kill(FIRST, SECOND)
         start(cluster, THIRD)
         assert {process.open_key.guard.record.roster_id.number for process in cluster.running} == {2}
+        # Two of five are no quorum, so the replica that missed the reclaim stays stopped too.
+        assert custodies(cluster) == {Custody(1, Holder.EXPORTED), Custody(2)}
+        start(cluster, FIRST)
         assert custodies(cluster) == {Custody(2)}
 
 
@@ -293,20 +407,18 @@ class TestHighThreshold:
 
     def test_each_reclaim_needs_two_replicas(self, cluster, size):
         for _ in range(2):
-            assert export(cluster).stopped == size
+            assert export(cluster)
             assert reclaim(cluster, SECOND).needs_second_replica
             assert cluster.process(FIRST).open_key.custody.stopped_count == size - 1
             assert not reclaim(cluster, THIRD).needs_second_replica
         assert custodies(cluster) == {Custody(4)}
         assert are_signed(cluster, 11, 12) == [False, True]
 
-    def test_first_confirmation_survives_a_restart(self, cluster):
+    def test_second_reclaim_on_the_same_replica_is_refused(self, cluster):
         export(cluster)
         reclaim(cluster, SECOND)
-        restart(cluster)
-        cluster.run(3)
-        assert not reclaim(cluster, THIRD).needs_second_replica
-        assert custodies(cluster) == {Custody(2)}
+        with pytest.raises(OperatorError, match=f"run this command on {FIRST} or"):
+            reclaim(cluster, SECOND)
 
 
 def misreport(cluster, name, initial):

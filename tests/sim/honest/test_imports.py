@@ -79,21 +79,23 @@ def test_import_is_complete_only_once_a_majority_is_unproven(tmp_path, deploymen
     assert 2 * sum(process.open_key.guard.record.is_unproven for process in life.cluster.running) > deployment[0]
 
 
-def test_four_of_five_shares_with_a_member_offline_need_the_file_on_a_second_replica(tmp_path):
+def test_four_of_five_shares_with_a_member_offline_follow_a_single_import(tmp_path):
     life = idle(tmp_path, 5, 4)
     life.cluster.kill("node-4")
-    assert not hand_over(life)
-    assert hand_over(life, name="node-1")
+    assert hand_over(life)
     assert all(record.is_unproven for record in records(life))
-    assert not life.cluster.hosts["node-0"].files.state_file.exists()
 
 
-@pytest.mark.parametrize(("counter", "adopted"), [(1, 1), (2, 0)])
-def test_single_report_is_followed_only_if_a_concurrent_export_would_win(tmp_path, counter, adopted):
-    life = idle(tmp_path, 3, 3)
-    assert hand_over(life, height=3, name="node-1")  # A file counts as the second report only while it is there.
-    life.cluster.running[0].open_key.guard.adopt_custody(Custody(counter))
-    assert [record.custody.counter for record in records(life)] == [counter, adopted, adopted]
+def test_import_does_not_undo_a_later_export_that_the_importing_replica_has_missed(tmp_path):
+    life = idle(tmp_path)
+    life.cluster.isolate("node-0")
+    life.cluster.running[0].open_key.guard.adopt_custody(Custody(3))  # Imports that no peer has followed.
+    life.cluster.run(5)
+    life.cluster.process("node-1").open_key.export_key()
+    life.cluster.run(1)
+    life.cluster.heal()
+    life.cluster.run(10)
+    assert all(record.is_exported for record in records(life))
 
 
 def test_majority_that_has_only_copied_the_vote_does_not_complete_the_import(tmp_path):
@@ -294,18 +296,6 @@ def test_disabled_guard_does_not_count_toward_the_majority_that_knows_the_file(t
     life.cluster.process("node-1").open_key.guard.disable("the disk has failed")
     life.cluster.run(3)
     assert not hand_over(life, height=2)
-
-
-def test_peer_is_excused_from_the_reclaim_only_once_it_is_known_to_run_an_earlier_release(tmp_path):
-    key = idle(tmp_path).cluster.running[0].open_key
-    key.guard.adopt_custody(Custody(1))
-    peer = key.guards.others.get("node-1")
-    guard = key.guards.peers["node-1"]
-    assert not key.custody.has_followed(guard)
-    peer.proof_report = None
-    assert key.custody.has_followed(guard)
-    peer.status = None  # It has only just connected.
-    assert not key.custody.has_followed(guard)
 
 
 def test_reclaim_is_due_as_soon_as_the_vote_is_noted_and_dropped_by_an_export(tmp_path):

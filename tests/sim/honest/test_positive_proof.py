@@ -7,8 +7,6 @@ import pytest
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.votes.hrs import end_of
-from cmkms.keys.export_rule import DoubtKind
-from cmkms.replica.home.stored_doubt import read_doubt
 from tests.sim.cluster.operators import lower
 from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import restart, stop_node
@@ -115,24 +113,6 @@ def with_new_block(life):
     return life
 
 
-def test_export_stores_the_guards_doubt_before_it_returns(tmp_path):
-    key = rebooted(tmp_path).cluster.process("node-0").open_key
-    key.export_key()
-    assert read_doubt(key.files).kind is DoubtKind.LOST_VOTES
-
-
-def test_guards_that_follow_an_export_remember_the_proof_that_they_had(tmp_path):
-    life = with_new_block(rebooted(tmp_path, trouble=""))
-    stop_node(life.cluster)
-
-    life.cluster.process("node-0").open_key.export_key()
-    life.cluster.run(2)
-
-    exporter, *followers = (process.open_key.doubts.reported.proven_from for process in life.cluster.running)
-    assert exporter > 0
-    assert followers == [exporter, exporter]
-
-
 def test_proof_is_gathered_before_the_first_request(tmp_path):
     assert with_new_block(rebooted(tmp_path, trouble="")).block()
 
@@ -147,7 +127,7 @@ def test_reclaim_voids_a_block_from_while_the_other_signer_had_the_key(tmp_path)
 def reclaimed(tmp_path, size, threshold):
     life = signing(tmp_path, size, threshold)
     stop_node(life.cluster)
-    assert do(life, "leave")["ok"]
+    assert do(life, "export")["ok"]
     assert do(life, "come back")["ok"]
     return life
 

@@ -16,11 +16,11 @@ from cmkms.cluster.peers.messages import (
     ObservedPrecommit,
     PeerList,
     ProofReport,
+    ProvenGuard,
+    ProvenGuards,
     RelayedStatus,
     Report,
     StartingGuards,
-    StoppedGuard,
-    StoppedGuards,
     TimingReport,
     UnsignedHeight,
     VitalsReport,
@@ -41,7 +41,6 @@ from cmkms.common.reports import (
     UnverifiedGuard,
 )
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.keys.export_rule import Doubt, DoubtKind
 from cmkms.signing.messages import ForwardFromNode
 from tests.support.votes import CHAIN
 
@@ -114,7 +113,7 @@ def samples(liar, others):
         IncludedPrecommit(CHAIN, height, b"vote"),
         PeerList((HelloMember("node-9", "ab" * 32),)),
         StartingGuards((CHAIN,)),
-        StoppedGuards((StoppedGuard(CHAIN, Doubt(DoubtKind.UNSHARED, withheld=height + 1)),)),
+        ProvenGuards((ProvenGuard(CHAIN, height + 1),)),
         ProofReport(1, (UnverifiedGuard(CHAIN, ProofReason.NO_MARKER, 1, height + 1, is_confirmed=False),)),
         LatencyWarning(0.24),
         NodeInfo(nodes=(seen,), page="n:80"),

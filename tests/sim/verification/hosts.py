@@ -329,7 +329,10 @@ class Process(OfflineHost):
         if not record.armed:
             return
         if self.peer_guards:
-            custody = next_custody(record.custody, self._custodies, min_reports=1, is_served=is_served)
+            # Every reclaim counts as witnessed, because the proof rule must hold whichever one a guard follows.
+            reported = self._custodies
+            quorum = self.roster.needed
+            custody = next_custody(record.custody, reported, resumed=reported, quorum=quorum, is_served=is_served)
             self.guard.adopt_custody(custody)
             if custody != record.custody:
                 self._interrupt(HANDED_OVER if custody.is_ours else None)

@@ -13,11 +13,12 @@ from tests.support.operator import CHAIN
 from tests.unit.cli.processes import environment, process
 
 
-def test_misspelled_signer_is_not_treated_as_export_file_name(ready):
+@pytest.mark.parametrize("word", ["tmmks", "state.json"])
+def test_unknown_signer_is_not_treated_as_export_file_name(ready, word):
     """The file would otherwise be written in the wrong signer's format."""
     ready.activate()
-    for word, meant in (("tmmks", "tmkms"), ("Horcrux", "horcrux"), ("cosmoskms", "cosmos-kms")):
-        assert f"did you mean {meant}?" in ready.refused("state", "export", "--to", word)
+    ran = ready.at_home("state", "export", "--to", word, "--above", "5")
+    assert (ran.code, "tmkms" in ran.err) == (2, True)
 
 
 def test_every_flag_reaches_the_configuration(ready):

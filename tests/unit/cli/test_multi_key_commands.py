@@ -91,10 +91,10 @@ def test_import_raises_only_the_key_that_signed_the_file(home):
 
 
 @pytest.mark.parametrize("name", [(), (CHAIN,), (NEXT,)])
-def test_export_writes_the_highest_state_and_stops_every_key(home, name):
+def test_export_covers_and_stops_every_key(home, name):
     home.import_vote(NEXT, 43)
-    # The import leaves the height after that vote in question.
-    assert json.loads(home.operator.at_home("state", "export", *name).out)["height"] == "44"
+    assert "prevote at 43/0" in home.operator.refused("state", "export", *name, "--above", "42")
+    assert json.loads(home.operator.at_home("state", "export", *name, "--above", "44").out)["height"] == "44"
     assert [record.is_exported for record in home.records] == [True, True]
 
 
@@ -114,7 +114,7 @@ def test_export_refuses_if_the_guard_of_any_key_is_lost(home):
 
 
 @pytest.mark.parametrize(
-    "command", [("state", "show"), ("guard", "verify"), ("cluster", "history"), ("state", "export")]
+    "command", [("state", "show"), ("guard", "verify"), ("cluster", "history"), ("state", "export", "--above", "43")]
 )
 def test_chain_id_still_works_after_the_first_key_is_retired(home, command):
     home.retire_first()
@@ -232,7 +232,7 @@ def test_every_command_that_selects_a_chain_takes_it_as_an_argument():
 @pytest.mark.parametrize("out", ["config.toml", "priv", "missing/state.json", "config.toml/state.json"])
 def test_export_to_an_unusable_path_does_not_stop_signing(home, out):
     path = home.operator.home / out
-    ran = home.operator.at_home("state", "export", "--out", str(path))
+    ran = home.operator.at_home("state", "export", "--above", "3", "--out", str(path))
     assert ran.code != 0
     assert f"{path} " in ran.err
     assert [record.is_exported for record in home.records] == [False, False]

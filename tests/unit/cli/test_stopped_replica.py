@@ -1,20 +1,25 @@
 """`state export` and `chain allow-height` on a stopped standalone replica that has a doubt, or has none."""
 
 import json
+import subprocess
 from contextlib import closing
+from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness_marker import FOLDER, LivenessMarker
 from cmkms.core.guard.record_file import readable_record
-from cmkms.core.votes.hrs import end_of
+from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.keys.state_file import render_state
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
 from cmkms.replica.home.guard_recovery import block_heights
+from tests.support.guard_homes import open_alone
 from tests.support.guard_records import precommit, signed
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
+from tests.support.releases import NOW
 from tests.support.sentry_rpc import HEIGHT, sentry
 
 FAR = 50_000_000
@@ -34,11 +39,16 @@ def rebooted(ready):
     marker.unlink(missing_ok=True)
 
 
-@pytest.fixture
-def intact(rebooted):
-    record = record_of(rebooted)
+def vouch_for(operator):
+    """Leave the liveness marker of a replica that has just stopped."""
+    record = record_of(operator)
     with closing(LivenessMarker(record.file_id)) as marker:
         marker.write(record.sequence, SYSTEM_CLOCKS.monotonic())
+
+
+@pytest.fixture
+def intact(rebooted):
+    vouch_for(rebooted)
     return rebooted
 
 
@@ -51,55 +61,83 @@ def unproven(intact, tmp_path):
 
 
 def export(operator, *more):
-    """Return the height in the exported state, and the advice."""
+    """Return the height, round and step in the exported state."""
     ran = operator.at_home("state", "export", *more)
     assert ran.code == 0, ran
-    return int(json.loads(ran.out)["height"]), ran.err
+    state = json.loads(ran.out)
+    return HRS(int(state["height"]), state["round"], Step(state["step"]))
+
+
+def refusal(operator, *more):
+    """Return the reason for which an export is refused, twice in a row and without any effect."""
+
+    def guard():
+        return replace(record_of(operator), sequence=0)
+
+    before = guard()
+    first, second = (operator.refused("state", "export", *more) for _ in range(2))
+    assert (second, guard()) == (first, before)
+    return first
 
 
 class TestExport:
-    def test_repeated_export_without_a_doubt_is_the_same(self, intact):
-        intact.prepend(f'rpc = "http://127.0.0.1:{free_port()}"')
-        height, advice = first = export(intact)
-        assert (height, "WARNING" in advice) == (5, False)
-        assert [export(intact), export(intact)] == [first, first]
+    def test_intact_replica_exports_its_watermark_and_stops(self, intact):
+        assert export(intact) == end_of(5)
+        assert record_of(intact).is_exported
 
-    def test_repeated_export_after_a_reboot_blocks_the_next_height(self, rebooted):
-        rebooted.prepend(f'rpc = "http://127.0.0.1:{free_port()}"')
-        height, advice = first = export(rebooted)
-        assert (height, "a new block above height 6" in advice) == (6, True)
-        assert export(rebooted) == first
-
-    def test_export_blocks_the_height_in_progress(self, rebooted):
-        with sentry([], rebooted.loaded().key.address, others=9) as url:
-            rebooted.prepend(f'rpc = "{url}"')
-            assert export(rebooted)[0] == HEIGHT
-
-    @pytest.mark.parametrize(("has_voted", "blocked"), [(False, HEIGHT - 1), (True, HEIGHT)])
-    def test_export_blocks_only_known_votes_if_the_chain_needs_the_key(self, rebooted, has_voted, blocked):
-        address = rebooted.loaded().key.address
-        with sentry([address] if has_voted else [], address) as url:
-            rebooted.prepend(f'rpc = "{url}"')
-            height, advice = export(rebooted)
-        assert (height, "leaves the next vote open" in advice) == (blocked, True)
-
-    def test_repeated_export_without_a_sentry_only_warns(self, rebooted):
-        height, advice = first = export(rebooted)
-        assert (height, "WARNING" in advice) == (5, True)
-        assert export(rebooted) == first
-
-    def test_repeated_export_remembers_that_the_guard_was_unproven(self, unproven):
-        assert [export(unproven)[0], export(unproven)[0]] == [7, 7]
-
-    def test_unreadable_doubt_counts_as_a_doubt(self, intact):
+    def test_repeated_export_is_refused(self, intact):
         export(intact)
-        intact.loaded().files.doubt_file.write_text("{")
-        assert export(intact)[0] == 6
+        assert "already been exported" in refusal(intact)
+
+    def test_export_after_a_reboot_is_refused(self, rebooted):
+        assert "recorded everything up to height 5, but" in refusal(rebooted)
+
+    def test_export_after_an_import_is_refused(self, unproven):
+        assert "another signer has had the key" in refusal(unproven)
 
     def test_state_file_that_has_yet_to_be_applied_is_a_doubt(self, intact):
         loaded = intact.loaded()
         loaded.files.state_file.write_bytes(render_state(signed(precommit(7, chain=CHAIN), loaded.key)))
-        assert export(intact)[0] == 8
+        assert "another signer has had the key" in refusal(intact)
+        assert "precommit at 7/0" in refusal(intact, "--above", "6")
+
+    def test_operator_can_name_the_bound_however_often(self, rebooted):
+        rebooted.prepend(f'rpc = "http://127.0.0.1:{free_port()}"')
+        assert [export(rebooted, "--above", str(height)) for height in (5, 9)] == [end_of(5), end_of(9)]
+        assert record_of(rebooted).is_exported
+
+    def test_bound_below_the_watermark_is_refused(self, rebooted):
+        assert "specify a greater height" in refusal(rebooted, "--above", "4")
+
+    @pytest.mark.parametrize(("has_voted", "lowest"), [(False, HEIGHT - 1), (True, HEIGHT)])
+    def test_bound_below_a_block_or_a_vote_that_an_endpoint_shows_is_refused(self, rebooted, has_voted, lowest):
+        address = rebooted.loaded().key.address
+        with sentry([address] if has_voted else [], address) as url:
+            rebooted.prepend(f'rpc = "{url}"')
+            assert f"reached height {lowest}" in refusal(rebooted, "--above", str(lowest - 1))
+            assert export(rebooted, "--above", str(lowest)) == end_of(lowest)
+
+    def test_state_that_tmkms_cannot_express_is_refused_before_signing_stops(self, rebooted):
+        with closing(open_alone(rebooted.loaded().files, Disk())) as guard:
+            guard.raise_to(HRS(6, 0, Step.PREVOTE), None)
+        vouch_for(rebooted)
+        assert "cannot express the prevote at 6/0" in refusal(rebooted, "--to", "tmkms")
+        assert export(rebooted) == HRS(6, 0, Step.PREVOTE)
+
+    def test_export_that_cannot_write_its_output_says_how_to_finish(self, intact):
+        with Path("/dev/full").open("w") as full:
+            words = (*NOW, "state", "export", "--home", str(intact.home))
+            failed = subprocess.run(words, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
+        assert (failed.returncode != 0, "again with --above 5" in failed.stderr) == (True, True)
+        assert export(intact, "--above", "5") == end_of(5)
+
+    @pytest.mark.parametrize("content", ['{"kind":2,"withheld":9}\n', "{"])
+    def test_doubt_file_of_an_earlier_release_is_ignored(self, intact, content):
+        export(intact)
+        intact.loaded().files.path.with_name("doubt.json").write_text(content)
+        assert intact.at_home("guard", "verify").code == 0
+        assert "already been exported" in refusal(intact)
+        assert export(intact, "--above", "9") == end_of(9)
 
 
 class TestAllowHeight:

@@ -4,7 +4,7 @@ import pytest
 
 from cmkms.cluster.peers.messages import Status
 from cmkms.core.errors import OperatorError
-from cmkms.core.guard.custody import Custody, Holder
+from cmkms.core.guard.custody import Custody
 from cmkms.replica.control.requests import ExportKey, OpenHeight, ReclaimKey
 from tests.sim.cluster.control import handle
 from tests.support.votes import CHAIN
@@ -17,9 +17,9 @@ async def served(tmp_path):
         yield served
 
 
-async def export(served, *, is_retry=False):
+async def export(served):
     await served.reload(validator_addrs=())
-    return handle(served.replica, ExportKey(chain=CHAIN, is_retry=is_retry))
+    return handle(served.replica, ExportKey(chain=CHAIN, despite_doubt=True))
 
 
 async def reclaim(served):
@@ -28,15 +28,8 @@ async def reclaim(served):
 
 
 async def test_export_is_postponed_while_the_node_is_connected(served):
-    assert handle(served.replica, ExportKey(chain=CHAIN)).serving == "node-0"
+    assert "connected to node-0" in handle(served.replica, ExportKey(chain=CHAIN)).obstacle
     assert served.accepts(2)
-
-
-@pytest.mark.parametrize(("retries", "counter"), [([True], 1), ([False, True], 1), ([False, False], 2)])
-async def test_export_is_recorded_once_per_command(served, retries, counter):
-    for is_retry in retries:
-        await export(served, is_retry=is_retry)
-    assert served.open_key.custody.own == Custody(counter, Holder.EXPORTED)
 
 
 async def test_reclaim_is_reported_to_the_peers_without_a_heartbeat(served):
@@ -51,7 +44,7 @@ async def test_reclaim_is_reported_to_the_peers_without_a_heartbeat(served):
 
 async def test_export_fails_if_the_guard_cannot_record_it(served):
     served.open_key.guard.disable("the disk has failed")
-    with pytest.raises(OperatorError, match="disabled"):
+    with pytest.raises(OperatorError, match="no active guard"):
         await export(served)
 
 

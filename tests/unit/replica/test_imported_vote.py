@@ -1,4 +1,4 @@
-"""When an import requires a reclaim, and when a single report of that reclaim is enough."""
+"""When an import requires a reclaim."""
 
 import pytest
 from msgspec.structs import replace
@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.roster import IN_SHARES, Watermark
 from cmkms.core.guard.status import GuardPhase, GuardStatus, encode_verification, with_custody
-from cmkms.replica.key.imported_vote import ImportedVote, reports_needed
+from cmkms.replica.key.imported_vote import ImportedVote
 from tests.support.guard_records import CHAIN, KEY_HASH, hrs, record
 from tests.support.voters import first
 
@@ -95,13 +95,3 @@ def test_import_never_resumes_a_key_that_may_have_been_exported(own, peers):
     guard = StoredGuard()
     guard.adopt_custody(own)
     assert (from_file().reclaim(guard, FOUR_OF_FIVE, peers), guard.record.custody) == (False, own)
-    assert reports_needed(own, FOUR_OF_FIVE, peers, has_state_file=True) == 2
-
-
-@pytest.mark.parametrize(
-    ("counters", "expected"), [((2, 2, 2, 3), 1), ((2, 2, 3), 2), ((2, 2, 2, 4), 2), ((0, 2, 2, 3), 2)]
-)
-def test_one_report_is_enough_if_any_export_would_win_or_the_home_has_the_file(counters, expected):
-    peers = [peer(counter=counter) for counter in counters]
-    assert reports_needed(OWN, FOUR_OF_FIVE, peers, has_state_file=False) == expected
-    assert reports_needed(OWN, FOUR_OF_FIVE, peers, has_state_file=True) == 1

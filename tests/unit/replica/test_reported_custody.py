@@ -4,10 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Custody, Holder
-from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
+from cmkms.core.guard.initial_watermark import UNKNOWN
 from cmkms.core.guard.roster_id import NO_ROSTER
 from cmkms.core.guard.status import GuardPhase, ObservedGuard, with_custody
-from cmkms.core.votes.hrs import end_of
 from tests.unit.replica.served_replica import ServedReplica
 
 
@@ -80,14 +79,6 @@ async def test_only_a_change_of_the_holder_is_logged(served):
 async def test_reclaim_is_logged_even_if_this_guard_missed_the_export(served):
     served.open_key.custody.transfer(Holder.OURS)
     assert "the key was reclaimed" in served.log
-
-
-async def test_earlier_releases_reclaim_counts_once_it_has_followed_the_export(served):
-    stopped = InitialWatermark(WatermarkKind.NEVER_SIGNED, end_of((1 << 61) - 1))
-    reclaimed = InitialWatermark(WatermarkKind.STATE, end_of(7), accepted_at=1)
-    served.open_key.export_key()
-    followed = [follows(served, Custody(2), initial=report) for report in (reclaimed, stopped, reclaimed)]
-    assert followed == [False, False, True]
 
 
 async def test_disabled_guard_ignores_a_reclaim(served):

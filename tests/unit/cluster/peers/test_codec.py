@@ -35,6 +35,8 @@ from cmkms.cluster.peers.messages import (
     ObservedPrecommit,
     PeerList,
     ProofReport,
+    ProvenGuard,
+    ProvenGuards,
     RaftMessage,
     RelayedStatus,
     Report,
@@ -42,8 +44,6 @@ from cmkms.cluster.peers.messages import (
     SigningTime,
     StartingGuards,
     Status,
-    StoppedGuard,
-    StoppedGuards,
     TimingReport,
     UnsignedHeight,
     VitalsReport,
@@ -74,7 +74,6 @@ from cmkms.core.guard.messages import Accept, Answered, Outranked, Peek, Peeked
 from cmkms.core.guard.roster_id import RosterId
 from cmkms.core.guard.status import GuardPhase, GuardStatus
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.keys.export_rule import Doubt, DoubtKind
 from cmkms.keys.state_file import SignState
 from cmkms.privval.message_reader import MAX_REQUEST_BYTES
 from cmkms.privval.messages import SignRawBytesRequest
@@ -191,7 +190,7 @@ MESSAGES = (
     ForwardFromNode(7, CHAIN, "node-0", 2, 5000, b"request", "ab" * 20),
     Forwarded(7, CHAIN, Rejected(RejectedBecause.OTHER_NODE, "why")),
     StartingGuards((CHAIN,)),
-    StoppedGuards(tuple(StoppedGuard(CHAIN, Doubt(kind, 10, 9, HRS(9, 1, Step.PREVOTE))) for kind in DoubtKind)),
+    ProvenGuards((ProvenGuard(CHAIN, 10),)),
 )
 
 

@@ -27,7 +27,9 @@ SOME = [Custody(counter, holder) for counter in (0, 1, 2, MAX_COUNTER_LEAD + 2, 
     ("own", "reported", "expected"),
     [
         pytest.param(ours(0), [exported(1)], exported(1), id="export"),
-        pytest.param(exported(1), [ours(2), exported(1)], ours(2), id="reclaim"),
+        pytest.param(exported(1), [ours(2), ours(9)], ours(2), id="reclaim that a quorum has"),
+        pytest.param(exported(1), [ours(2)], exported(1), id="reclaim of unknown age"),
+        pytest.param(taken(1), [ours(2), taken(1)], taken(2), id="stop that a quorum has"),
         pytest.param(ours(2), [exported(1)], ours(2), id="export that was reclaimed"),
         pytest.param(exported(3), [ours(2)], exported(3), id="reclaim that was exported again"),
         pytest.param(ours(0), [exported(1), ours(2)], ours(2), id="missed export and reclaim"),
@@ -40,31 +42,41 @@ SOME = [Custody(counter, holder) for counter in (0, 1, 2, MAX_COUNTER_LEAD + 2, 
     ],
 )
 def test_guard_adopts_only_a_later_custody(own, reported, expected):
-    assert next_custody(own, reported, min_reports=1, is_served=False) == expected
+    assert next_custody(own, reported, quorum=2, is_served=False) == expected
 
 
 def test_no_report_stops_a_guard_while_a_node_is_served():
     for own, first, second in product([custody for custody in SOME if custody.is_ours], SOME, SOME):
-        assert next_custody(own, [first, second], min_reports=1, is_served=True).is_ours
+        assert next_custody(own, [first, second], quorum=2, is_served=True).is_ours
 
 
-def test_one_report_changes_no_reclaim_if_two_are_required():
-    for own, lie, is_served in product(SOME, SOME, (False, True)):
-        adopted = next_custody(own, [lie, own], min_reports=2, is_served=is_served)
-        assert adopted == own or not adopted.is_ours
+def test_stopped_guard_follows_a_peer_that_has_shared_its_stop():
+    assert next_custody(exported(1), [ours(2), exported(1)], resumed=[ours(2)], quorum=2, is_served=False) == ours(2)
+
+
+def test_no_single_report_resumes_a_guard_that_has_not_witnessed_it():
+    for own, report in product([custody for custody in SOME if not custody.is_ours], SOME):
+        assert not next_custody(own, [report, own], quorum=2, is_served=False).is_ours
+
+
+def test_one_witnessed_report_changes_nothing_if_two_are_required():
+    reported = [ours(2), *[exported(1)] * 3]
+    adopted = next_custody(exported(1), reported, resumed=[ours(2)], min_reports=2, quorum=4, is_served=False)
+    assert adopted == exported(1)
 
 
 def test_two_reports_confirm_the_earlier_of_their_reclaims():
-    assert next_custody(exported(1), [ours(9), ours(2)], min_reports=2, is_served=False) == ours(2)
+    reported = [ours(9), ours(2)]
+    assert next_custody(exported(1), reported, resumed=reported, min_reports=2, quorum=4, is_served=False) == ours(2)
 
 
 @pytest.mark.parametrize("holder", Holder)
 def test_transfer_takes_effect_whatever_one_peer_has_reported(holder):
     for lie in SOME:
-        own = next_custody(ours(2), [lie, ours(2)], min_reports=1, is_served=False)
+        own = next_custody(ours(2), [lie, ours(2)], quorum=2, is_served=False)
         transferred = own.transferred(holder, [lie, own])
         assert transferred.counter < MAX_COUNTER
-        assert next_custody(own, [lie, transferred], min_reports=1, is_served=False).holder is holder
+        assert next_custody(own, [lie, transferred], resumed=[transferred], quorum=2, is_served=False).holder is holder
 
 
 def test_replicas_that_record_the_same_transfer_agree_on_its_counter():

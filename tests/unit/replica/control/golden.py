@@ -6,12 +6,13 @@ from pathlib import Path
 from cmkms.common.reports import KeyState
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.keys.export_rule import Doubt, DoubtKind
+from cmkms.keys.state_file import SignState
 from cmkms.replica.control.codec import encode_line
 from cmkms.replica.control.replies import (
     AbortRotationReply,
     Done,
-    ExportReply,
+    ExportDoubt,
+    ExportStatus,
     KeyHistory,
     KeysReply,
     MachinesReply,
@@ -38,6 +39,7 @@ from cmkms.replica.control.requests import (
     CheckApprovals,
     DeleteOldShares,
     ExportKey,
+    GetExportStatus,
     GetKeyHistory,
     GetKeys,
     GetMachines,
@@ -123,8 +125,7 @@ _SHARES = {
     "waiting_for": "c not connected",
     "holders": {"a": "set 5", "b": "set 5", "c": "away"},
 }
-_SIGNING = {"stopped": 2, "needs_second_replica": True, "can_sign": False, "highest_vote": _VOTE}
-_DOUBT = Doubt(DoubtKind.LOST_VOTES, proven_from=33, withheld=32, shown_vote=_VOTE)
+_SIGNING = {"stopped": 2, "needs_second_replica": True, "highest_vote": _VOTE}
 _CHANGE = {"members": ["+d", "!c"], "identities": {"d": "0d"}, "threshold": 3, "lower_to": 0}
 
 EXCHANGES = (
@@ -139,9 +140,10 @@ EXCHANGES = (
     (GetKeyHistory(chain="net#2", is_exact=True), _HISTORY),
     (Activate(chain="net", initial=_WATERMARK, members=["a", "b"]), _HISTORY),
     (OpenHeight(height=29), SigningState(**_SIGNING)),
+    (GetExportStatus(), ExportStatus(last=SignState(_VOTE, b"\x01", b"\x02", 4), has_stopped=True)),
     (
-        ExportKey(is_retry=True),
-        ExportReply(**_SIGNING, serving="a, b", is_returning=True, doubt=_DOUBT, sentries=("s:1",), latest_block=30),
+        ExportKey(despite_doubt=True),
+        ExportStatus(last=SignState(_VOTE), doubt=ExportDoubt.LOST_VOTES, obstacle="stop the node"),
     ),
     (ReclaimKey(), SigningState(**_SIGNING)),
     (
