@@ -69,7 +69,7 @@ def export(
     out: Annotated[Path | None, flag("--out FILE", "Write to a new file instead of standard output.")] = None,
     above: Annotated[
         int | None,
-        flag("--above HEIGHT", "Confirm that the key has signed nothing above this height.", min=1, max=MAX_HEIGHT - 1),
+        flag("--above HEIGHT", "Confirm that the key has signed nothing above this height.", min=1),
     ] = None,
 ) -> None:
     """Export the last sign state and stop signing, to move to another signer.
@@ -201,6 +201,8 @@ def _require_creatable(out: Path) -> None:
 
 def _require_not_contradicted(keys: Sequence[LoadedKey], above: int) -> None:
     """Raise OperatorError if an endpoint in `rpc` shows a block, or a vote by one of the keys, above `above`."""
+    if above > MAX_HEIGHT:
+        raise OperatorError(f"--above {above}: no chain has such a height")
     queries = [in_background("rpc", partial(_height_shown, url, key, keys)) for key in keys for url in key.config.rpc]
     shown = max((query.result() for query in queries), default=0)
     if shown > above:

@@ -109,6 +109,9 @@ class TestExport:
     def test_bound_below_the_watermark_is_refused(self, rebooted):
         assert "specify a greater height" in refusal(rebooted, "--above", "4")
 
+    def test_bound_that_is_no_height_is_refused(self, rebooted):
+        assert "no chain has such a height" in refusal(rebooted, "--above", str(2**63))
+
     @pytest.mark.parametrize(("has_voted", "lowest"), [(False, HEIGHT - 1), (True, HEIGHT)])
     def test_bound_below_a_block_or_a_vote_that_an_endpoint_shows_is_refused(self, rebooted, has_voted, lowest):
         address = rebooted.loaded().key.address

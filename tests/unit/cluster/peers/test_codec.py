@@ -216,8 +216,9 @@ def test_truncated_or_padded_message_is_rejected(message):
             decode(damaged)
 
 
-def test_retired_message_from_an_earlier_release_is_skipped():
-    assert decode(bytes([166])) is None
+@pytest.mark.parametrize("kind", [166, 173])
+def test_retired_message_from_an_earlier_release_is_skipped(kind):
+    assert decode(bytes([kind])) is None
 
 
 def test_number_that_cannot_be_incremented_is_rejected():
