@@ -13,7 +13,7 @@ from cmkms.keys.file import write_key_file
 from cmkms.keys.state_file import SignState
 from judge.chain import block_id
 from judge.endpoint import NodeTimings
-from judge.errors import RemoteSignerError, SignerClosedError
+from judge.errors import NodeSideError, RemoteSignerError, SignerClosedError
 from judge.node import SimulatedNode
 from judge.signbytes import vote_sign_bytes
 from judge.values import NIL_BLOCK, MessageType, Proposal, Time, Vote
@@ -29,7 +29,8 @@ PROGRAMS = (REFERENCE_SIGNER, TMKMS)
 
 _TIME = Time(1_700_000_000)
 _BLOCK = block_id(7, 0)
-_SINGLE_ATTEMPT = NodeTimings(accept=within(5.0), retries=1)
+_TIMINGS = NodeTimings(accept=within(5.0), retries=2)
+"""The first attempt may still use the connection that tmkms closed after the previous request."""
 
 
 def vote(kind, block, round_=0):
@@ -65,7 +66,10 @@ async def is_signed(node, request):
     await node.endpoint.wait_served(within(10.0))
     try:
         await (node.sign_proposal(request) if isinstance(request, Proposal) else node.sign_vote(request))
-    except (RemoteSignerError, SignerClosedError):  # tmkms refuses a regression by closing the connection.
+    except NodeSideError as error:
+        # tmkms refuses a regression by closing the connection.
+        if not isinstance(error, RemoteSignerError) and not isinstance(error.__cause__, SignerClosedError):
+            raise
         return False
     return True
 
@@ -83,7 +87,7 @@ async def test_next_signer_continues_exactly_above_the_state(tmp_path, ended, pr
     except Unavailable as reason:
         pytest.skip(str(reason))
     signer.state.write_bytes(render_for(form, state))
-    async with SimulatedNode(address, CHAIN, timings=_SINGLE_ATTEMPT) as node:
+    async with SimulatedNode(address, CHAIN, timings=_TIMINGS) as node:
         signer.start()
         ended.callback(signer.stop)
         assert [await is_signed(node, request) for request in (blocked, following)] == [False, True]
