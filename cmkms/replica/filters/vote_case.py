@@ -177,5 +177,8 @@ class Case:
         height = self.asked.height
         if height <= last_height or height == self.inquiry.confirmed_height:
             return True
-        # Otherwise it must be the next height, except that a key that has never signed can start anywhere.
-        return last_height in {height - 1, NEVER.height}
+        if last_height == NEVER.height:
+            return True  # A key that has never signed can start anywhere.
+        # Another signer may have signed past our record, unless an operator has vouched for its state file.
+        is_record_final = not self.trust.had_other_signer or starts_from_state_file(self.trust, self._local.record)
+        return is_record_final and height == last_height + 1
