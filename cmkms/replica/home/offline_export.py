@@ -16,7 +16,6 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.guard import Guard
-from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.status import GuardPhase
 from cmkms.keys.guard_files import GuardFiles, find_unknown_signature, read_home_state
 from cmkms.keys.state_file import SignState
@@ -24,7 +23,7 @@ from cmkms.replica.control.replies import ExportDoubt, ExportStatus
 from cmkms.replica.home.guard_opening import open_guard, others_that_sign
 from cmkms.replica.home.guard_recovery import export_state
 from cmkms.replica.home.key_loading import LoadedKey
-from cmkms.replica.home.offline_host import OFFLINE
+from cmkms.replica.home.offline_host import OFFLINE, OfflineMarker
 
 
 class StoppedReplica:
@@ -61,7 +60,7 @@ def stopped_replica(keys: Sequence[LoadedKey]) -> Generator[StoppedReplica]:
             record = guard.record
             if record is None or guard.phase is not GuardPhase.ARMED:
                 raise OperatorError(f"the guard for {files.key_id} is unusable; see `cmkms guard show`")
-            guard.load_liveness(LivenessMarker)
+            guard.load_liveness(OfflineMarker)
             guards.append(guard)
             states.append(SignState(record.hrs))  # The replica may have run since its state was read.
 

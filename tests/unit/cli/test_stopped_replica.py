@@ -6,7 +6,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness_marker import FOLDER, LivenessMarker
@@ -70,13 +69,9 @@ def export(operator, *more):
 
 def refusal(operator, *more):
     """Return the reason for which an export is refused, twice in a row and without any effect."""
-
-    def guard():
-        return replace(record_of(operator), sequence=0)
-
-    before = guard()
+    before = record_of(operator)
     first, second = (operator.refused("state", "export", *more) for _ in range(2))
-    assert (second, guard()) == (first, before)
+    assert (second, record_of(operator)) == (first, before)
     return first
 
 
