@@ -68,7 +68,7 @@ def test_migration_from_another_signer(signer, tmp_path, ended):
     replicas.start()
     node.start()
     # With a sole validator, the chain cannot skip a height.
-    words = ("--from", str(old.home), "--yes", "--chain-waits", "--confirm", CHAIN)
+    words = ("--from", str(old.home), "--yes")
     run_cmkms("cluster", "begin", CHAIN, "--home", replicas.home, *words)
     node.wait_for_height(last + 5, _SECONDS)
     node.check_commits(1, last + 4)

@@ -1,7 +1,6 @@
-"""Migration without a state file on a live chain, using `--above now`."""
+"""Migration without a state file on a live chain, with the validator's own node as the only source of blocks."""
 
 import json
-import re
 
 import pytest
 
@@ -19,7 +18,7 @@ _SECONDS = within(60.0)
 """Time limit for four nodes to produce 30 blocks."""
 
 
-def test_above_now_starts_above_every_signature_of_old_signer(make_node, tmp_path, ended):
+def test_own_node_proves_a_height_above_every_signature_of_old_signer(make_node, tmp_path, ended):
     nodes = four_validators(make_node, CHAIN)
     node = nodes[0]
     old = PrivValServer(tmp_path, nodes[0])
@@ -31,14 +30,14 @@ def test_above_now_starts_above_every_signature_of_old_signer(make_node, tmp_pat
     replicas = Replicas(tmp_path, node.key_file, node)
     ended.callback(replicas.stop)
 
+    for config in tmp_path.rglob("config.toml"):
+        if "validator_addr" in config.read_text():
+            config.write_text(f'rpc = "{node.rpc_url}"\n{config.read_text()}')
     replicas.start()
     old.stop()
     signed = int(json.loads(old.state.read_text())["height"])
-    said = run_cmkms("cluster", "begin", CHAIN, "--home", replicas.home, "--above", "now", "--yes", "--confirm", CHAIN)
-    begins = int(re.search(r"everything up to height (\d+)", said)[1]) + 1
-    assert begins > signed + 20
-    node.wait_for_height(begins + 2, _SECONDS)
-    node.wait_for_height(begins + 2, _SECONDS)
+    run_cmkms("cluster", "activate", CHAIN, "--home", replicas.home, "--yes", "--confirm", CHAIN)
+    node.wait_for_height(signed + 3, _SECONDS)
     wait_until(node.everybody_voted, _SECONDS, "every validator votes again", node.logs)
-    assert replicas.first_signed() >= begins
+    assert replicas.first_signed() > signed
     node.check_commits(1, node.height() - 1)

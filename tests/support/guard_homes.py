@@ -11,7 +11,7 @@ from cmkms.core.membership.signed_statements import LastVote, PromiseRecord
 from cmkms.core.votes.hrs import NEVER
 from cmkms.keys.guard_files import last_known_signature, set_state_file_aside
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS, open_guard
-from cmkms.replica.home.offline_host import OFFLINE
+from cmkms.replica.home.offline_host import OfflineHost
 from cmkms.replica.membership.activation_rules import Announce, Arm, Bind, next_step
 
 ACTIVATED = "activated"
@@ -51,6 +51,12 @@ def have_voted(guard, closed):
     guard._store_promise(closed)
 
 
+class UncheckedHost(OfflineHost):
+    """A host without the proof rule, so that a reopened guard's record alone decides each vote."""
+
+    signs_without_proof = True
+
+
 def open_alone(
     files,
     disk,
@@ -61,7 +67,7 @@ def open_alone(
     tell=lambda _: None,
 ):
     """Open the guard and activate it if needed: as never signed, at `word`, or at the home's last known signature."""
-    guard = open_guard(files, disk, OFFLINE, tell, clocks=clocks)
+    guard = open_guard(files, disk, UncheckedHost(), tell, clocks=clocks)
     try:
         if kind_of(guard) == UNBORN:
             _begin(guard, files, NEVER_SIGNED if never_signed else word)
@@ -94,4 +100,4 @@ def _begin(guard, files, word):
 
 def open_offline(files, disk, **options):
     """Open a guard as an offline command does, discarding its notices."""
-    return open_guard(files, disk, OFFLINE, lambda _note: None, **options)
+    return open_guard(files, disk, UncheckedHost(), lambda _note: None, **options)

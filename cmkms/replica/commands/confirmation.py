@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cmkms.core.errors import OperatorError
+from cmkms.core.votes.hrs import HRS
 from cmkms.problems import Problem, text_of
 from cmkms.problems.commands import (
     HeightImplausible,
@@ -57,8 +58,15 @@ def _obstacle(keys: Sequence[OpenKey], height: int) -> Problem | None:
         if not heights.is_plausible(height):
             return HeightImplausible(height, key.guards.highest_vote.height)
         vote = unrecorded_vote(key)
-        if vote is not None and (vote.height, vote.round) >= (height, key.filters.round_at(height)):
+        if vote is not None and _rules_out(vote, key, height):
             return UnrecordedVoteShown(height, vote.height)
         if len(heights.members) < key.availability.needed:
             return TooFewToConfirm(height, len(heights.members), key.availability.needed)
     return None
+
+
+def _rules_out(vote: HRS, key: OpenKey, height: int) -> bool:
+    """Return True if an unrecorded vote is in the current round of `height`, or later."""
+    if vote.height > height:
+        return key.guards.membership.reset is None  # After a reset, an endpoint may still follow the old chain.
+    return vote.height == height and vote.round >= key.filters.round_at(height)

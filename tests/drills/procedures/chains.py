@@ -177,15 +177,16 @@ async def lost_guard(site):
     await machine.start()
 
 
-@step("chain allow-height", needs=(UPGRADED,), is_rare=True, reconfigures=True)
-async def allow_height(site):
+@step("state import", needs=(UPGRADED,), is_rare=True, reconfigures=True)
+async def large_jump(site):
     """Allow a jump of more than ten million blocks above the last signed height."""
     main = site.main
     await main.node.stop()
     main.chain.jump(_BEYOND_THE_LIMIT)
     await main.node.start()
-    words = ("chain", "allow-height", main.id, main.chain.height, "--confirm", main.id)
+    state = f'{{"height": "{main.chain.height - 1}", "round": 0, "step": 3}}'
     for machine in site.machines:
         await machine.stop()
-        await site.terminal.run(machine, *words)
+        (file := machine.home.parent / "jump.json").write_text(state)
+        await site.terminal.run(machine, "state", "import", main.id, file)
         await machine.start()

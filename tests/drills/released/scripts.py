@@ -198,7 +198,6 @@ async def standalone(sh, site):
     await sh.run(f"cluster begin testnet-1 {CONFIRM}", a)
     await a.stop()
     await sh.run(f"guard replace testnet-1 --above 1234568 {CONFIRM}", a)
-    await sh.run(f"chain allow-height testnet-1 20000000 {CONFIRM}", a)
     await sh.run(f"guard replace --lower --above 0 testnet-1 {CONFIRM}", a)
     site.vault.admit(a)
     await sh.run("key move --to vault:secret/validator", a)
@@ -231,7 +230,8 @@ async def activation(sh, site):
     async with sh.serve("start", c, until="is up"), SimulatedNode(f"tcp://{c.host}:26659", "golden-1") as node:
         vote = Vote(MessageType.PREVOTE, 1001, 0, block_id(1001, 0), Time.now(), bytes(20))
         request = asyncio.create_task(node.sign_vote(vote))
-        await sh.run("cluster activate --above 1000 --chain-waits --yes --confirm golden-1", c)
+        await sh.run("cluster activate --above 1000 --yes --confirm golden-1", c)
+        await sh.run("chain allow-height golden-1 1001 --confirm golden-1", c)
         await request
 
 

@@ -239,8 +239,10 @@ async def test_new_cluster_resumes_signing_after_majority_of_guards_is_lost(oper
     await asyncio.to_thread(machines.write_peer, new, on=new)
     machines.start(*new)
     # This is the only validator, so the chain is halted at the next height.
-    words = ("--above", str(operator.height), "--chain-waits", "--yes", "--confirm", CHAIN)
+    words = ("--above", str(operator.height), "--yes", "--confirm", CHAIN)
     await asyncio.to_thread(machines["new-0"].run, "cluster", "activate", *words)
+    words = (CHAIN, str(operator.height + 1), "--confirm", CHAIN)
+    await asyncio.to_thread(machines["new-0"].run, "chain", "allow-height", *words)
     await operator.the_chain_goes_on()
 
 

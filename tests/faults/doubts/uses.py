@@ -66,11 +66,6 @@ async def allow_height(_site, replica, _run):
     await replica.run("chain", "allow-height", CHAIN, HEIGHT, *CONFIRM)
 
 
-@use("cluster activate", confirms=True)
-async def activate_while_the_chain_waits(_site, replica, _run):
-    await replica.run("cluster", "activate", "--chain-waits", *CONFIRM)
-
-
 @use("cluster reset-watermark", confirms=True)
 async def reset_watermark(site, _replica, _run):
     words = ("cluster", "reset-watermark", CHAIN, "--to", HEIGHT - 2, *CONFIRM)
@@ -79,12 +74,9 @@ async def reset_watermark(site, _replica, _run):
 
 @use("chain allow-height")
 async def allow_height_while_stopped(_site, replica, _run):
-    is_unproven = replica.trust == "unproven"
     async with replica.stopped():
-        result = await replica.run(
-            "chain", "allow-height", CHAIN, HEIGHT, *CONFIRM, expect=REFUSED if is_unproven else 0
-        )
-    assert ("only a running replica" if is_unproven else "No height was confirmed") in result.text
+        result = await replica.run("chain", "allow-height", CHAIN, HEIGHT, *CONFIRM, expect=FAILED)
+    assert "no replica is running" in result.text
 
 
 @use("cluster reset-watermark")
@@ -100,7 +92,7 @@ async def reset_watermark_without_every_approval(_site, replica, _run):
 
 @use("cluster activate")
 async def activate_again(site, replica, _run):
-    for options in ((), ("--from", state_file(site)), ("--never-signed",), ("--above", HEIGHT - 2), ("--above", "now")):
+    for options in ((), ("--from", state_file(site)), ("--never-signed",), ("--above", HEIGHT - 2)):
         result = await replica.run("cluster", "activate", CHAIN, *options, "--yes", *CONFIRM)
         assert "nothing was changed" in result.text
         assert not await site.signs_doubtful_vote()

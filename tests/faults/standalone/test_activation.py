@@ -3,8 +3,6 @@
 import asyncio
 import json
 import os
-import subprocess
-import sys
 from functools import partial
 
 import pytest
@@ -14,7 +12,6 @@ from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from judge.signer_process import SignerProcessError
 from tests.support import votes as messages
-from tests.support.machines import why_none
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.ports import free_port
 from tests.support.screens import unwrapped
@@ -34,6 +31,10 @@ TMKMS = {
 
 async def begin(replica, *words):
     return await replica.cmkms("cluster", "begin", "--yes", *words)
+
+
+async def confirm(replica, height):
+    await replica.cmkms("chain", "allow-height", CHAIN, str(height), "--confirm", CHAIN)
 
 
 def signed_state(folder, height):
@@ -97,18 +98,6 @@ async def test_votes_signed_by_old_signer_during_prompt_are_included(replica, tm
     assert (await replica.chain_status())["guard"]["height"] == 200
 
 
-@pytest.mark.parametrize("sync", [{}, {"catching_up": True}])
-async def test_rpc_height_alone_does_not_activate_a_key(replica, node, sync):
-    """Both the node and the local clock may be behind, so only a node's signing request is trusted."""
-    with rpc_of_a_node(chain=CHAIN, address=KEY.address, signed=(100,), sync=sync) as rpc:
-        configure_rpc(replica, rpc)
-        await replica.start()
-        await on_chain(replica)
-        with pytest.raises(SignerProcessError, match="timed out after 1 s"):
-            await begin(replica, "--above", "now", "--timeout", "1")
-        assert await replica.guard_state() == "unborn"
-
-
 async def test_tmkms_state_is_imported_exactly(replica, node, tmp_path):
     await replica.start()
     asking = asyncio.create_task(signs(node, precommit(100)))
@@ -120,14 +109,24 @@ async def test_tmkms_state_is_imported_exactly(replica, node, tmp_path):
     assert await signs(node, vote(101))
 
 
-async def test_chain_waits_flag_resumes_signing_at_current_height(replica, node, tmp_path):
+async def test_state_file_is_enough_without_a_source_of_blocks(replica, node, tmp_path):
     await replica.start()
     asking = asyncio.create_task(signs(node, precommit(101)))
     state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
-    output = await begin(replica, "--from", state, "--chain-waits", "--confirm", CHAIN)
-    assert "starts     after precommit at 100/0" in output
+    ran = await replica.invoke("cluster", "activate", "--yes", "--from", state)
+    assert ("starts     after precommit at 100/0" in ran.stdout, 'as in rpc = "http' in ran.stderr) == (True, True)
     assert await asking
     assert await signs(node, precommit(102))
+
+
+async def test_height_alone_needs_a_confirmation_without_a_source_of_blocks(replica, node):
+    await replica.start()
+    asking = asyncio.create_task(signs(node, precommit(101)))
+    ran = await replica.invoke("cluster", "activate", "--yes", "--above", "100")
+    assert (ran.exit_code, "can sign" in ran.stdout, asking.done()) == (0, False, False)
+    assert f"`cmkms chain allow-height {CHAIN} 101`" in ran.stderr
+    await confirm(replica, 101)
+    assert await asking
 
 
 @pytest.fixture
@@ -141,35 +140,16 @@ def node_rpc(replica, node):
 
 @pytest.mark.parametrize("others", [0, 2])
 async def test_activation_never_halts_a_chain_that_needs_this_validator(replica, node, tmp_path, node_rpc, others):
-    """Such a chain could never decide the height that a new signer normally skips."""
+    """Such a chain could never decide a height that the guards have blocked."""
     state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
     with node_rpc(validators=(KEY.address, *(f"{number}A" * 20 for number in range(others)))):
         await replica.start()
         asking = asyncio.create_task(signs(node, precommit(101)))
-        for words, why in (
-            (("--from", state), f"waiting for it at height 101, so signing will start there.*--confirm {CHAIN}"),
-            (("--above", "now"), "so it would halt.*use --above 100"),
-        ):
-            with pytest.raises(SignerProcessError, match=why):
-                await begin(replica, *words)
+        with pytest.raises(SignerProcessError, match=r"so it would halt.*use --above 100"):
+            await begin(replica, "--above", "101")
         assert await replica.guard_state() == "unborn"
-        await begin(replica, "--from", state, "--confirm", CHAIN)
+        await begin(replica, "--from", state)
         assert await asking
-
-
-@pytest.mark.skipif(bool(why_none()), reason=why_none())
-async def test_activation_warns_if_only_the_replica_can_reach_rpc(replica, node, tmp_path):
-    state = write_state(tmp_path / "testnet-1-consensus.json", TMKMS)
-    command = (sys.executable, "-m", "cmkms", "cluster", "activate", "--home", replica.home, "--from", state)
-    run = partial(subprocess.run, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-    with rpc_of_a_node(chain=CHAIN, validators=(KEY.address,)) as rpc:
-        configure_rpc(replica, rpc)
-        await replica.start()
-        asking = asyncio.create_task(signs(node, precommit(101)))
-        for prefix in ((), ("unshare", "--net")):
-            done = await asyncio.to_thread(run, [*prefix, *command])
-            assert ("skipping a height halts the chain" in done.stderr) is bool(prefix), done.stderr
-        asking.cancel()
 
 
 async def test_activation_is_refused_if_only_old_signer_can_repeat_pending_vote(replica, node, tmp_path, node_rpc):
@@ -185,21 +165,13 @@ async def test_activation_is_refused_if_only_old_signer_can_repeat_pending_vote(
         assert await asking
 
 
-async def test_chain_with_enough_other_validators_misses_only_first_height(replica, node, tmp_path, node_rpc):
-    with node_rpc(validators=(KEY.address, *(f"{number}A" * 20 for number in range(3)))):
-        await replica.start()
-        asking = asyncio.create_task(signs(node, precommit(101)))
-        await begin(replica, "--from", write_state(tmp_path / "testnet-1-consensus.json", TMKMS))
-        assert not await asking
-
-
 async def test_active_key_is_raised_to_state_of_another_signer(replica, node, tmp_path):
     """If activating again did nothing, the guards would sign the other signer's heights a second time."""
     await replica.start(never_signed=True)
     assert await signs(node, precommit(1))
     assert "continue from there" in await begin(replica, "--from", signed_state(tmp_path, 50))
     assert not await signs(node, precommit(50))
-    assert not await signs(node, precommit(51))
+    await confirm(replica, 52)
     assert await signs(node, precommit(52))
     state = write_state(tmp_path / "tmkms.json", TMKMS)
     with pytest.raises(SignerProcessError, match="cmkms state import"):
@@ -207,8 +179,9 @@ async def test_active_key_is_raised_to_state_of_another_signer(replica, node, tm
     await replica.stop()
     await replica.cmkms("state", "import", CHAIN, state)
     await replica.start()
-    assert not await signs(node, precommit(101))
-    assert await signs(node, precommit(102))
+    assert not await signs(node, precommit(100))
+    await confirm(replica, 101)
+    assert await signs(node, precommit(101))
 
 
 async def test_state_older_than_on_chain_signatures_is_refused(replica, tmp_path):
@@ -231,12 +204,12 @@ async def test_recreated_home_is_not_activated_from_stale_state(replica, node, o
         await begin(replica)
     with pytest.raises(SignerProcessError, match="would miss 2701 blocks"):
         await begin(replica, "--above", "3000")
-    # The margin grows with the time the node has been waiting, which can be long on a busy machine.
-    assert "height 320\nskips      21 blocks" in await begin(replica, "--above", "now", "--confirm", CHAIN)
+    assert "height 320\nskips      21 blocks" in await begin(replica, "--above", "320")
     assert not await asking
     assert not await signs(node, precommit(320))
+    await confirm(replica, 321)
     assert await signs(node, precommit(321))
-    assert "is already active" in await begin(replica, "--above", "now")
+    assert "is already active" in await begin(replica, "--above", "320")
     assert oracle.violations == []
 
 

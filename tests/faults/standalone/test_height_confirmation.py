@@ -95,15 +95,31 @@ async def test_prompt_after_a_reboot_shows_the_evidence_and_states_the_condition
         assert expected in asked.stderr
 
 
-async def test_prompt_after_a_restore_shows_the_lost_vote_and_does_not_call_confirming_safe(replica, node, halted):
+async def test_round_with_a_lost_vote_is_confirmed_only_once_the_guard_has_that_vote(replica, node, halted, tmp_path):
     url, voters = halted
     await stop_at_the_halt(replica, node, url)
     voters.append(KEY.address)
     await replica.start()
     chain = await replica.wait_for_status(lambda chain: f"{CHAIN} {HEIGHT + 1}" in str(chain["warnings"]))
-    asked = await replica.invoke(*CONFIRM)
-    assert (chain["proof"]["unknown_vote"], "WARNING" in asked.stderr) == ("prevote at 9/0", True)
-    assert "safe" not in asked.stderr
+    refused = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
+    assert (chain["proof"]["unknown_vote"], refused.exit_code) == ("prevote at 9/0", 2)
+    assert "no guard has recorded" in refused.stderr
+
+    await replica.stop()
+    (state := tmp_path / "state.json").write_text(f'{{"height": "{HEIGHT}", "round": 0, "step": 2}}')
+    await replica.cmkms("state", "import", CHAIN, str(state))
+    await replica.start()
+    await replica.cmkms(*CONFIRM, "--confirm", CHAIN)
+    assert [await signs(node, vote(HEIGHT)), await signs(node, precommit(HEIGHT))] == [False, True]
+
+
+async def test_confirmation_is_recorded_in_the_log_and_the_history(replica, node, halted):
+    await stop_at_the_halt(replica, node, halted[0])
+    await replica.start()
+    await replica.cmkms(*CONFIRM, "--confirm", CHAIN)
+    await replica.stop()
+    assert "an operator confirmed that a height is unsigned" in replica.log_file.read_text()
+    assert f"confirmed height {HEIGHT} of {CHAIN}" in await replica.cmkms("history")
 
 
 async def test_confirmation_reports_the_signature_of_a_node_that_is_still_asking(replica, node, halted):

@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-import socket
 from contextlib import AsyncExitStack
 
 import pytest
@@ -108,7 +107,7 @@ async def test_single_chain_options_are_refused_for_several_chains(replica, aski
     await replica.start()
     for chain in CHAINS:
         asking(chain, 101)
-    for words in (("--from", str(state)), ("--above", "100"), ("--above", "now", "--chain-waits")):
+    for words in (("--from", str(state)), ("--above", "100")):
         refused = await begin(replica, *words, "--yes")
         assert (refused.exit_code, "Specify one chain: alpha-1, beta-1, gamma-1" in refused.stderr) == (2, True)
     assert set((await states(replica)).values()) == {"unborn"}
@@ -119,17 +118,3 @@ async def test_single_chain_options_are_refused_for_several_chains(replica, aski
     assert (last.exit_code, "starts     after precommit at 100/0" in last.stdout) == (0, True)
     nothing_left = await begin(replica)
     assert (nothing_left.exit_code, "3 of 3 chains are already active" in nothing_left.stdout) == (0, True)
-
-
-async def test_timeout_holds_while_each_chain_waits_for_a_hung_rpc_endpoint(replica, asking):
-    """Each query takes a second, and the command makes several for each chain."""
-    with socket.create_server(("127.0.0.1", 0)) as hung:
-        config = replica.home / "config.toml"
-        rpc = f'rpc = "http://127.0.0.1:{hung.getsockname()[1]}"'
-        config.write_text(config.read_text().replace("[[chain]]", f"[[chain]]\n{rpc}"))
-        await replica.start()
-        for chain in CHAINS:
-            asking(chain, 101)
-        ran = await begin(replica, "--above", "now", "--yes", "--timeout", "1.5")
-        assert (ran.exit_code, set((await states(replica)).values())) == (1, {"unborn"})
-    assert re.search(r"timed out after 1.5 s: checking chain [23] of 3\. Run the command again", ran.stderr)

@@ -32,7 +32,7 @@ async def test_activation_without_connected_node_requires_confirmation(replica, 
     assert (await replica.invoke(*begin, "--confirm", CHAIN)).exit_code == 0
 
 
-async def test_node_far_ahead_is_reported_and_served_once_its_height_is_allowed(replica, node):
+async def test_node_far_ahead_is_reported_and_served_once_its_height_is_imported(replica, node, tmp_path):
     await replica.start(never_signed=True)
     await node.sign_vote(vote(1))
     await replica.stop()
@@ -41,14 +41,14 @@ async def test_node_far_ahead_is_reported_and_served_once_its_height_is_allowed(
         await node.sign_vote(vote(20_000_000))
     status = await replica.chain_status()
     assert not status["can_sign"]
-    assert f"`cmkms chain allow-height {CHAIN} 20000000`" in status["waiting_for"]
+    assert "docs/INCIDENTS.md#large-height-jump" in status["waiting_for"]
 
     await replica.stop()
-    assert (await replica.invoke("chain", "allow-height", CHAIN, "20000000", "--confirm", CHAIN)).exit_code == 0
+    (state := tmp_path / "state.json").write_text('{"height": "19999999", "round": 0, "step": 3}')
+    await replica.cmkms("state", "import", CHAIN, str(state))
     await replica.start()
-    with pytest.raises(RemoteSignerError, match="is skipped"):  # No sentry can rule out a restore during the restart.
-        await node.sign_vote(vote(20_000_000))
-    await node.sign_vote(vote(20_000_001))
+    await replica.cmkms("chain", "allow-height", CHAIN, "20000000", "--confirm", CHAIN)
+    await node.sign_vote(vote(20_000_000))
 
 
 async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
@@ -60,7 +60,7 @@ async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
     why = f"the node is asking for chain '{CHAIN}'"
     with pytest.raises(RemoteSignerError):
         await node.sign_vote(vote(1))
-    begin = ("cluster", "begin", "--above", "now", "--yes", "--timeout", "1")
+    begin = ("cluster", "begin", "--above", "100", "--yes", "--timeout", "1")
     assert why in (await replica.invoke(*begin)).output
     assert (await replica.invoke("cluster", "begin", "--never-signed", "--yes")).exit_code == 0
     for words in (("status",), ("status", "--check"), ("doctor",)):

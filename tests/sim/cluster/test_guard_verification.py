@@ -116,11 +116,10 @@ class TestOldStateFile:
 
     @pytest.mark.parametrize("power", [None, False, True])
     @pytest.mark.parametrize("asked", [201, 202, 300])
-    def test_first_height_above_state_file_is_skipped(self, cluster, asked, power):
-        """This holds even if the replicas are restarted first."""
+    def test_only_the_next_height_is_signed_at_once_and_only_until_a_restart(self, cluster, asked, power):
         if power is not None:
             restart(cluster, power=power)
-        assert are_signed(cluster, asked, asked + 1) == [False, True]
+        assert are_signed(cluster, asked, asked + 1) == [(asked, power) == (201, None), True]
 
 
 class TestHighThreshold:

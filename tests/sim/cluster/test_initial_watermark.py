@@ -96,14 +96,13 @@ def test_only_waiting_node_indicates_current_chain_height(cluster):
     node.give_up()
     cluster.run(60)
     reported = known()
-    assert (reported["asks"], reported["asked"], reported["asked_seconds"] >= 60) == (False, 30, True)
+    assert (reported["asks"], reported["asked"]) == (False, 30)
 
 
 def _begins_above_200(cluster):
     assert cluster.run(5, until=lambda: all(process.open_key.is_active for process in cluster.running))
     assert not cluster.ask(precommit(150)).signed
-    # The state file may be one block out of date.
-    assert not cluster.ask(precommit(201)).signed
+    cluster.ask(precommit(201))  # This is skipped unless the state file was there for the activation.
     assert cluster.ask(precommit(202)).signed
 
 

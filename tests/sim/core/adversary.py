@@ -340,10 +340,9 @@ class Adversary:
                 self.call(machine, machine.key.sign_vote, Granted(planted, roster, answers), None)
 
     def move(self, machine):
-        """Export and reclaim the key, and allow a higher height."""
+        """Export and reclaim the key."""
         self.ask(machine, "transfer_custody", self.random.choice(tuple(Holder)))
         self.ask(machine, "transfer_custody", Holder.OURS)
-        self.ask(machine, "allow_height", self.height + 100)
 
     def mislead(self, machine):
         """Feed a guard arbitrary reports about its peers and the chain."""

@@ -21,7 +21,7 @@ from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.membership.voting import VotingGuard
 from cmkms.core.share import GuardedShare
 from cmkms.core.votes.hrs import NEVER
-from cmkms.replica.home.offline_host import OfflineHost
+from tests.support.guard_homes import UncheckedHost
 from tests.support.guard_records import CHAIN, KEY_HASH, make_guard_files
 
 
@@ -110,7 +110,7 @@ class Machine:
             Path(folder), member=name, identity=identity_of(name), members=listed, typed=others
         )
         self.disk = DyingDisk()
-        self.host = OfflineHost()
+        self.host = UncheckedHost()
         self.made = 0
         self.guard = None
 

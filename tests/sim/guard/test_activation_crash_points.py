@@ -17,10 +17,9 @@ from cmkms.core.guard.record_file import GuardFile
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import NO_ROSTER, Member, first_roster
 from cmkms.core.votes.hrs import NEVER
-from cmkms.replica.home.offline_host import OFFLINE
 from tests.sim.guard.disk import Killed, SimulatedDisk
 from tests.sim.guard.harness import DISABLED_FILE, FILES, GUARD, ends
-from tests.support.guard_homes import all_bound
+from tests.support.guard_homes import UncheckedHost, all_bound
 from tests.support.guard_records import CHAIN, CLOCKS, FILE_ID, IDENTITY, KEY_HASH, NOW, hrs, precommit, request
 
 MARKER = FILES.marker_file
@@ -44,7 +43,7 @@ def activated_disk():
 
 def start(disk):
     fuse = DisabledState(disk, DISABLED_FILE)
-    return Guard(FILES, GuardFile.open(disk, GUARD), fuse, CLOCKS, OFFLINE)
+    return Guard(FILES, GuardFile.open(disk, GUARD), fuse, CLOCKS, UncheckedHost())
 
 
 def be_activated(disk):

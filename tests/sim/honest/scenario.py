@@ -11,8 +11,8 @@ from tests.sim.honest.chain import TROUBLES, Chain, ChainRpc
 from tests.support.votes import BLOCK_A, BLOCK_B, CHAIN, NIL, precommit, prevote
 
 STEPS = 12
-LIVES = [("sentry", True), ("sentry", False), ("own", False), ("none", False)]
-"""Scenarios as (RPC endpoint, whether guards lose votes). Only a sentry can reveal lost votes."""
+LIVES = [("sentry", True), ("sentry", False), ("own", True), ("own", False), ("none", False)]
+"""Scenarios as (RPC endpoint, whether guards lose votes). Without an endpoint, the replicas sign without proof."""
 ANSWER_SECONDS = 12.0
 """Time allowed for a response, including retries on other connections after the node's 5 s timeout."""
 BLOCK_SECONDS = 0.5
@@ -33,6 +33,7 @@ class Life:
         self.chain = Chain(self.cluster, rpc, needs_key=not forgets and self.random.random() < 0.3)
         for host in self.cluster.hosts.values():
             host.rpc = partial(ChainRpc, self.chain)
+            host.settings = {"sign_without_proof": True} if rpc == "none" else {"rpc": (rpc,)}
         self._start()
         assert self.cluster.run(10, until=lambda: self.cluster.activated and bool(self.cluster.leader))
         self.cluster.chain.jumps = True

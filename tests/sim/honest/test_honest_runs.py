@@ -56,14 +56,15 @@ def test_removing_verification_rule_causes_double_sign(tmp_path, monkeypatch, le
 
 
 @pytest.mark.parametrize("asked", ["own", "sentry", "none"])
-def test_majority_of_new_members_waits_one_block_only_if_a_sentry_is_listed(tmp_path, asked):
+def test_majority_of_new_members_waits_for_a_new_block_unless_proof_is_turned_off(tmp_path, asked):
     """One replica grows to three. The new guards cannot prove that they are new, so they verify against the chain."""
     life = Life(tmp_path, 1, 3, asked, forgets=False)
     cluster = life.cluster
     life.chain.needs_key = False
+    expected = [asked == "none", asked != "own", True]
     change(cluster, "node-0", "node-0")
-    assert [life.block(), life.block()] == [asked != "sentry", True]
+    assert [life.block() for _ in range(3)] == expected
     renew_guard(cluster, "node-1")
     renew_guard(cluster, "node-2")
     change(cluster, "node-0", *cluster.hosts)
-    assert [life.block() for _ in range(4)] == [asked != "sentry", True, True, True]
+    assert [life.block() for _ in range(3)] == expected

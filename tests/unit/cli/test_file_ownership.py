@@ -7,7 +7,7 @@ import pytest
 from tests.support.operator import CHAIN
 from tests.unit.cli.processes import SERVICE, as_service, process
 
-COMMAND = ("chain", "allow-height", CHAIN, "500")
+COMMAND = ("state", "export", CHAIN, "--above", "500")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
@@ -17,7 +17,7 @@ COMMAND = ("chain", "allow-height", CHAIN, "500")
 def test_root_owned_file_exits_with_code_2(ready, roots):
     ready.activate()
     # Import what both code paths need now, because the other user may not be able to read the modules.
-    assert (ready.at_home(*COMMAND).code, ready.at_home("chain", "allow-height", "other", "500").code) == (0, 2)
+    assert (ready.at_home(*COMMAND).code, ready.at_home("state", "export", "other").code) == (0, 2)
     for parent in list(ready.home.parents)[:4]:
         parent.chmod(parent.stat().st_mode | 0o055)
     for path in (ready.home, *ready.home.rglob("*")):

@@ -7,11 +7,11 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from cmkms.cli.commands.cluster.starting_point import MARGIN, NOW, StartWarning, find, missing_request
+from cmkms.cli.commands.cluster.starting_point import StartWarning, find, missing_request, parse_above
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, WatermarkKind, watermark_defect
-from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
+from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.problems.commands import NodeNotStarted, NodeRequestsNothing
 from cmkms.replica.control.replies import KeyHistory
 from tests.support.guard_homes import open_alone
@@ -41,7 +41,6 @@ def history(**changed):
         rpc_responds=False,
         has_rpc=False,
         rpc_lag="",
-        request_age=0.0,
         initial_watermarks=dict.fromkeys("abc", UNKNOWN),
         guard_errors={},
         highest_vote=NEVER,
@@ -59,7 +58,9 @@ def state(height):
 
 
 def warnings(history, *source, above=None, never_signed=False):
-    return set(find(history, [str(path) for path in source], above, never_signed=never_signed).warnings)
+    return set(
+        find(history, [str(path) for path in source], above and parse_above(above), never_signed=never_signed).warnings
+    )
 
 
 WARNINGS = {
@@ -79,25 +80,6 @@ WARNINGS = {
         StartWarning.UNPROVEN,
     ),
     "one digit too many": (history(requested_height=400), (), "4000", StartWarning.TOO_HIGH),
-    "a node that waits since another signer's last vote": (
-        history(request_age=60.0),
-        (),
-        NOW,
-        StartWarning.STALE_REQUEST,
-    ),
-    "a node that asks for an absurd height": (
-        history(requested_height=10**9, latest_block=400),
-        (),
-        NOW,
-        StartWarning.TOO_HIGH,
-    ),
-    "an RPC that lies about its height": (
-        history(requested_height=400, latest_block=10**9),
-        (),
-        NOW,
-        StartWarning.TOO_HIGH,
-    ),
-    "an RPC that is behind": (history(rpc_lag="its newest block is 5 h old"), (), NOW, StartWarning.NODE_BEHIND),
     "a signer that still has the node": (history(foreign_node="tcp://n"), (), "40", StartWarning.OTHER_SIGNER),
 }
 
@@ -107,26 +89,8 @@ def test_suspicious_starting_point_produces_a_warning(now, source, above, warnin
     assert warnings(now, *source, above=above) == {warning}
 
 
-@pytest.mark.parametrize(("seconds", "height", "is_old"), [(7.0, 52, False), (15.0, 72, False), (17.0, 72, True)])
-def test_unattended_run_skips_more_heights(seconds, height, is_old):
-    """The margin assumes 0.4 s per block. An interactive run asks when the old signer was stopped instead."""
-    point = find(history(request_age=seconds), (), NOW, unattended=True)
-    assert (point.height, StartWarning.STALE_REQUEST in point.warnings) == (height, is_old)
-    assert find(history(request_age=seconds), (), NOW).height == 32 + MARGIN
-
-
-@pytest.mark.parametrize("unattended", [False, True])
-@pytest.mark.parametrize("seconds", [0.0, 10.0, 19.0, 600.0])
-def test_above_now_skips_what_the_help_says_and_too_few_blocks_to_be_jailed(operator, seconds, unattended):
-    now = history(request_age=seconds)
-    margin = find(now, (), NOW, unattended=unattended).height - now.requested_height
-    assert f"about {margin} " in " ".join(operator.run("cluster", "activate", "--help").out.split())
-    # The requested height is missed too, and so is the one that an unverified guard skips.
-    assert margin + 2 < 50
-
-
 def test_newest_state_wins():
-    assert find(history(initial_watermarks={"a": state(20), "b": state(40)}), [str(TMKMS)], None).height == 40
+    assert find(history(initial_watermarks={"a": state(20), "b": state(40)}), [str(TMKMS)], None).initial == state(40)
 
 
 def test_unproven_state_warns_until_a_node_sends_a_request(tmp_path):
@@ -161,11 +125,12 @@ def test_only_the_operators_word_starts_a_guard_without_proof(tmp_path, requeste
         assert guard.record.is_unproven is not never_signed
 
 
-def test_latest_block_can_only_raise_above_now():
-    assert find(history(requested_height=400, latest_block=500), [], NOW).height == 500 + MARGIN
-    assert find(history(requested_height=400, latest_block=100), [], NOW).initial.hrs == end_of(400 + MARGIN)
+@pytest.mark.parametrize("text", ["now", "", "-1", "0", "1e3", str(2**63)])
+def test_above_takes_only_a_height(text):
+    with pytest.raises(OperatorError, match="expected a height"):
+        parse_above(text)
 
 
 def test_idle_node_is_distinguished_from_missing_node():
     assert missing_request(history(node_count=0)) == NodeNotStarted()
-    assert missing_request(history()) == NodeRequestsNothing(MARGIN)
+    assert missing_request(history()) == NodeRequestsNothing()

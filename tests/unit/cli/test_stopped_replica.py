@@ -13,15 +13,12 @@ from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.keys.state_file import render_state
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
-from cmkms.replica.home.guard_recovery import block_heights
 from tests.support.guard_homes import open_alone
 from tests.support.guard_records import precommit, signed
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
 from tests.support.releases import NOW
 from tests.support.sentry_rpc import HEIGHT, sentry
-
-FAR = 50_000_000
 
 
 def record_of(operator):
@@ -31,7 +28,8 @@ def record_of(operator):
 @pytest.fixture
 def rebooted(ready):
     """A replica whose watermark is at the end of height 5, and that has no liveness marker."""
-    block_heights(ready.activate().files, Disk(), 5)
+    with closing(open_alone(ready.activate().files, Disk())) as guard:
+        guard.raise_to(end_of(5), None)
     marker = FOLDER / f"cmkms-{record_of(ready).file_id.hex()}"
     marker.unlink(missing_ok=True)
     yield ready
@@ -138,27 +136,7 @@ class TestExport:
         assert export(intact, "--above", "9") == end_of(9)
 
 
-class TestAllowHeight:
-    def test_raised_limit_is_not_reported_as_a_confirmation(self, rebooted):
-        ran = rebooted.at_home("chain", "allow-height", CHAIN, str(FAR))
-        assert (ran.code, "No height was confirmed" in ran.err) == (0, True)
-        assert record_of(rebooted).allowed_height > FAR
-
-    def test_unproven_guard_must_be_running_to_take_a_confirmation(self, unproven):
-        before = record_of(unproven)
-        assert "Start the replicas" in unproven.refused("chain", "allow-height", CHAIN, "7", "--confirm", CHAIN)
-        assert record_of(unproven) == before
-
-    @pytest.mark.parametrize("height", [6, FAR])
-    def test_exported_key_must_be_reclaimed_first(self, intact, height):
-        export(intact)
-        assert "cmkms cluster activate" in intact.refused("chain", "allow-height", CHAIN, str(height))
-
-    def test_large_jump_raises_the_watermark_of_an_unproven_guard_and_keeps_its_doubt(self, unproven):
-        assert unproven.at_home("chain", "allow-height", CHAIN, str(FAR), "--confirm", CHAIN).code == 0
-        record = record_of(unproven)
-        assert (record.hrs, record.is_unproven, record.is_imported) == (end_of(FAR - 5_000_000), True, True)
-
-    def test_watermark_is_raised_only_after_a_confirmation(self, unproven):
-        assert "--confirm" in unproven.at_home("chain", "allow-height", CHAIN, str(FAR)).failed
-        assert record_of(unproven).hrs.height == 6
+def test_stopped_replica_takes_no_confirmation(rebooted):
+    before = record_of(rebooted)
+    assert "no replica is running" in rebooted.at_home("chain", "allow-height", CHAIN, "6", "--confirm", CHAIN).failed
+    assert record_of(rebooted) == before

@@ -41,6 +41,9 @@ CASES = {
     "rpc": Case(("http://h:1", "http://h:2", "http://h:3", "http://h:4"), lambda config: config.chains[0].rpc[0]),
     "log_level": Case(("debug", "warning", "error", "info"), lambda config: config.log_level, "info"),
     "log_format": Case(("json", "plain", "console", "auto"), lambda config: config.log_format, "auto"),
+    "sign_without_proof": Case(
+        ("true", "false", "true", "false"), lambda config: str(config.chains[0].sign_without_proof).lower(), "false"
+    ),
     "allow_unsafe_disk": Case(
         ("true", "false", "true", "false"), lambda config: str(config.allow_unsafe_disk).lower(), "false"
     ),
@@ -54,7 +57,7 @@ def as_flag(key, text):
     match key:
         case "peer" | "validator_addr" | "rpc":
             return (text,)
-        case "allow_unsafe_disk":
+        case "allow_unsafe_disk" | "sign_without_proof":
             return text == "true"
         case _:
             return text

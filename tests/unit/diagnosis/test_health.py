@@ -181,7 +181,7 @@ ASKED = [
     (SIGNED_UP_TO, 30, "regression", NodeBehind(30, 44)),
     (SIGNED_UP_TO, 1, "regression", ChainReset("c-1", 1, 44)),
     (SIGNED_UP_TO, 44, "regression", None),
-    (SIGNED_UP_TO, 20_000_000, "ceiling", NodeTooHigh("c-1", 20_000_000, 44)),
+    (SIGNED_UP_TO, 20_000_000, "ceiling", NodeTooHigh(20_000_000, 44)),
 ]
 
 

@@ -264,7 +264,7 @@ def test_doctor_names_the_exception_that_applies(how, codes, tmp_path):
     ("how", "found"),
     [
         ({}, "reports what the c-1 key has signed"),
-        ({"own": True}, "could double-sign after a restore"),
+        ({"own": True}, "Add a sentry to config.toml"),
         ({"shows": False}, "does not report votes"),
         ({"version": "0.34.28"}, "does not report votes"),
         ({"network": "c-2"}, "is on chain c-2"),

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from cmkms.core.guard.observation import ChainObservation
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.rpc.node_rpc import NodeRpc
@@ -98,3 +99,52 @@ def test_only_a_recent_block_limits_the_height_of_the_chain(reports, expected):
 def test_blocks_that_take_no_time_set_no_limit():
     rpc = SimpleNamespace(reports={"rpc": block(100, 1)})
     assert outlook_of(rpc, block_seconds=0.0).highest_plausible_height() == inf
+
+
+def show(outlook, height, age=0, voted=1000, node="rpc 1", **more):
+    outlook.observe_endpoint(node, OnChain(height, block_time=rfc3339(NOW - age), **more), voted)
+    return outlook
+
+
+@pytest.mark.parametrize(
+    ("age", "block_seconds", "ceiling"), [(0, 2.0, 1100), (10, 2.0, 1300), (-10, 2.0, 1300), (10, 0.02, 2100)]
+)
+def test_ceiling_rises_with_the_age_of_the_block(age, block_seconds, ceiling):
+    outlook = show(outlook_of(Endpoints(), block_seconds=block_seconds), 1000, age)
+    assert [outlook.is_above_ceiling(height) for height in (ceiling, ceiling + 1)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    "block",
+    [
+        pytest.param({"height": 1000, "age": 121}, id="old"),
+        pytest.param({"height": 1000, "age": -121}, id="our clock is behind"),
+        pytest.param({"height": 1000, "trouble": "it is catching up"}, id="syncing"),
+        pytest.param({"height": 899}, id="a younger network"),
+        pytest.param({"height": 0, "voted": 0}, id="before the launch"),
+    ],
+)
+def test_unreliable_block_sets_no_ceiling(block):
+    assert not show(outlook_of(Endpoints()), **block).is_above_ceiling(5_000_000)
+
+
+def test_highest_endpoint_sets_the_ceiling_until_it_is_removed():
+    outlook = show(show(outlook_of(Endpoints()), 1000), 9000, node="rpc 2")
+    assert not outlook.is_above_ceiling(9000)
+    outlook.forget("rpc 2")
+    assert outlook.is_above_ceiling(9000)
+
+
+@pytest.mark.parametrize(("height", "has_ceiling"), [(1001, True), (500, False)])
+def test_endpoint_that_keeps_advancing_counts_however_high_the_watermark_has_crept(height, has_ceiling):
+    outlook = show(show(outlook_of(Endpoints()), 1000), height, voted=2000)
+    assert outlook.is_above_ceiling(2001) is has_ceiling
+
+
+@pytest.mark.parametrize(("has_sentry", "is_above"), [(False, False), (True, True)])
+def test_relay_sets_the_ceiling_only_if_no_endpoint_does(has_sentry, is_above):
+    outlook = outlook_of(Endpoints())
+    outlook.observe_relay("relay", ChainObservation(CHAIN, 9001, 9000, newest_at=NOW), 1000)
+    if has_sentry:
+        show(outlook, 1000)
+    assert [outlook.is_above_ceiling(height) for height in (9001, 9101)] == [is_above, True]

@@ -16,7 +16,6 @@ UPDATES = {
     "accept": lambda guard: guard.accept(request(precommit(6))),
     "raise_to": lambda guard: guard.raise_to(hrs(6, 0, 3), None),
     "transfer_custody": lambda guard: guard.transfer_custody(Holder.EXPORTED),
-    "allow_height": lambda guard: guard.allow_height(10**9),
 }
 
 

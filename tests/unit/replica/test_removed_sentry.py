@@ -9,6 +9,7 @@ import pytest
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.trust_transitions import Interrupted
+from cmkms.core.votes.hrs import HRS, Step
 from cmkms.daemon.rpc_polling import PolledNodes
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.replica.ports import RpcListener
@@ -106,7 +107,8 @@ async def test_sentry_is_not_mistaken_for_the_own_node_that_it_replaced(served, 
 
 @pytest.mark.parametrize(("path", "is_accepted"), [("", True), ("/other", False)])
 async def test_voting_power_counts_only_while_its_sentry_is_listed(served, url, path, is_accepted):
-    require_proof(served)
+    served.open_key.guard.raise_to(HRS(8, 0, Step.PRECOMMIT), None, elsewhere=True)
+    served.open_key.filters.note_serving(is_served=True)
     show(served, ChainObservation(CHAIN, 9, 8, needs_key=True))
     await served.reload(rpc=(url + path,))
     show(served, VoteObservation((9, 0)))

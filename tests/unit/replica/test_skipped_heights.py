@@ -26,17 +26,17 @@ class Guards:
 
     key_id = chain_id = CHAIN
 
-    def __init__(self, *sure):
+    def __init__(self):
         self.events = []
         self.sent = []
         self.others = Peers([SimpleNamespace(member="b")])
         self.roster = SimpleNamespace(min_reports=2)
         self.report = SimpleNamespace(roster_id=1, custody=None)
-        self.all = dict(enumerate(SimpleNamespace(report=SimpleNamespace(is_intact=is_intact)) for is_intact in sure))
         self.local = SimpleNamespace(verifier=SimpleNamespace(apply=self.events.append))
         self.proof = SimpleNamespace(update=lambda: None, needs_operator=True)
-        filters = SimpleNamespace(note_repeat=lambda height: self.events.append(("repeated", height)))
-        self.heights = SkippedHeights(self, filters, self.proof, lambda _member, message: self.sent.append(message))
+        self.logged = []
+        log = SimpleNamespace(warning=lambda _event, **fields: self.logged.append(fields["replica"]))
+        self.heights = SkippedHeights(self, None, self.proof, lambda _member, message: self.sent.append(message), log)
 
     def hear(self, members, height=8, **more):
         for member in members:
@@ -57,9 +57,7 @@ def test_operator_confirms_the_local_guard_at_once_and_counts_toward_the_others(
         pytest.param("bc", {"by_operator": True}, [Confirmed(8)], id="two operators"),
         pytest.param("bcb", {"by_operator": True}, [Confirmed(8)], id="a confirmation is used only once"),
         pytest.param("bb", {"by_operator": True}, [], id="one operator twice"),
-        pytest.param("bc", {}, [("repeated", 7)], id="a repeated request is no confirmation"),
-        pytest.param("bb", {}, [], id="one peer twice"),
-        pytest.param("bc", {"round": 0}, [], id="an earlier release's view of a sentry"),
+        pytest.param("bc", {}, [], id="a repeated request is no confirmation"),
     ],
 )
 def test_peer_reports_take_effect_once_they_include_an_honest_replica(members, report, expected):
@@ -88,11 +86,12 @@ def test_inactive_key_ignores_confirmations():
     assert guards.hear("bc", by_operator=True) == []
 
 
-@pytest.mark.parametrize("is_intact", [True, False])
-def test_repeated_request_is_reported_only_if_a_guard_has_a_use_for_it(is_intact):
-    guards = Guards(*[True, is_intact])
-    guards.heights.note_repeated_request(7)
-    assert guards.events + guards.sent == ([] if is_intact else [("repeated", 7), UnsignedHeight(CHAIN, 8)])
+def test_log_has_every_local_confirmation_but_no_flood_from_peers():
+    guards = Guards()
+    guards.hear("bc" * 50, by_operator=True)
+    guards.heights.confirm_unsigned(8)
+    guards.heights.confirm_unsigned(9)
+    assert guards.logged == ["c", "a", "a"]
 
 
 @pytest.mark.parametrize(

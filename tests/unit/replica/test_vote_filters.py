@@ -5,9 +5,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Custody, Holder
 from cmkms.core.guard.trust_transitions import WatermarkLowered
-from cmkms.core.votes.hrs import NEVER
 from cmkms.replica.key.opening import filters_for
-from tests.support.guard_records import hrs
 from tests.unit.core.guard.verifier_scene import (
     ASKED,
     INTACT,
@@ -16,11 +14,9 @@ from tests.unit.core.guard.verifier_scene import (
     NO_VOTE,
     OWN,
     SILENT,
-    UNPROVEN,
     VOTE,
     Scene,
     sentry,
-    tip,
 )
 
 
@@ -71,8 +67,3 @@ def test_confirmation_is_requested_until_a_block_proves_the_next_height(block, h
 def test_intact_guard_never_requests_a_confirmation():
     scene = Scene(INTACT, VOTE)
     assert (scene.ask(), scene.filters.height_to_confirm) == ("already-voted", None)
-
-
-def test_first_height_is_skipped_if_any_node_says_that_the_chain_can_launch_anyway():
-    nodes = [[tip(0, is_own=True, needs_key=needs_key)] for needs_key in (True, False)]
-    assert Scene(UNPROVEN, *nodes, mark=NEVER).ask(hrs(1, 0, 2)) == "skip-one-height"

@@ -272,17 +272,17 @@ def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
     )
 
 
-def _why_unproven(history: KeyHistory, point: StartingPoint, options: _Options) -> str:
-    """Return why the guards would wait for a confirmation after this activation, or an empty string."""
+def _why_unproven(history: KeyHistory, point: StartingPoint, options: _Options) -> str | None:
+    """Return why the guards would wait for a confirmation after this activation, or None."""
     if options.never_signed or point.is_from_state_file:
-        return ""
+        return None
     chain = _chain_config(options.home, history.key_id)
     if history.lacks_block_source:
         cause = "neither `rpc` nor a relay shows the chain's blocks"
     elif chain is not None and not chain.sign_without_proof and _chain_needs_validator(options.home, history):
         cause = "the chain cannot produce a new block without this validator"
     else:
-        return ""
+        return None
     return (
         f"{cause}, so the guards will sign nothing until you run `cmkms chain allow-height`. To avoid that, pass the "
         "previous signer's final state with --from"

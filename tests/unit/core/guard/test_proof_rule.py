@@ -1,12 +1,15 @@
 """The proof rule by itself, and that no filter can get a vote past it."""
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Accepted, Blocked, Refused
+from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
 from cmkms.core.guard.trust_transitions import Confirmed, Interrupted, WatermarkLowered
+from cmkms.core.votes.hrs import end_of
 from cmkms.replica.home.offline_host import NoFilters
 from tests.support.guard_records import hrs
 from tests.unit.core.guard.verifier_scene import (
@@ -19,6 +22,7 @@ from tests.unit.core.guard.verifier_scene import (
     SILENT,
     UNPROVEN,
     Scene,
+    activated,
     sentry,
     tip,
 )
@@ -97,28 +101,74 @@ def test_block_is_new_only_if_its_node_has_responded_without_it(tips, is_proof):
 @pytest.mark.parametrize(
     ("nodes", "is_allowed"),
     [
-        pytest.param((), True, id="no endpoint"),
-        pytest.param((OWN,), True, id="no sentry"),
-        pytest.param((OWN, NEEDED, NEEDED), True, id="the chain needs the key"),
-        pytest.param(([tip(0, needs_key=True)],), True, id="it needs the key for its first block"),
-        pytest.param((OWN, SILENT), False, id="a silent endpoint may be a sentry"),
+        pytest.param((), False, id="no endpoint"),
+        pytest.param((OWN,), False, id="no sentry"),
+        pytest.param((NEEDED, NEEDED), True, id="the chain needs the key"),
+        pytest.param(([tip(is_own=True, needs_key=True)],), True, id="its own node says so"),
+        pytest.param(([tip(0, needs_key=True)],), False, id="the endpoint has no blocks"),
+        pytest.param((NEEDED, SILENT), False, id="a silent endpoint may have a later block"),
         pytest.param((NEEDED, [tip()]), False, id="one sentry does not know"),
         pytest.param((NEEDED, [tip(needs_key=False)]), False, id="one sentry disagrees"),
         pytest.param(([tip(6, needs_key=True)],), False, id="the key was needed at an earlier height"),
         pytest.param(([tip(needs_key=True, is_provisional=True)],), False, id="the voting power is from a cache"),
-        pytest.param(([tip(0, needs_key=True, is_lagging=True)],), False, id="the sentry is syncing"),
+        pytest.param(([tip(needs_key=True, is_lagging=True)],), False, id="the sentry is syncing"),
     ],
 )
-def test_exception_applies_only_if_no_endpoint_can_show_a_new_block(kind, nodes, is_allowed):
+def test_exception_applies_only_if_every_endpoint_shows_that_the_chain_needs_the_key(kind, nodes, is_allowed):
     assert (unfiltered(kind, *nodes).check() is None) is is_allowed
 
 
+@pytest.mark.parametrize("event", [Interrupted(), WatermarkLowered()])
+def test_exception_needs_responses_from_after_the_last_interruption(event):
+    assert unfiltered(MAYBE_RESTORED, [tip(is_own=True, needs_key=True)]).then(event).check() is not None
+
+
+@EITHER_DOUBT
 @pytest.mark.parametrize(
-    ("node", "event", "is_allowed"),
-    [(OWN, Interrupted(), True), (NEEDED, Interrupted(), False), (OWN, WatermarkLowered(), False)],
+    ("mark", "commit_round", "is_allowed"),
+    [
+        pytest.param(LAST, 0, True, id="the block's precommit"),
+        pytest.param(hrs(8, 0, 2), 0, True, id="a later vote"),
+        pytest.param(hrs(7, 0, 2), 0, False, id="only its prevote"),
+        pytest.param(LAST, 1, False, id="the precommit of an earlier round"),
+        pytest.param(hrs(6, 0, 3), 0, False, id="the block before"),
+        pytest.param(end_of(7), 0, False, id="a height without a vote"),
+    ],
 )
-def test_exception_outlasts_an_interruption_only_for_the_own_node(node, event, is_allowed):
-    assert (unfiltered(MAYBE_RESTORED, node).then(event).check() is None) is is_allowed
+def test_exception_applies_only_if_the_guard_remembers_the_latest_block(kind, mark, commit_round, is_allowed):
+    scene = Scene(kind, [tip(needs_key=True, commit_round=commit_round)], mark=mark, filters=NoFilters())
+    assert (scene.check() is None) is is_allowed
+
+
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_exception_applies_to_a_reclaimed_key_only_with_the_other_signers_state(is_imported):
+    assert (unfiltered(UNPROVEN, NEEDED).reclaimed(is_imported=is_imported).check() is None) is is_imported
+
+
+def test_later_block_at_a_relay_rules_out_the_exception():
+    assert unfiltered(MAYBE_RESTORED, NEEDED).block(9, "relay", made=None).check() is not None
+
+
+@pytest.mark.parametrize(
+    ("scene", "is_allowed"),
+    [
+        pytest.param(activated, True, id="from a state file"),
+        pytest.param(partial(activated, SILENT), False, id="an endpoint is listed"),
+        pytest.param(lambda **more: activated(**more).block(7, "relay", is_own=True), False, id="a relay has blocks"),
+        pytest.param(partial(activated, mark=end_of(7)), False, id="from a height"),
+        pytest.param(partial(activated, mark=BEFORE_FIRST_BLOCK.hrs), False, id="from a chain without blocks"),
+        pytest.param(lambda **more: activated(**more).reclaimed(is_imported=True), False, id="reclaimed since"),
+        pytest.param(partial(Scene, UNPROVEN), False, id="restarted since"),
+    ],
+)
+@pytest.mark.parametrize("filters", [NoFilters(), None], ids=["unfiltered", "filtered"])
+def test_first_activation_relies_on_its_state_file_only_without_a_source_of_blocks(scene, is_allowed, filters):
+    assert (scene(filters=filters).check() is None) is is_allowed
+
+
+@pytest.mark.parametrize(("nodes", "is_allowed"), [((), True), ((OWN,), True), ((OWN, NO_VOTE), False)])
+def test_setting_waives_the_proof_only_without_a_sentry(nodes, is_allowed):
+    assert (Scene(MAYBE_RESTORED, *nodes).without_proof().check() is None) is is_allowed
 
 
 @EITHER_DOUBT

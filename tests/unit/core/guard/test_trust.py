@@ -177,10 +177,6 @@ class TestInterruptions:
     def test_discarded_tip_does_not_commit_the_first_height(self):
         assert Scene(INTACT, OWN, mark=NEVER).reconnect().ask(hrs(1, 0, 2)) == "next-height"
 
-    def test_repeated_request_counts_until_its_node_is_lost(self):
-        assert Scene(UNPROVEN, has_node=False).repeat(7).ask() == "next-height"
-        assert Scene(UNPROVEN).repeat(7).reconnect().ask() == "skip-one-height"
-
     def test_request_shows_that_a_node_is_connected(self):
         scene = Scene(MAYBE_RESTORED, SILENT, has_node=False)
         scene.ask()
@@ -297,10 +293,10 @@ class TestReport:
         (scene := Scene(INTACT, mark=GAP)).ask()
         assert (scene.then(Confirmed(8)).report.skipped, scene.filters.ruling) == (0, None)
 
-    def test_no_proof_is_needed_once_the_only_endpoint_turns_out_to_be_the_own_node(self):
+    def test_own_node_alone_does_not_end_the_wait_for_proof(self):
         scene = Scene(MAYBE_RESTORED, SILENT, mark=GAP)
-        assert (scene.ask_patiently(), scene.show(OWN).ask()) == ("no-proof", "skip-one-height")
-        assert not scene.report.awaits_proof
+        assert (scene.ask_patiently(), scene.show(OWN).ask()) == ("no-proof", "no-proof")
+        assert scene.report.awaits_proof
 
     def test_guard_that_the_others_sign_without_reports_that_it_needs_proof(self):
         scene = Scene(UNPROVEN, SILENT)

@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Blocked, RefusedBecause
-from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
 from cmkms.core.guard.observation import VoteObservation
 from cmkms.core.guard.roster import Watermark
 from cmkms.core.guard.trust_transitions import (
@@ -40,6 +39,8 @@ from tests.unit.core.guard.verifier_scene import (
 )
 
 NEEDED = sentry(needs_key=True)
+OWN_NEEDED = (tip(is_own=True, needs_key=True),)
+OWN_UNNEEDED = (tip(is_own=True, needs_key=False),)
 MAY_HAVE_LOST_VOTES = pytest.mark.parametrize("kind", [MAYBE_RESTORED, UNPROVEN])
 EXAMPLES = {
     "already-voted": lambda: Scene(INTACT, NO_VOTE, VOTE).ask(),
@@ -48,12 +49,12 @@ EXAMPLES = {
     "awaiting-sentry": lambda: Scene(INTACT, OWN, NO_VOTE, BEHIND).ask(),
     "confirmed": lambda: Scene(MAYBE_RESTORED, SILENT, mark=GAP).then(Confirmed(8)).ask_patiently(),
     "no-vote": lambda: Scene(INTACT, OWN, NO_VOTE, mark=GAP).ask(),
-    "key-needed": lambda: Scene(UNPROVEN, NEEDED, mark=GAP).ask(),
+    "key-needed": lambda: Scene(UNPROVEN, NEEDED).ask(),
     "awaiting-proof": lambda: Scene(MAYBE_RESTORED, NO_VOTE).ask(),
     "no-proof": lambda: Scene(MAYBE_RESTORED, SILENT).ask_patiently(),
     "next-height": lambda: Scene(INTACT, NEEDED, SILENT).ask_patiently(),
-    "after-skip": lambda: (scene := Scene(MAYBE_RESTORED, mark=GAP)).ask() and scene.ask(NEXT),
-    "skip-one-height": lambda: Scene(MAYBE_RESTORED, OWN, mark=GAP).ask_patiently(),
+    "after-skip": lambda: (scene := Scene(INTACT, mark=GAP)).ask() and scene.ask(NEXT),
+    "skip-one-height": lambda: Scene(INTACT, OWN, mark=GAP).ask_patiently(),
 }
 
 
@@ -71,7 +72,7 @@ class TestTable:
         assert Scene(INTACT, VOTE).check() == Blocked(end_of(8))
 
     def test_each_decision_is_logged_once_and_announced(self):
-        scene = Scene(MAYBE_RESTORED, mark=GAP)
+        scene = Scene(MAYBE_RESTORED, mark=GAP).without_proof()
         for asked in (ASKED, hrs(8, 1, 3), NEXT, hrs(10, 0, 2)):
             scene.check(asked)
         assert scene.logged == [(8, "skip-one-height"), (9, "after-skip")]
@@ -102,33 +103,35 @@ class TestWithoutProof:
         assert scene.ask_patiently() == ("skip-one-height" if kind is INTACT else "awaiting-proof")
 
     @pytest.mark.parametrize(
-        ("kind", "mark", "repeated", "expected"),
+        ("kind", "mark", "expected"),
         [
-            (MAYBE_RESTORED, LAST, None, "next-height"),
-            (MAYBE_RESTORED, NEVER, None, "next-height"),
-            (MAYBE_RESTORED, hrs(6, 0, 3), None, "skip-one-height"),
-            (UNPROVEN, hrs(8, 0, 3), None, "next-height"),
-            (UNPROVEN, LAST, None, "skip-one-height"),
-            (UNPROVEN, LAST, LAST, "next-height"),
-            (UNPROVEN, LAST, GAP, "skip-one-height"),
+            (MAYBE_RESTORED, LAST, "next-height"),
+            (MAYBE_RESTORED, NEVER, "next-height"),
+            (MAYBE_RESTORED, hrs(6, 0, 3), "skip-one-height"),
+            (UNPROVEN, hrs(8, 0, 3), "next-height"),
+            (UNPROVEN, LAST, "skip-one-height"),
         ],
     )
-    def test_without_a_sentry_the_guard_continues_from_its_record(self, kind, mark, repeated, expected):
-        scene = Scene(kind, OWN, mark=mark)
-        assert repeated is None or scene.check(repeated) is None
-        assert (scene.kind, scene.ask()) == (kind, expected)
+    def test_guard_that_signs_without_proof_continues_from_its_record(self, kind, mark, expected):
+        assert Scene(kind, OWN, mark=mark).without_proof().ask() == expected
 
-    @pytest.mark.parametrize(("needs_key", "expected"), [(True, "next-height"), (False, "skip-one-height")])
-    def test_without_a_sentry_the_first_height_is_skipped_only_if_the_chain_can_launch_anyway(
-        self, needs_key, expected
-    ):
-        scene = Scene(UNPROVEN, [tip(0, is_own=True, needs_key=needs_key)], mark=BEFORE_FIRST_BLOCK.hrs)
-        assert scene.ask(hrs(1, 0, 2)) == expected
+    @MAY_HAVE_LOST_VOTES
+    def test_vote_is_refused_so_that_the_own_node_can_show_a_new_block(self, kind):
+        scene = Scene(kind)
+        assert scene.ask() == "awaiting-proof"
+        assert scene.block(7, "relay", is_own=True, needs_key=False).ask() == "no-proof"
+        assert scene.block(8, "relay", is_own=True).ask(NEXT) == "new-block"
+
+    def test_needed_key_that_has_lost_a_block_holds_the_vote(self):
+        assert Scene(MAYBE_RESTORED, [tip(is_own=True, needs_key=True)], mark=GAP).ask() == "awaiting-proof"
+
+    def test_needed_key_that_has_lost_a_shown_vote_holds_the_next(self):
+        assert Scene(MAYBE_RESTORED, sentry(voted=hrs(8, 0, 2), needs_key=True)).ask() == "awaiting-proof"
 
     @pytest.mark.parametrize(
         ("nodes", "expected"),
         [
-            pytest.param((NEEDED, NEEDED, OWN), "key-needed", id="all sentries agree"),
+            pytest.param((NEEDED, NEEDED, OWN_NEEDED), "key-needed", id="all sentries agree"),
             pytest.param((NEEDED, SILENT), "awaiting-proof", id="one is silent"),
             pytest.param((NEEDED, NO_VOTE), "awaiting-proof", id="one does not know the voting power"),
             pytest.param((NEEDED, sentry(voted=ASKED, needs_key=True)), "already-voted", id="one objects"),
@@ -147,10 +150,10 @@ class TestSlowEndpoint:
     @MAY_HAVE_LOST_VOTES
     @pytest.mark.parametrize(
         ("identified", "expected"),
-        [(OWN, "next-height"), (NEEDED, "key-needed"), ([tip(needs_key=False)], "no-proof")],
+        [(OWN_NEEDED, "key-needed"), (NEEDED, "key-needed"), ([tip(needs_key=False)], "no-proof")],
     )
     def test_vote_is_held_until_the_endpoint_is_identified(self, kind, identified, expected):
-        scene = Scene(kind, [tip()]).repeat(7)
+        scene = Scene(kind, [tip()])
         scene.identifying = ["0"]
         assert scene.ask_patiently() == scene.wait(60).ask() == "awaiting-proof"
         assert scene.show(identified).ask() == expected
@@ -158,7 +161,7 @@ class TestSlowEndpoint:
     def test_own_node_beside_a_silent_sentry_delays_the_refusal_only_until_it_is_identified(self):
         scene = Scene(MAYBE_RESTORED, SILENT, SILENT)
         scene.identifying = ["0"]
-        assert (scene.ask_patiently(), scene.show(OWN).ask()) == ("awaiting-proof", "no-proof")
+        assert (scene.ask_patiently(), scene.show(OWN_UNNEEDED).ask()) == ("awaiting-proof", "no-proof")
 
     def test_intact_guard_does_not_wait_for_it(self):
         scene = Scene(INTACT, SILENT)
@@ -331,6 +334,10 @@ class TestConfirmation:
     def test_next_interruption_voids_it(self, interrupt):
         assert interrupt(Scene(MAYBE_RESTORED, SILENT).then(Confirmed(8))).ask_patiently() == "no-proof"
 
+    @pytest.mark.parametrize(("asked", "expected"), [(hrs(8, 0, 3), "awaiting-proof"), (ASKED, "confirmed")])
+    def test_it_does_not_cover_the_round_of_a_vote_that_the_guard_lacks(self, asked, expected):
+        assert Scene(MAYBE_RESTORED, sentry(voted=hrs(8, 0, 2))).then(Confirmed(8)).ask(asked) == expected
+
     def test_it_does_not_excuse_a_silent_sentry_at_an_earlier_height(self):
         assert Scene(INTACT, SILENT, mark=GAP).then(Confirmed(9)).ask_patiently() == "skip-one-height"
 
@@ -339,7 +346,7 @@ class TestConfirmation:
         assert scene.wait(60).tick(is_served=False).tick().ask_patiently() == "confirmed"
 
     def test_guard_that_needs_no_proof_signs_the_confirmed_height_after_a_node_restart(self):
-        assert Scene(UNPROVEN, mark=GAP).then(Confirmed(8)).reconnect().ask() == "next-height"
+        assert Scene(INTACT, mark=GAP).then(Confirmed(8)).reconnect().ask() == "next-height"
 
     def test_stored_height_limit_is_not_a_confirmation(self):
         scene = Scene(MAYBE_RESTORED, NO_VOTE)
@@ -363,7 +370,7 @@ class TestConfirmation:
     def test_reset_does_not_outlast_a_reboot_even_without_a_sentry(self):
         scene = Scene(MAYBE_RESTORED, mark=end_of(3))
         scene.roster = replace(scene.roster, lowered=True, begins=Watermark(end_of(3)))
-        assert scene.ask() == "skip-one-height"
+        assert scene.ask() == "awaiting-proof"
 
 
 class TestObjections:

@@ -2,10 +2,12 @@
 
 from msgspec.structs import replace
 
+from cmkms.core.guard.custody import Custody
 from cmkms.core.guard.liveness_marker import Mark, state_digest
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard, encode_verification
+from cmkms.core.guard.trust_transitions import Vouched
 from cmkms.core.guard.verifier import GuardClocks, GuardVerifier
 from cmkms.core.votes.hrs import Step
 from cmkms.replica.filters.ruling import Action, TrustState
@@ -121,8 +123,13 @@ class Scene(OfflineHost):
             self.verifier.apply(event)
         return self
 
-    def repeat(self, height):
-        self.filters.note_repeat(height)
+    def without_proof(self):
+        self.signs_without_proof = True
+        return self
+
+    def reclaimed(self, **more):
+        """Make the record that of a key which another signer has had since its activation."""
+        self.record = replace(self.record, custody=Custody(2), **more)
         return self
 
     def tick(self, *, is_served=True):
@@ -163,3 +170,8 @@ class Scene(OfflineHost):
     def ask_patiently(self, asked=ASKED):
         self.ask(asked)
         return self.wait(3).ask(asked)
+
+
+def activated(*nodes, mark=LAST, **more):
+    """Return a scene whose guard this very process has activated at `mark`."""
+    return Scene(UNPROVEN, *nodes, mark=mark, **more).then(Vouched()).tick().show(*nodes)

@@ -10,6 +10,7 @@ from cmkms.keys.state_file import SignState
 from cmkms.replica.control.codec import encode_line
 from cmkms.replica.control.replies import (
     AbortRotationReply,
+    ConfirmationReply,
     Done,
     ExportDoubt,
     ExportStatus,
@@ -39,6 +40,7 @@ from cmkms.replica.control.requests import (
     CheckApprovals,
     DeleteOldShares,
     ExportKey,
+    GetConfirmation,
     GetExportStatus,
     GetKeyHistory,
     GetKeys,
@@ -84,7 +86,6 @@ _HISTORY = KeyHistory(
     rpc_responds=False,
     has_rpc=True,
     rpc_lag="an old block",
-    request_age=1.5,
     initial_watermarks={"a": _WATERMARK},
     guard_errors={"b": "a full disk"},
     highest_vote=_VOTE,
@@ -139,7 +140,8 @@ EXCHANGES = (
     (GetKeys(chain="net"), KeysReply([ServedKey("net#2", in_shares=True, height=31)])),
     (GetKeyHistory(chain="net#2", is_exact=True), _HISTORY),
     (Activate(chain="net", initial=_WATERMARK, members=["a", "b"]), _HISTORY),
-    (OpenHeight(height=29), SigningState(**_SIGNING)),
+    (GetConfirmation(height=29), ConfirmationReply(obstacle="too few", needs_second_replica=False, has_quorum=False)),
+    (OpenHeight(height=29), ConfirmationReply(obstacle="", needs_second_replica=True, has_quorum=False)),
     (GetExportStatus(), ExportStatus(last=SignState(_VOTE, b"\x01", b"\x02", 4), has_stopped=True)),
     (
         ExportKey(despite_doubt=True),
