@@ -91,16 +91,16 @@ def next_custody(
     stops = [other for other in credible if not other.is_ours]
     if own.is_ours:
         # Adopting a reclaim resumes nothing here, and only makes the guard unproven.
-        return max([own, *reclaims, *([] if is_served else stops)])
+        return max([own, *(reclaims if is_served else credible)])
 
-    witnessed = [other for other in reclaims if other in resumed]
+    witnessed = [other for other in resumed if other in reclaims]
     custody = max([own, *stops, *_confirmed(witnessed, min_reports), *_confirmed(reclaims, quorum)])
     has_quorum_stopped = 1 + len(stops) >= quorum
     if custody.is_ours or not has_quorum_stopped:
         return custody
     # A witnessed reclaim may still be waiting for its second report.
-    unwitnessed = [other for other in reclaims if other not in witnessed]
-    return Custody(max(other.counter for other in (custody, *unwitnessed)), custody.holder)
+    unwitnessed = set(reclaims) - set(witnessed)
+    return Custody(max([custody, *unwitnessed]).counter, custody.holder)
 
 
 def _confirmed(reclaims: Sequence[Custody], min_reports: int) -> list[Custody]:

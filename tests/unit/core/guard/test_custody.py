@@ -59,8 +59,9 @@ def test_no_single_report_resumes_a_guard_that_has_not_witnessed_it():
         assert not next_custody(own, [report, own], quorum=2, is_served=False).is_ours
 
 
-def test_one_witnessed_report_changes_nothing_if_two_are_required():
-    reported = [ours(2), *[exported(1)] * 3]
+@pytest.mark.parametrize("unwitnessed", [exported(1), ours(2)])
+def test_one_witnessed_report_changes_nothing_if_two_are_required(unwitnessed):
+    reported = [ours(2), unwitnessed, exported(1), exported(1)]
     adopted = next_custody(exported(1), reported, resumed=[ours(2)], min_reports=2, quorum=4, is_served=False)
     assert adopted == exported(1)
 
