@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.core.guard.liveness_marker import FOLDER, LivenessMarker
+from cmkms.core.guard.liveness_marker import FOLDER, LivenessMarker, state_digest
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.keys.state_file import render_state
@@ -67,9 +67,9 @@ def export(operator, *more):
 
 def refusal(operator, *more):
     """Return the reason for which an export is refused, twice in a row and without any effect."""
-    before = record_of(operator)
+    before = state_digest(record_of(operator))
     first, second = (operator.refused("state", "export", *more) for _ in range(2))
-    assert (second, record_of(operator)) == (first, before)
+    assert (second, state_digest(record_of(operator))) == (first, before)
     return first
 
 
