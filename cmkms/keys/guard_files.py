@@ -91,11 +91,6 @@ class GuardFiles(Struct, frozen=True):
         return self.path.with_name("founders.json")
 
     @property
-    def doubt_file(self) -> Path:
-        """The file with the guard's doubt while another signer has the key."""
-        return self.path.with_name("doubt.json")
-
-    @property
     def is_standalone(self) -> bool:
         return len(self.members) == 1
 

@@ -445,20 +445,19 @@ class Guard:
         *,
         initial: InitialWatermark = UNKNOWN,
         agreed_digest: bytes = b"",
-        announces_reclaim: bool = False,
         note: str = "",
     ) -> GuardStatus:
         """Return the status that this replica reports to its peers.
 
         It is needed several times a second, so it is cached.
 
-        `initial` and `agreed_digest` are what an unbound guard proposes. For `announces_reclaim`, see `with_custody`.
+        `initial` and `agreed_digest` are what an unbound guard proposes.
         `note` is a message for the operator; a disabled guard reports the reason it was disabled instead.
         """
         record = self.record
         if record is not None and record.armed:
             # An active guard needs no initial watermark, so that field carries its trust and custody (see `status.py`).
-            initial = with_custody(self.verifier.report(), record.custody, announces_reclaim=announces_reclaim)
+            initial = with_custody(self.verifier.report(), record.custody)
         disabled = self.disabled_state.disabled
         reason = disabled.reason if disabled else note
         inputs = (record, reason, initial, agreed_digest)

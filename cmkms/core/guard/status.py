@@ -13,7 +13,7 @@ it reports both in `GuardStatus.initial`, in a form that older releases can read
     has a key that is not ours       NEVER_SIGNED    the end of `_NOT_OURS_HEIGHT`
     is otherwise unverified          UNKNOWN         `NEVER`
 
-Once the key has changed hands, `sign_bytes` holds `_CUSTODY`, and `accepted_at` may hold `_RECLAIMED`.
+Once the key has changed hands, `sign_bytes` holds `_CUSTODY`.
 `encode_verification` and `with_custody` write this encoding, and the properties of `GuardStatus` read it.
 """
 
@@ -39,8 +39,6 @@ MAX_REASON_BYTES: Final = 500
 NO_FILE_ID: Final = bytes(FILE_ID_BYTES)
 _NOT_OURS_HEIGHT: Final = (1 << 61) - 1
 """The skipped height that signals a key that is not ours, for which the peer protocol has no dedicated field."""
-_RECLAIMED: Final = 1
-"""The value of `accepted_at` that announces a reclaim to releases without a custody counter."""
 _CUSTODY: Final = struct.Struct(">Q?")
 """The custody counter, and whether another signer has taken the key."""
 
@@ -134,17 +132,12 @@ class GuardStatus(Struct, frozen=True):
 
     @property
     def custody(self) -> Custody | None:
-        """The guard's custody, or None if its key was never transferred or its release has no custody counter."""
+        """The guard's custody, or None if its key was never transferred."""
         data = self.initial.sign_bytes
         if self.phase is not GuardPhase.ARMED or data is None or len(data) != _CUSTODY.size:
             return None
         counter, is_taken = _CUSTODY.unpack(data)
         return Custody(counter, Holder.from_flags(is_ours=self.is_ours, is_taken=is_taken))
-
-    @property
-    def announces_reclaim(self) -> bool:
-        """Whether the replica is telling releases without a custody counter that the key was reclaimed."""
-        return self.phase is GuardPhase.ARMED and self.initial.accepted_at == _RECLAIMED
 
     def knows(self, hrs: HRS, sign_bytes: bytes | None) -> bool:
         """Return True if the guard rejects everything below `hrs` and everything but `sign_bytes` at `hrs`."""
@@ -194,18 +187,14 @@ def encode_verification(
     return UNKNOWN
 
 
-def with_custody(status: InitialWatermark, custody: Custody, *, announces_reclaim: bool) -> InitialWatermark:
-    """Add a guard's custody to the result of `encode_verification`.
-
-    The counter takes the place of the sign-bytes, which older releases ignore in an active guard's report. They see
-    only whether the key is ours and, if `announces_reclaim` is set, that it was reclaimed.
-    """
+def with_custody(status: InitialWatermark, custody: Custody) -> InitialWatermark:
+    """Add a guard's custody to the result of `encode_verification`. The counter takes the place of the sign-bytes."""
     if custody == NEVER_TRANSFERRED:
         return status
     encoded = _CUSTODY.pack(custody.counter, custody.holder is Holder.TAKEN)
     if not custody.is_ours:
         return replace(encode_verification(skipped=_NOT_OURS_HEIGHT), sign_bytes=encoded)
-    return replace(status, sign_bytes=encoded, accepted_at=_RECLAIMED if announces_reclaim else 0)
+    return replace(status, sign_bytes=encoded)
 
 
 class ObservedGuard(Struct, frozen=True):

@@ -24,7 +24,6 @@ from cmkms.core.guard.activation_marker import (
     readable_expected_guard,
     write_expected_guard,
 )
-from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.disk_operations import AlreadyLockedError, Disk
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.liveness_marker import LivenessMarker
@@ -40,7 +39,6 @@ from cmkms.core.membership.signed_statements import Approval, Machine, Membershi
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, NEVER, end_of
 from cmkms.core.votes.names import keys_of
 from cmkms.keys.consensus import ConsensusKey
-from cmkms.keys.export_rule import Doubt, DoubtKind, merged
 from cmkms.keys.guard_files import (
     GuardFiles,
     load_last_issued,
@@ -63,7 +61,6 @@ from cmkms.replica.home.guard_opening import (
     recovery_hint,
 )
 from cmkms.replica.home.offline_host import OFFLINE, OfflineMarker
-from cmkms.replica.home.stored_doubt import read_doubt, store_doubt
 
 # ---------------------------------------------------------------------------------------------------- import and export
 
@@ -163,33 +160,6 @@ def _state_from_record(files: GuardFiles, record: GuardRecord, key: ConsensusKey
     if not isinstance(signature, bytes):
         return SignState(record.hrs)
     return SignState(record.hrs, record.sign_bytes, signature)
-
-
-def mark_exported(files: GuardFiles, disk: Disk) -> Doubt:
-    """Stop the guard from signing, because its state was exported, and return its doubt about that state.
-
-    Raises the same errors as `import_state`.
-    """
-    with _opened(files, disk, "cmkms state export") as guard:
-        doubt = _doubt_of(files, guard)
-        store_doubt(files, disk, doubt)
-        guard.mark_exported()
-    return doubt
-
-
-def _doubt_of(files: GuardFiles, guard: Guard) -> Doubt:
-    record = _record_of(guard)
-    # A state file in the home has not been applied yet, and would make the guard unproven.
-    pending_state = read_home_state(files)
-    has_pending_import = pending_state is not None and pending_state.hrs > record.hrs
-    if record.is_imported or has_pending_import:
-        kind = DoubtKind.UNSHARED
-    elif record.is_unproven or record.custody.holder is Holder.TAKEN:
-        kind = DoubtKind.OTHER_SIGNER
-    else:
-        kind = DoubtKind.LOST_VOTES if guard.verifier.trust.has_doubt else DoubtKind.NONE
-    stored = Doubt() if record.custody.is_ours else read_doubt(files)
-    return merged([Doubt(kind), stored])
 
 
 @contextmanager

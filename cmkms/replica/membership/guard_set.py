@@ -38,7 +38,6 @@ class Announcement:
         has_unused_state: Whether the home has a state file at height 0.
         refused: Why the state file keeps the guard out of the activation.
         unapplied_state: Why the active guard has not applied the state file in its home.
-        announces_reclaim: Whether a peer that runs an earlier release has yet to learn that the key was reclaimed.
     """
 
     initial: InitialWatermark = UNKNOWN
@@ -47,7 +46,6 @@ class Announcement:
     has_unused_state: bool = False
     refused: Problem | None = None
     unapplied_state: Problem | None = None
-    announces_reclaim: bool = False
 
 
 class GuardSet:
@@ -90,7 +88,6 @@ class GuardSet:
             key_hash,
             initial=announcement.initial,
             agreed_digest=announcement.proposed_digest,
-            announces_reclaim=announcement.announces_reclaim,
             note=note,
         )
         # The `state_file_signature` field tells the peers what the previous signer's state file in this home shows.

@@ -22,7 +22,6 @@ from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.guard_recovery import (
     export_state,
     import_state,
-    mark_exported,
     plan_replacement,
     replace_guard,
 )
@@ -174,13 +173,15 @@ class TestReplace:
             assert guard.record.is_unproven
 
     def test_replacing_a_guard_does_not_reclaim_its_key(self, files):
-        mark_exported(files, DISK)
+        with closing(started(files)) as exported:
+            exported.mark_exported()
         self.replaced(files, 60)
         with closing(started(files)) as guard:
             assert guard.record.custody == Custody(1, Holder.EXPORTED)
 
     def test_custody_of_another_key_is_not_inherited(self, files):
-        mark_exported(files, DISK)
+        with closing(started(files)) as exported:
+            exported.mark_exported()
         other = replace(files, pub_key=bytes(32))
         assert replace_guard(other, DISK, plan_replacement(other, 60), SIGN).custody.is_ours
 

@@ -434,7 +434,7 @@ MAX_ENCODABLE_COUNTER = 2**64 - 1
 
 def lie(cluster, custody):
     sure = InitialWatermark(WatermarkKind.STATE, end_of(1))
-    misreport(cluster, THIRD, with_custody(sure, custody, announces_reclaim=False))
+    misreport(cluster, THIRD, with_custody(sure, custody))
 
 
 def honest(cluster):

@@ -28,7 +28,7 @@ class StoredGuard:
 
 def peer(at=BEFORE, counter=2, holder=Holder.OURS, *, is_intact=True):
     trust = encode_verification(is_intact=is_intact)
-    initial = with_custody(trust, Custody(counter, holder), announces_reclaim=False)
+    initial = with_custody(trust, Custody(counter, holder))
     return GuardStatus(CHAIN, KEY_HASH, GuardPhase.ARMED, hrs=at, initial=initial)
 
 

@@ -19,7 +19,7 @@ async def served(tmp_path):
 def follows(served, custody, *, is_served=True, **changes):
     """Report a custody in the name of the roster's only member, and return True if the guard has it afterward."""
     key = served.open_key
-    claim = replace(key.guards.report, initial=with_custody(UNKNOWN, custody, announces_reclaim=False))
+    claim = replace(key.guards.report, initial=with_custody(UNKNOWN, custody))
     peer = ObservedGuard(key.files.member_id, key.files.identity, replace(claim, **changes))
     key.custody.follow(key.roster, {"peer": peer}, is_served=is_served)
     return key.custody.own == custody

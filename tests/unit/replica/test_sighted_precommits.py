@@ -30,7 +30,7 @@ TAKEN = Custody(1, Holder.TAKEN)
 
 
 def guard(hrs=BELOW, *, is_intact=True, custody=NEVER_TRANSFERRED, roster_id=ROSTER.id):
-    initial = with_custody(encode_verification(is_intact=is_intact), custody, announces_reclaim=False)
+    initial = with_custody(encode_verification(is_intact=is_intact), custody)
     return GuardStatus(CHAIN, b"", GuardPhase.ARMED, roster_id, hrs=hrs, initial=initial)
 
 

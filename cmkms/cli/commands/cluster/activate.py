@@ -575,7 +575,8 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline
         hold = "on the exported key"
     purpose = f"lift the hold {hold} and resume signing, confirming that every other signer is permanently stopped"
     confirm_by_chain_id(history.key_id, confirm, purpose)
-    needs_second_replica = replica.call(ReclaimKey()).needs_second_replica
+    # The replica refuses until a quorum is connected, which takes a moment after a start.
+    needs_second_replica = deadline.wait_for(lambda: replica.call(ReclaimKey())).needs_second_replica
 
     def require_reclaimed() -> KeyHistory:
         current = ask_history(replica, history.key_id)

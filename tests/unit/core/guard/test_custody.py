@@ -86,7 +86,7 @@ def test_replicas_that_record_the_same_transfer_agree_on_its_counter():
 
 
 def report(custody, **verification):
-    initial = with_custody(encode_verification(**verification), custody, announces_reclaim=False)
+    initial = with_custody(encode_verification(**verification), custody)
     return GuardStatus("chain", bytes(32), GuardPhase.ARMED, initial=initial)
 
 
