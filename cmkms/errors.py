@@ -14,8 +14,8 @@ from cmkms.core.errors import (
     RefusedError,
     SecretFileError,
     UnavailableError,
-    needs_operator,
 )
+from cmkms.problems.retries import needs_operator
 
 __all__ = [
     "AlreadyThereError",

@@ -30,7 +30,8 @@ from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printa
 from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.config.shortening import shorten_lines
-from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError, needs_operator
+from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError
+from cmkms.problems.retries import needs_operator
 
 _COMMANDS: Final = {
     "cluster": ("commands.cluster.cluster.app", "Create, activate and manage a cluster of replicas."),

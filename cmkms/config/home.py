@@ -32,8 +32,8 @@ from cmkms.core.files import (
     too_long,
     user_name,
     why_denied,
-    why_unreadable,
 )
+from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.problems.actions import Action, as_other_user, as_root
 
@@ -182,7 +182,7 @@ def read_secret(path: Path, max_bytes: int) -> bytes:
             _check_secret(path, descriptor, directory_fd, max_bytes, is_volume=is_mounted or volume_dir is not None)
             return read_at_most(descriptor, path, max_bytes)
     except OSError as error:
-        raise SecretFileError(why_unreadable(path, error)) from None
+        raise SecretFileError(_why_unreadable(path, error)) from None
 
 
 def is_private(path: Path) -> bool:
@@ -433,3 +433,16 @@ class HomeLock:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
+
+
+def _why_unreadable(path: Path, error: OSError) -> str:
+    """Return a message that explains why a secret file cannot be read and how to fix it."""
+    if error.errno == errno.ENOENT:
+        hint = hint_if_hidden(str(path)) if is_service() else ""
+        return f"{path}: no such file{hint}"
+    if error.errno == errno.ELOOP:
+        return (
+            f"{path} is a symbolic link, but secrets are read only from regular files; replace the link with the "
+            "file itself"
+        )
+    return f"{path} cannot be read{why_denied(error, path)}"

@@ -19,8 +19,9 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.config.home import Home
+from cmkms.config.ids import keys_by_chain
 from cmkms.config.key_reference import KeyReference
-from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_by_chain
+from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.problems import Problem
 from cmkms.problems.configuration import (
     CelestiaWithoutRawBytes,

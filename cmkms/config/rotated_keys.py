@@ -16,12 +16,13 @@ import msgspec
 from msgspec import Struct, structs
 
 from cmkms.config.home import Home
+from cmkms.config.ids import keys_by_chain
 from cmkms.config.key_reference import parse_key_reference
 from cmkms.config.model import ChainConfig
 from cmkms.core.errors import ConfigError, DiskError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.json_text import read_json_as
-from cmkms.core.votes.names import KeyId, keys_by_chain, keys_of
+from cmkms.core.votes.names import KeyId, keys_of
 
 IN_SHARES: Final = "in-shares"
 """The key reference for a key that exists only as shares."""

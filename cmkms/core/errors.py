@@ -5,16 +5,13 @@ A message names the file, key or peer involved, the problem and the next step. M
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Callable
 from enum import Enum
 from functools import wraps
-from typing import Final, ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
 from msgspec import Struct
 
-_PERMANENT_ERRNOS: Final = frozenset({errno.EACCES, errno.EPERM, errno.ELOOP})
-"""Errors that retrying cannot fix: the file belongs to another user or is a symlink."""
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
@@ -109,11 +106,3 @@ class Defect(Struct, frozen=True):
 
     def __str__(self) -> str:
         return str(self.kind.value).format(*self.values)
-
-
-def needs_operator(error: CmkmsError) -> bool:
-    """Return True if retrying cannot help, in which case the CLI exits with status 2."""
-    if isinstance(error, OperatorError):
-        return True
-    cause = error.__cause__
-    return isinstance(cause, OSError) and cause.errno in _PERMANENT_ERRNOS

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import pwd
 import secrets
@@ -13,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError
-from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_service
+from cmkms.core.sandbox_hints import explain_limit
 
 PRIVATE_DIR_MODE: Final = 0o700
 """Owner-only access, because a home directory holds keys and guard files."""
@@ -42,7 +41,7 @@ def read_bounded(path: Path, max_bytes: int) -> bytes:
     except FileNotFoundError:
         raise
     except OSError as error:
-        raise OperatorError(why_unreadable(path, error)) from error
+        raise OperatorError(f"{path} cannot be read{why_denied(error, path)}") from error
     try:
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):
@@ -200,19 +199,6 @@ def why_denied(error: OSError, path: Path | None = None) -> str:
     else:
         remedy = "That user needs access to both the file and its directory; use a directory and a file that it owns"
     return f" by user {user_name(os.geteuid())}: {error.strerror}. {remedy}"
-
-
-def why_unreadable(path: Path, error: OSError) -> str:
-    """Return a message that explains why a file cannot be read and how to fix it."""
-    if error.errno == errno.ENOENT:
-        hint = hint_if_hidden(str(path)) if is_service() else ""
-        return f"{path}: no such file{hint}"
-    if error.errno == errno.ELOOP:
-        return (
-            f"{path} is a symbolic link, but secrets are read only from regular files; replace the link with the "
-            "file itself"
-        )
-    return f"{path} cannot be read{why_denied(error, path)}"
 
 
 def too_long(path: Path, status: os.stat_result, max_bytes: int) -> str:

@@ -10,12 +10,13 @@ from typing import Final
 from cmkms.common.systemd import extend_startup
 from cmkms.config.home import Home
 from cmkms.config.model import NodeConfig
-from cmkms.core.errors import CmkmsError, OperatorError, RefusedError, UnavailableError, needs_operator
+from cmkms.core.errors import CmkmsError, OperatorError, RefusedError, UnavailableError
 from cmkms.core.votes.names import KeyId
 from cmkms.daemon.faults import ChainErrors, InternalError
 from cmkms.daemon.key_loader import KeyLoader, Load, StillLoadingError
 from cmkms.keys.identity import load_identity
 from cmkms.keys.stores.store import LoginSuspendedError
+from cmkms.problems.retries import needs_operator
 from cmkms.replica.assembly import Keys
 from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, unsplit_shares
 

@@ -43,6 +43,16 @@ class NodeRequestsNothing(CommandWaits, frozen=True):
     )
 
 
+class NoBlockToWaitFor(Problem, frozen=True):
+    code = "begin-needs-confirmation"
+    message = "no new block can reach the guards, so they will sign nothing until you confirm a height"
+    advice = "To avoid that, pass the previous signer's final state with --from"
+
+
+class NoBlockWithoutKey(NoBlockToWaitFor, frozen=True):
+    message = "the chain cannot advance without this key, so the guards will sign nothing until you confirm a height"
+
+
 class NothingToConfirm(Problem, frozen=True):
     code = "cannot-confirm"
     message = "cannot confirm height {height}: the guards need no proof, and are skipping no height"

@@ -27,6 +27,8 @@ from tests.support.timeouts import within
 
 CHAIN = "testnet-1"
 STOP_SECONDS = within(5.0)
+WITHOUT_PROOF = "--sign-without-proof"
+"""Makes this checkout treat a home without `rpc` as the earlier builds do."""
 READY_SECONDS = str(within(15.0))
 
 
@@ -86,10 +88,10 @@ async def signs(node, height):
     assert (await node.sign_vote(vote)).reply.vote.signature
 
 
-async def upgrade(process, home, start):
+async def upgrade(process, home, start, *words):
     """Restart a replica with the code in this checkout, and wait until the whole cluster is ready."""
     await stop(process)
-    start(NOW, home)
+    start(NOW, home, *words)
     await asyncio.to_thread(run_cmkms, "cluster", "wait", "--all", "--timeout", READY_SECONDS, "--home", str(home))
 
 
@@ -112,14 +114,16 @@ def make_homes(program, folder, node, count, chain=CHAIN):
     [pytest.param(1, id="a replica that is alone"), pytest.param(3, id="three replicas", marks=pytest.mark.slow)],
 )
 @previous_and(Build.GUARD_RECORD_V1)
-async def test_rolling_upgrade_keeps_signing(earlier, node, oracle, start, tmp_path, count):
+async def test_rolling_upgrade_keeps_signing(earlier, node, oracle, start, tmp_path, count, build):
+    # Only the previous release leaves a liveness marker that shows the restart to be a quick one.
+    words = () if build is Build.PREVIOUS else (WITHOUT_PROOF,)
     homes = await asyncio.to_thread(make_homes, earlier, tmp_path, node.address, count)
     running = {home: start(earlier, home, "--never-signed", CHAIN) for home in homes}
     await node.endpoint.wait_served(within(10.0))
     node.knows(await node.boot())
     await signs(node, 10)
     for height, home in enumerate(homes, 11):
-        await upgrade(running[home], home, start)
+        await upgrade(running[home], home, start, *words)
         await signs(node, height)
     assert "is already active" in await asyncio.to_thread(run_cmkms, "cluster", "begin", "--home", str(homes[0]))
     assert oracle.violations == []
@@ -154,7 +158,7 @@ async def test_chain_id_that_looks_like_a_rotated_key_id_keeps_signing(program_o
         node.knows(await node.boot())
         await signs(node, 10)
         for height, home in enumerate(homes, 11):
-            await upgrade(running[home], home, start)
+            await upgrade(running[home], home, start, WITHOUT_PROOF)
             await signs(node, height)
         at_home = ("--home", str(homes[0]))
         assert "CAN SIGN" in await asyncio.to_thread(run_cmkms, "status", chain, *at_home)
@@ -215,6 +219,7 @@ class MixedCluster:
 
     def start(self, number, program, *words):
         self._programs[number] = program
+        words += (WITHOUT_PROOF,) if program == NOW else ()
         self._processes[number] = self._start(program, self._homes[number], *words)
 
     async def stop(self, number):

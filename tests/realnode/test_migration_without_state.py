@@ -32,7 +32,7 @@ def test_own_node_proves_a_height_above_every_signature_of_old_signer(make_node,
 
     for config in tmp_path.rglob("config.toml"):
         if "validator_addr" in config.read_text():
-            config.write_text(f'rpc = "{node.rpc_url}"\n{config.read_text()}')
+            config.write_text(f'rpc = "{node.rpc}"\n{config.read_text()}')
     replicas.start()
     old.stop()
     signed = int(json.loads(old.state.read_text())["height"])

@@ -8,7 +8,7 @@ import pytest
 from tests.structure import trusted_base
 from tests.structure.trusted_base import PACKAGE, definitions, lines_of, listed, parse, skipped, trusted
 
-MAX_LINES = 2550
+MAX_LINES = 2250
 """Lower this when the trusted base shrinks."""
 
 INPUTS = {

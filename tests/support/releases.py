@@ -50,8 +50,10 @@ class Build(StrEnum):
     """Stores the first revocations and rejected logins. Its relay cannot hand over."""
     WITHOUT_REJECTION_REASONS = "a22300ff"
     """Extends those revocations and logins. Its relay rejects without a reason, and its manifests have no relay."""
-    PREVIOUS = "deacd5e5"
-    """The previous release, from which every general test of an upgrade or a mixed cluster starts. Replies."""
+    FOURTH_CONTROL_REPLIES = "deacd5e5"
+    """Replies only."""
+    PREVIOUS = "b24d06f3"
+    """The previous release, from which every general test of an upgrade or a mixed cluster starts."""
 
 
 def previous_and(build, *marks):

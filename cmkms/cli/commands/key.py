@@ -35,7 +35,7 @@ from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.rotated_keys import read_rotated_keys, update_rotated_key
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
-from cmkms.core.errors import OperatorError, UnavailableError, needs_operator
+from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.bech32 import bech32
@@ -47,6 +47,7 @@ from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.privval.noise import peer_id
 from cmkms.problems.actions import Action, is_mounted_read_only
+from cmkms.problems.retries import needs_operator
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.key_deletion import delete_key, is_key_file_in_use, spare_copies
 from cmkms.replica.home.key_lifecycle import key_states, stored_heights, stored_key_in_use

@@ -27,9 +27,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder
-from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.initial_watermark import UNKNOWN, InitialWatermark, WatermarkKind
-from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.roster_id import FILE_ID_BYTES, NO_ROSTER, Member, RosterId
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.core.votes.names import KeyId
@@ -128,7 +126,7 @@ class GuardStatus(Struct, frozen=True):
     @property
     def reports_transfer(self) -> bool:
         """Whether the report of an active guard shows that the key has ever changed hands."""
-        return self.initial.sign_bytes is not None or self.initial.hrs.height == _NOT_OURS_HEIGHT
+        return self.initial.sign_bytes is not None
 
     @property
     def custody(self) -> Custody | None:
@@ -138,26 +136,6 @@ class GuardStatus(Struct, frozen=True):
             return None
         counter, is_taken = _CUSTODY.unpack(data)
         return Custody(counter, Holder.from_flags(is_ours=self.is_ours, is_taken=is_taken))
-
-    def knows(self, hrs: HRS, sign_bytes: bytes | None) -> bool:
-        """Return True if the guard rejects everything below `hrs` and everything but `sign_bytes` at `hrs`."""
-        if self.hrs != hrs:
-            return self.hrs > hrs
-        if self.is_blocked:
-            return True
-        return sign_bytes is not None and self.vote_digest == digest_of(sign_bytes)
-
-    def would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
-        """Predict whether the guard would reject this vote for now, ignoring its phase and any allowed height."""
-        if self.hrs == hrs:
-            # A blocked HRS has an empty digest, which matches no vote.
-            return self.vote_digest != digest_of(sign_bytes)
-        # If the key is not ours, the guard reports every height as skipped.
-        if hrs < self.hrs or hrs.height <= self.skipped:
-            return True
-        if self.hrs.height == 0:
-            return False  # A guard's first vote may be at any height.
-        return hrs.height > self.hrs.height + MAX_HEIGHT_JUMP
 
     def is_active_under(self, roster_id: RosterId) -> bool:
         """Return True if the guard is active under this roster."""

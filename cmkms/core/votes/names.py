@@ -30,14 +30,6 @@ def keys_of(chain: ChainId, keys: Iterable[KeyId]) -> list[KeyId]:
     return sorted((key for key in keys if chain_of(key) == chain), key=number_of)
 
 
-def keys_by_chain(keys: Iterable[KeyId]) -> dict[ChainId, list[KeyId]]:
-    """Return the result of `keys_of` for every chain, in a single pass over the keys."""
-    grouped: dict[ChainId, list[KeyId]] = {}
-    for key in keys:
-        grouped.setdefault(chain_of(key), []).append(key)
-    return {chain: sorted(key_ids, key=number_of) for chain, key_ids in grouped.items()}
-
-
 @_cached
 def chain_of(key: KeyId) -> ChainId:
     """Return the chain that a key signs for."""

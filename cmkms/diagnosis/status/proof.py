@@ -74,6 +74,7 @@ def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | No
         return None
     reports = key.rpc.reports
     standstills = key.rpc.standstills
+    lost_vote = unrecorded_vote(key)
     active = [member for member, guard in key.guards.all.items() if guard.report.phase is GuardPhase.ARMED]
     return ProofEvidence(
         tuple(_guard_evidence(key, member, environment) for member in sorted(active)),
@@ -81,13 +82,11 @@ def proof_evidence(key: OpenKey, environment: Environment) -> ProofEvidence | No
             name: _describe_endpoint(reports.get(name), standstills.get(name), environment.wall())
             for name in key.rpc.names
         },
-        _describe_vote(unrecorded_vote(key)),
+        "" if lost_vote is None else _describe_vote(lost_vote),
     )
 
 
-def _describe_vote(vote: HRS | None) -> str:
-    if vote is None:
-        return ""
+def _describe_vote(vote: HRS) -> str:
     return f"precommit in block {vote.height}" if vote.round == MAX_ROUND else vote.words
 
 

@@ -26,6 +26,7 @@ from cmkms.problems import Problem, problem_of
 from cmkms.problems.guards import StateAtNonMember, StateUnapplied, StateUnknownToMost
 from cmkms.replica.home.guard_opening import SIGNED_ELSEWHERE, state_objection
 from cmkms.replica.key.custody import KeyCustody
+from cmkms.replica.key.predictions import knows
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.signing.last_signature import Signatures
 
@@ -134,7 +135,7 @@ class CatchUp:
         """Return True if a guard is past `state`, or has that vote and has also adopted our custody."""
         if guard.report.hrs > state.hrs:
             return True
-        return guard.report.knows(state.hrs, state.sign_bytes) and self._custody.has_followed(guard)
+        return knows(guard.report, state.hrs, state.sign_bytes) and self._custody.has_followed(guard)
 
     def _warn(self, event: str, reason: str) -> None:
         if reason and reason != self._last_warning:

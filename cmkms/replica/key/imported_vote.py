@@ -16,6 +16,7 @@ from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.status import GuardStatus
+from cmkms.replica.key.predictions import knows
 
 
 class ImportedVote:
@@ -46,7 +47,7 @@ class ImportedVote:
         for peer in peers:
             # A peer whose custody is behind ours will adopt ours, and become unproven without another reclaim.
             has_reclaim_coming = (peer.custody or NEVER_TRANSFERRED) < record.custody
-            lacks_vote = not peer.knows(self._vote.hrs, self._vote.sign_bytes)
+            lacks_vote = not knows(peer, self._vote.hrs, self._vote.sign_bytes)
             # A peer can have the vote but no doubt if we passed on the signature, and restarted before reclaiming.
             lacks_doubt = peer.is_intact and peer.hrs == self._vote.hrs
             if (lacks_vote or lacks_doubt) and not has_reclaim_coming:

@@ -60,6 +60,7 @@ from cmkms.replica.key.guard_transport import GuardTransport
 from cmkms.replica.key.nodes import KeyNodes
 from cmkms.replica.key.on_chain_signatures import OnChainSignatures
 from cmkms.replica.key.opening import OpenedGuard, ReplicaHost, open_for_replica
+from cmkms.replica.key.predictions import would_reject
 from cmkms.replica.key.proof_forecast import ProofForecast
 from cmkms.replica.key.saved_signature import SavedSignature
 from cmkms.replica.key.skipped_heights import SkippedHeights
@@ -648,7 +649,7 @@ class OpenKey:
         if self._local_guard_would_reject(hrs, sign_bytes):
             return True
         peer_reports = {member: guard.report for member, guard in self.guards.peers.items()}
-        rejecting = {member: report for member, report in peer_reports.items() if report.would_reject(hrs, sign_bytes)}
+        rejecting = {member: report for member, report in peer_reports.items() if would_reject(report, hrs, sign_bytes)}
         if len({*rejecting, leader}) >= majority(len(self.roster.members)):
             return True
         accepting_count = 1 + len(peer_reports) - len(rejecting)  # The 1 is the local guard.
@@ -658,7 +659,7 @@ class OpenKey:
     def _local_guard_would_reject(self, hrs: HRS, sign_bytes: bytes) -> bool:
         if not self.has_usable_guard or self.guard.record is None:
             return False
-        return hrs.height == self.filters.height_of(Action.SKIP) or self.guards.report.would_reject(hrs, sign_bytes)
+        return hrs.height == self.filters.height_of(Action.SKIP) or would_reject(self.guards.report, hrs, sign_bytes)
 
     def _with_threshold(self, roster: Roster) -> Roster:
         """Return the roster with its quorum size set to the key share threshold, if it does not record one yet."""

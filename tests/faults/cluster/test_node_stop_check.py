@@ -51,6 +51,9 @@ async def test_node_may_be_stopped_only_while_the_other_one_votes(tmp_path, orac
             await asyncio.to_thread(relay.initialize, cluster.homes, key_file)
             stack.callback(relay.kill_9)
             relay.start()
+        for home in cluster.homes.values():  # The check fails on any warning, and these relays show no blocks.
+            config = home / "config.toml"
+            config.write_text(f"sign_without_proof = true\n{config.read_text()}")
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         for node, relay in zip(nodes, relays, strict=True):

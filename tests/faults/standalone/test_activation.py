@@ -124,7 +124,7 @@ async def test_height_alone_needs_a_confirmation_without_a_source_of_blocks(repl
     asking = asyncio.create_task(signs(node, precommit(101)))
     ran = await replica.invoke("cluster", "activate", "--yes", "--above", "100")
     assert (ran.exit_code, "can sign" in ran.stdout, asking.done()) == (0, False, False)
-    assert f"`cmkms chain allow-height {CHAIN} 101`" in ran.stderr
+    assert f"`cmkms chain allow-height {CHAIN} 101 " in ran.stderr
     await confirm(replica, 101)
     assert await asking
 

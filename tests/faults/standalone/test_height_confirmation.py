@@ -106,7 +106,9 @@ async def test_round_with_a_lost_vote_is_confirmed_only_once_the_guard_has_that_
     assert "no guard has recorded" in refused.stderr
 
     await replica.stop()
-    (state := tmp_path / "state.json").write_text(f'{{"height": "{HEIGHT}", "round": 0, "step": 2}}')
+    (state := tmp_path / "state.json").write_text(
+        f'{{"height": "{HEIGHT}", "round": "0", "step": 1, "block_id": null}}'
+    )
     await replica.cmkms("state", "import", CHAIN, str(state))
     await replica.start()
     await replica.cmkms(*CONFIRM, "--confirm", CHAIN)

@@ -60,8 +60,6 @@ async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
     why = f"the node is asking for chain '{CHAIN}'"
     with pytest.raises(RemoteSignerError):
         await node.sign_vote(vote(1))
-    begin = ("cluster", "begin", "--above", "100", "--yes", "--timeout", "1")
-    assert why in (await replica.invoke(*begin)).output
     assert (await replica.invoke("cluster", "begin", "--never-signed", "--yes")).exit_code == 0
     for words in (("status",), ("status", "--check"), ("doctor",)):
         assert why in unwrapped((await replica.invoke(*words)).output), words

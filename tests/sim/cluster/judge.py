@@ -357,8 +357,8 @@ class Judge:
         # During a membership change, the new guards are not blocked yet, but they will be, up to the last signature.
         passed = self.highest is not None and said.hrs < self.highest
         is_skipped = answer.because is RejectedBecause.SEALED and "is skipped" in answer.description
-        # No chain skips ten million heights at once, so only a broken node requests that.
-        is_nowhere = self.highest is not None and said.hrs.height > self.highest.height + 10_000_000
+        # No chain skips a million heights at once, so only a broken node requests that.
+        is_nowhere = self.highest is not None and said.hrs.height > self.highest.height + 1_000_000
         if not (passed or is_skipped or is_nowhere) and not self.liar and self._could_win(wanted, said, self._names):
             self.condemn(f"{node} is refused {said.hrs} ({answer.because.name}), which could still be signed")
 

@@ -35,7 +35,7 @@ def test_import_on_all_replicas_prevents_conflict_with_node(cluster):
     assert not cluster.ask(precommit(200, block=BLOCK_B)).signed
     assert cluster.ask(precommit(200)).signed
     cluster.run(0.5)
-    assert cluster.ask(precommit(201)).signed
+    assert [cluster.ask(precommit(height)).signed for height in (201, 202)] == [False, True]
 
 
 def test_state_file_copied_to_one_running_replica_raises_all_guards(cluster):
@@ -50,7 +50,7 @@ def test_state_file_copied_to_one_running_replica_raises_all_guards(cluster):
     assert not cluster.ask(precommit(200, block=BLOCK_B)).signed
     assert cluster.ask(precommit(200)).signed
     cluster.run(0.5)
-    assert cluster.ask(precommit(201)).signed
+    assert [cluster.ask(precommit(height)).signed for height in (201, 202)] == [False, True]
 
 
 def test_incomplete_state_file_is_retried(cluster):
@@ -136,7 +136,7 @@ def test_last_vote_is_repeated_with_one_conflicting_guard_and_one_offline(cluste
     cluster.kill(third)
     assert cluster.ask(precommit(101, block=BLOCK_B, seconds=9)).signed
     cluster.run(0.5)
-    assert cluster.ask(precommit(102)).signed
+    assert [cluster.ask(precommit(height)).signed for height in (102, 103)] == [False, True]
 
 
 def _reported_reason(cluster, host):

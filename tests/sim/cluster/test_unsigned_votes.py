@@ -54,8 +54,7 @@ def test_unsigned_vote_is_refused_if_another_signer_signed_that_height(unsigned)
     cluster.judge.signed_elsewhere(copy_state(host, 101, BLOCK_B))
     cluster.run(1)
     unsigned.change(unsigned.other)
-    assert not cluster.ask(precommit(101)).signed
-    assert cluster.ask(precommit(102)).signed
+    assert [cluster.ask(precommit(height)).signed for height in (101, 102, 103)] == [False, False, True]
 
 
 def test_guards_above_unsigned_vote_keep_their_watermark(unsigned):

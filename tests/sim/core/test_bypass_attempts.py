@@ -244,6 +244,7 @@ def test_restored_guard_ignores_misleading_observations(start, tmp_path, wrong):
     shutil.copytree(tmp_path / "snapshot", home)
     a.clocks = GuardClocks(wall=lambda: NOW - 60 * (wrong == "clock"), monotonic=lambda: 1000.0)
     a.start()
+    a.host.signs_without_proof = False
     a.host.node_names = ("silent",)
     a.guard.tick()
 

@@ -15,12 +15,12 @@ def test_confirmation_is_refused_while_too_few_guards_are_connected(tmp_path):
     life = rebooted(tmp_path)
     life.cluster.kill("node-1", "node-2")
     life.cluster.run(1)
-    assert "reaches only 1" in do(life, "open", height=4)["error"]
+    assert "reaches only 1" in do(life, "open", height=4)["why"]
     assert confirmed_heights(life) == [None]
 
 
 def test_confirmation_is_refused_if_no_guard_needs_one(tmp_path):
-    assert "need no proof" in do(signing(tmp_path), "open", height=4)["error"]
+    assert "need no proof" in do(signing(tmp_path), "open", height=4)["why"]
 
 
 def test_quorum_is_reported_only_once_the_peers_have_the_confirmation(tmp_path):
@@ -49,7 +49,7 @@ def test_round_of_a_lost_vote_is_refused_but_a_later_one_can_be_confirmed(tmp_pa
     life = rebooted(tmp_path, size, threshold)
     show_lost_prevote(life, current_round=0)
     for height in (3, 4):
-        assert "no guard has recorded" in do(life, "open", height=height)["error"]
+        assert "no guard has recorded" in do(life, "open", height=height)["why"]
     assert set(confirmed_heights(life)) == {None}
 
     show_lost_prevote(life, current_round=1)

@@ -61,7 +61,7 @@ def test_majority_of_new_members_waits_for_a_new_block_unless_proof_is_turned_of
     life = Life(tmp_path, 1, 3, asked, forgets=False)
     cluster = life.cluster
     life.chain.needs_key = False
-    expected = [asked == "none", asked != "own", True]
+    expected = [asked == "none", True, True]
     change(cluster, "node-0", "node-0")
     assert [life.block() for _ in range(3)] == expected
     renew_guard(cluster, "node-1")

@@ -38,7 +38,8 @@ def first_lines(operator, *words):
     """Wait until `cmkms status` succeeds, and return its output without the headline."""
     ran = []
     wait_until(lambda: ran.append(operator.at_home("status", *words)) or ran[-1].code == 0, what=ran)
-    return unwrapped(ran[-1].out).splitlines()[1:]
+    _headline, *lines = unwrapped(ran[-1].out).splitlines()
+    return [line for line in lines if "nor a relay shows" not in line]  # These homes have no `rpc`.
 
 
 @pytest.mark.parametrize("wrong", ["taken", "not here"])

@@ -48,6 +48,8 @@ from cmkms.monitoring.summaries import group_by_text, name_some, summarize_probl
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
+from cmkms.problems import Problem
+from cmkms.problems.commands import NoBlockToWaitFor, NoBlockWithoutKey
 from cmkms.problems.host import NoBlockSource
 from cmkms.problems.signing import UNSIGNED
 from cmkms.replica.control.replies import (
@@ -161,7 +163,7 @@ def activate(
     # Show the plan, and have the operator confirm it.
     _warn_about_rpc([chains.histories[chain] for chain in chains.ready])
     reasons = chains.apply_to_ready(lambda history: _why_unproven(history, points[history.key_id], options))
-    unproven = {chain: reason for chain, reason in reasons.items() if reason}
+    unproven = {chain: str(reason) for chain, reason in reasons.items() if reason}
     for line in summarize_problems(unproven.items()):
         typer.echo(printable(f"warning: {line}"), err=True)
     if chains.is_single:
@@ -272,21 +274,16 @@ def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
     )
 
 
-def _why_unproven(history: KeyHistory, point: StartingPoint, options: _Options) -> str | None:
+def _why_unproven(history: KeyHistory, point: StartingPoint, options: _Options) -> Problem | None:
     """Return why the guards would wait for a confirmation after this activation, or None."""
     if options.never_signed or point.is_from_state_file:
         return None
-    chain = _chain_config(options.home, history.key_id)
     if history.lacks_block_source:
-        cause = "neither `rpc` nor a relay shows the chain's blocks"
-    elif chain is not None and not chain.sign_without_proof and _chain_needs_validator(options.home, history):
-        cause = "the chain cannot produce a new block without this validator"
-    else:
+        return NoBlockToWaitFor()
+    chain = _chain_config(options.home, history.key_id)
+    if chain is None or chain.sign_without_proof:
         return None
-    return (
-        f"{cause}, so the guards will sign nothing until you run `cmkms chain allow-height`. To avoid that, pass the "
-        "previous signer's final state with --from"
-    )
+    return NoBlockWithoutKey() if _chain_needs_validator(options.home, history) else None
 
 
 def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
