@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cmkms.common.retries import needs_operator
 from cmkms.core.errors import (
     AlreadyThereError,
     BrokenInvariantError,
@@ -15,7 +16,6 @@ from cmkms.core.errors import (
     SecretFileError,
     UnavailableError,
 )
-from cmkms.problems.retries import needs_operator
 
 __all__ = [
     "AlreadyThereError",

@@ -27,11 +27,11 @@ from cmkms import __version__
 from cmkms.cli.compat import RENAMED_COMMANDS, add_aliases, upgrade_arguments
 from cmkms.cli.help import SectionedGroup, complete_help
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
+from cmkms.common.retries import needs_operator
 from cmkms.config.redaction import REDACTED, is_key
 from cmkms.config.settings import HOME
 from cmkms.config.shortening import shorten_lines
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, OperatorError
-from cmkms.problems.retries import needs_operator
 
 _COMMANDS: Final = {
     "cluster": ("commands.cluster.cluster.app", "Create, activate and manage a cluster of replicas."),

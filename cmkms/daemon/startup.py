@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sized
 from contextlib import AbstractContextManager, suppress
 from typing import Final
 
+from cmkms.common.retries import needs_operator
 from cmkms.common.systemd import extend_startup
 from cmkms.config.home import Home
 from cmkms.config.model import NodeConfig
@@ -16,7 +17,6 @@ from cmkms.daemon.faults import ChainErrors, InternalError
 from cmkms.daemon.key_loader import KeyLoader, Load, StillLoadingError
 from cmkms.keys.identity import load_identity
 from cmkms.keys.stores.store import LoginSuspendedError
-from cmkms.problems.retries import needs_operator
 from cmkms.replica.assembly import Keys
 from cmkms.replica.home.key_loading import KeyNotGeneratedError, LoadedKey, unsplit_shares
 

@@ -37,7 +37,6 @@ TESTED = {
     },
     "faults/standalone/test_problem_reports.py": {
         "height-skipped": "test_skipped_height_can_be_confirmed_but_its_refusal_does_not_suggest_that",
-        "missed-too-high": "test_node_far_ahead_is_reported_and_served_once_its_height_is_allowed",
     },
     "faults/standalone/test_remedies.py": {
         "fork-key": "test_fork_with_another_key_is_reported_until_it_is_removed",

@@ -26,6 +26,7 @@ from cmkms.cli.options import HomeDir, MaybeChain, OnlyChain, Output, OutputForm
 from cmkms.cli.terminal import print_json, printable
 from cmkms.common.hardening import harden_process
 from cmkms.common.reports import KeyState
+from cmkms.common.retries import needs_operator
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
@@ -47,7 +48,6 @@ from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.privval.noise import peer_id
 from cmkms.problems.actions import Action, is_mounted_read_only
-from cmkms.problems.retries import needs_operator
 from cmkms.replica.home.guard_opening import inspect_guard
 from cmkms.replica.home.key_deletion import delete_key, is_key_file_in_use, spare_copies
 from cmkms.replica.home.key_lifecycle import key_states, stored_heights, stored_key_in_use

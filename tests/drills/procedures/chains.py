@@ -177,6 +177,22 @@ async def lost_guard(site):
     await machine.start()
 
 
+@step("chain allow-height", needs=(UPGRADED, WHOLE_KEY), is_rare=True, reconfigures=True)
+async def confirm_height(site):
+    """Reboot every host during a halt, and confirm the next height."""
+    main = site.main
+    main.chain.halt()
+    await main.node.stop()
+    for machine in site.machines:
+        await machine.power_off()
+    await site.start_all()
+    machine = site.any_machine()
+    await site.terminal.run(machine, "cluster", "wait", main.id)
+    await site.terminal.run(machine, "chain", "allow-height", main.id, main.chain.height + 1, "--confirm", main.id)
+    await main.node.start()
+    main.chain.start()
+
+
 @step("state import", needs=(UPGRADED,), is_rare=True, reconfigures=True)
 async def large_jump(site):
     """Allow a jump of more than ten million blocks above the last signed height."""

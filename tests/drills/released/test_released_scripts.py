@@ -44,6 +44,10 @@ async def test_script_runs_on_the_release_that_it_was_written_for(script, tmp_pa
     await run(script, source, tmp_path, has_terminal=True)
 
 
+REMOVED = "--chain-waits"
+"""The changelog has the upgrade step for this option."""
+
+
 def parse(line):
     """Return the command and the options in a line, or None if it names no command."""
     name = next((name for name in COMMANDS if f"{line} ".startswith(f"{name} ")), None)
@@ -69,7 +73,7 @@ def documented(commit, folder):
 @pytest.mark.parametrize("commit", SCRIPTED_BUILDS)
 def test_scripts_cover_every_documented_combination_of_options(commit, tmp_path):
     covered = [*filter(None, map(parse, scripted()))]
-    wanted = {line: parse(line) for line in documented(commit, tmp_path) if parse(line)}
+    wanted = {line: parse(line) for line in documented(commit, tmp_path) if parse(line) and REMOVED not in line}
     missing = [
         line
         for line, (name, options) in wanted.items()

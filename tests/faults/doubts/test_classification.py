@@ -25,4 +25,4 @@ def test_every_hidden_command_is_an_alias_of_a_listed_one():
 
 def test_only_the_documented_commands_confirm_a_height():
     confirming = {command for use in USES.values() if use.confirms for command in use.commands}
-    assert confirming == {"chain allow-height", "cluster activate", "cluster reset-watermark"}
+    assert confirming == {"chain allow-height", "cluster reset-watermark"}

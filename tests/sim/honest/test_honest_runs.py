@@ -7,7 +7,7 @@ from cmkms.core.guard import verifier
 from cmkms.core.guard.trust_transitions import Vouched
 from cmkms.replica.filters.vote_filters import VoteFilters
 from tests.sim.cluster.operators import change, renew_guard
-from tests.sim.honest.scenario import LIVES, STEPS, Life
+from tests.sim.honest.scenario import LIVES, MISSED, STEPS, Life
 
 MOST_SEEDS = 60
 
@@ -61,10 +61,14 @@ def test_majority_of_new_members_waits_for_a_new_block_unless_proof_is_turned_of
     life = Life(tmp_path, 1, 3, asked, forgets=False)
     cluster = life.cluster
     life.chain.needs_key = False
-    expected = [asked == "none", True, True]
+
+    def assert_resumes():
+        first, *_, last = (life.block() for _ in range(MISSED[asked] + 1))
+        assert (first, last) == (asked == "none", True)
+
     change(cluster, "node-0", "node-0")
-    assert [life.block() for _ in range(3)] == expected
+    assert_resumes()
     renew_guard(cluster, "node-1")
     renew_guard(cluster, "node-2")
     change(cluster, "node-0", *cluster.hosts)
-    assert [life.block() for _ in range(3)] == expected
+    assert_resumes()

@@ -151,6 +151,8 @@ class TestSubprocess:
         ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True)
         loaded = re.findall(r"'cmkms\.(?!cli)([\w.]+)", ran.stdout.splitlines()[-1])
         assert set(loaded) == {
+            "common",
+            "common.retries",
             "config",
             "config.redaction",
             "config.settings",

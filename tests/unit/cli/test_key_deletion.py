@@ -233,7 +233,7 @@ def test_only_known_modules_delete_files():
     assert found == {
         "cmkms/replica/home/key_deletion.py",
         "cmkms/nodes/stale_socket.py",  # Only sockets.
-        "cmkms/cli/commands/guard.py",  # The probe that precedes an export.
+        "cmkms/cli/commands/export.py",  # The probe that precedes an export.
         "cmkms/cli/commands/identity.py",  # A peer's fingerprint.
         "cmkms/cluster/peers/trust_on_first_use.py",  # Just a parameter name.
         "cmkms/core/files.py",  # Temporary files.
