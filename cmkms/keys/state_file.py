@@ -44,8 +44,8 @@ class StateFileError(OperatorError):
 class SignState(Struct, frozen=True):
     """A key's highest signature.
 
-    `sign_bytes` and `signature` are either both set or both None, in which case `hrs` is blocked. `roster_number` is
-    the roster whose guards accepted the signature, or 0 if unknown.
+    If `sign_bytes` is None, so is `signature`, and `hrs` is blocked. Only an export can have sign-bytes without a
+    signature. `roster_number` is the roster whose guards accepted the signature, or 0 if unknown.
     """
 
     hrs: HRS

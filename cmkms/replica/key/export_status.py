@@ -36,11 +36,21 @@ def export_status(current: Sequence[OpenKey], usable: Sequence[OpenKey]) -> Expo
     # With the signature, the next signer can answer a node that requests its last vote again.
     signed = (last for key in usable if (last := key.signatures.last) is not None and last.hrs == highest)
     return ExportStatus(
-        last=next(signed, SignState(highest)),
+        last=next(signed, SignState(highest, _accepted_vote(usable, highest))),
         doubt=next((doubt for doubt in ExportDoubt if doubt in doubts), None),
         obstacle=next((key.obstacle for key in keys if key.obstacle), None),
         has_stopped=all(key.has_stopped for key in keys),
     )
+
+
+def _accepted_vote(keys: Sequence[OpenKey], hrs: HRS) -> bytes | None:
+    """Return the vote at `hrs` if every guard that has reached it holds the local one's, and so no other was signed.
+
+    A node that stops in the middle of a request leaves such a vote without a signature. tmkms needs its block.
+    """
+    digests = {guard.report.vote_digest for key in keys for guard in key.guards.all.values() if guard.report.hrs == hrs}
+    votes = (record.sign_bytes for key in keys if (record := key.guard.record) is not None and record.hrs == hrs)
+    return next(votes, None) if len(digests) == 1 else None
 
 
 def proven_height(key: OpenKey) -> int | None:

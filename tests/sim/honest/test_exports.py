@@ -4,14 +4,16 @@ import pytest
 
 from cmkms.core.guard.custody import Holder
 from cmkms.core.votes.hrs import HRS, Step, end_of
+from cmkms.keys.state_file import SignState
 from cmkms.replica.control.replies import ExportDoubt
 from cmkms.replica.control.requests import ExportKey, GetExportStatus, OpenHeight, ReclaimKey
+from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.sim.cluster.control import handle
 from tests.sim.cluster.operators import copy_state
 from tests.sim.cluster.rotation import NEXT, RotationCluster
 from tests.sim.cluster.shorthands import restart, stop_node
 from tests.sim.honest.shorthands import rebooted, signing
-from tests.support.votes import CHAIN
+from tests.support.votes import BLOCK_B, CHAIN, prevote
 
 LAST_VOTE = HRS(3, 0, Step.PRECOMMIT)
 LAYOUTS = pytest.mark.parametrize("layout", [(1, 0), (3, 0), (3, 2), (5, 4)], ids=str)
@@ -161,3 +163,15 @@ def test_doubt_about_the_next_key_of_a_rotation_prevents_the_export_of_both(tmp_
         process.replica.keys[NEXT].guard.mark_unproven()
     cluster.run(2)
     assert refusal(cluster) is ExportDoubt.OTHER_SIGNER
+
+
+@pytest.mark.parametrize("are_split", [False, True])
+def test_vote_without_a_signature_is_exported_only_if_the_guards_agree_on_it(tmp_path, are_split):
+    cluster = idle(signing(tmp_path))
+    hrs, vote = hrs_and_sign_bytes(prevote(4))
+    _, other_vote = hrs_and_sign_bytes(prevote(4, block=BLOCK_B))
+    for name, sign_bytes in (("node-0", vote), ("node-1", other_vote if are_split else vote)):
+        cluster.judge.allow(sign_bytes)
+        cluster.process(name).open_key.guard.raise_to(hrs, sign_bytes)
+    cluster.run(2)
+    assert export(cluster) == SignState(hrs, None if are_split else vote)
