@@ -26,7 +26,7 @@ JOBS ?= $(shell expr 2 \* $$(nproc))
 AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # These suites run old scripts and inject faults on real and simulated clusters, and account for half of the total test time.
 FAULT_SUITES := tests/drills/released tests/faults tests/matrix tests/sim
-# The slowest files of the other suites run with those, which keeps `make test` well within its four minutes.
+# The slowest files of the other suites run with those, which keeps `make test` well within its three minutes.
 SLOW_FILES := tests/acceptance/test_demo.py tests/acceptance/test_upgrade.py \
 	tests/secrets/test_client.py tests/secrets/test_predicted_access.py tests/secrets/test_publications.py \
 	tests/secrets/test_review.py tests/unit/cli/test_container_commands.py tests/unit/cli/test_doctor.py \
@@ -61,7 +61,7 @@ demo-secrets: $(DEV) ## serve an application's secrets from key servers while on
 venv: $(DEV) ## install the locked development dependencies into the virtual environment
 
 .PHONY: test
-test: $(DEV) ## run the unit and acceptance tests (under 4 minutes on two cores)
+test: $(DEV) ## run the unit and acceptance tests (under 3 minutes on two cores)
 	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) $(SLOW_FILES) tests/packaging)
 
 .PHONY: test-faults

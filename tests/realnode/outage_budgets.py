@@ -61,8 +61,6 @@ BUDGETS = {
     "node-move": Budget(0, 0),
     "rolling-reboot": Budget(INTERRUPTION, 0),
     "upgrade-with-handover": Budget(INTERRUPTION, 0),
-    # This one starts from a build whose relay cannot pass on its connections.
-    "upgrade": Budget(INTERRUPTION, INTERRUPTION),
     # Installing a roster is an interruption. Without the relay, so is the loss of the replica that serves the node.
     "replica-replaced": Budget(2 * INTERRUPTION, INTERRUPTION),
     # The same outage as `all-killed`, after which the guards must be verified. The test's hosts take no time to boot.

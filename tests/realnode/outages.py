@@ -92,8 +92,6 @@ FAULTS = {
     # Faults that need a dedicated disk or destroy the cluster affect a guard, not a connection.
     if not case.disk_bytes and not case.final
 } | {case.name: case for case in _WITH_THE_RELAY}
-UPGRADED_FROM = {"upgrade": Build.WITHOUT_RELAY_HANDOVER, "upgrade-with-handover": Build.PREVIOUS}
-"""The release that each upgrade starts from. Only the later one's relay can pass its connections to a successor."""
 _WITH_TWO_NODES = {
     "either-node-restarted": TwoNodes.restart_each,
     "either-node-upgraded": TwoNodes.upgrade_each,
@@ -106,7 +104,6 @@ _WITH_TWO_NODES = {
 ROUTINE = {
     "rolling-reboot": Validator.rolling_reboot,
     "all-rebooted": Validator.full_reboot,
-    "upgrade": Validator.upgrade,
     "upgrade-with-handover": Validator.upgrade,
     "relay-restart": Validator.relay_handover,
     "rpc-edit": Validator.rpc_edit,
@@ -290,7 +287,7 @@ def _work(name, *, relayed):
         def make_node(*arguments, **how):
             return ended.enter_context(closing(_make_node(directory, *arguments, **how)))
 
-        program = command_of(UPGRADED_FROM[name], directory) if name in UPGRADED_FROM else NOW
+        program = command_of(Build.PREVIOUS, directory) if ROUTINE[name] is Validator.upgrade else NOW
         setup = TwoNodes if name in _WITH_TWO_NODES else Validator
         validator = setup(directory, make_node, ended, has_relay=relayed, program=program)
         sentry = validator.sentry

@@ -11,7 +11,6 @@ from tests.realnode.chain import READY_SECONDS, kill_all
 from tests.realnode.restores import (
     RestoreHarness,
     confirm_after_a_reboot,
-    reboot_while_the_chain_waits,
     restore_while_the_chain_waits,
     upgrade_halt_with_a_reboot,
 )
@@ -24,9 +23,9 @@ _AWAY_SECONDS = 15.0
 
 
 @pytest.mark.exclusive
-@pytest.mark.parametrize(("rpc", "most"), [("none", 2), ("own", 2), ("sentry", 4), ("silent", 8)])
+@pytest.mark.parametrize(("rpc", "most"), [("none", 8), ("own", 5), ("sentry", 4), ("silent", 8)])
 def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, most):
-    """If the only endpoint is unresponsive, a reboot needs an operator, whose command must work on a moving chain.
+    """If no endpoint responds, a reboot needs an operator, whose command must work on a moving chain.
 
     A sentry shows which heights are committed, so the blocks that pass while the node catches up are refused and count.
     """
@@ -40,7 +39,7 @@ def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, mo
     kill_all(cluster)
     world.forget_notes()
     cluster.start_all()
-    if rpc == "silent":
+    if rpc in ("none", "silent"):
         command = world.advised_confirmation()
         assert len(world.absent(3)) == 3
         world.run(*command)
@@ -66,17 +65,12 @@ def test_relay_verifies_rebooted_guards_while_the_sentry_is_down(make_node, ende
     assert len(missed) <= 6, world.cluster.logs()
 
 
-@pytest.mark.parametrize("rpc", ["none", "own"])
-def test_halted_chain_resumes_after_a_reboot_if_no_sentry_is_listed(make_node, ended, rpc):
-    world = RestoreHarness(make_node, ended, rpc)
-    world.nodes[1].wait_for_height(reboot_while_the_chain_waits(world) + 4, 90)
-
-
 @pytest.mark.parametrize(
-    ("rpc", "has_relay"), [("sentry", False), ("sentry", True), ("silent", False), ("silent", True)]
+    ("rpc", "has_relay"),
+    [("sentry", False), ("sentry", True), ("silent", False), ("silent", True), ("own", False), ("none", False)],
 )
 def test_halted_chain_resumes_after_a_reboot_and_a_confirmation(make_node, ended, rpc, has_relay):
-    confirm_after_a_reboot(RestoreHarness(make_node, ended, rpc, has_relay=has_relay), may_refuse=rpc == "silent")
+    confirm_after_a_reboot(RestoreHarness(make_node, ended, rpc, has_relay=has_relay), may_refuse=rpc != "sentry")
 
 
 @pytest.mark.parametrize("has_relay", [False, True])

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from judge.signer_process import SignerProcessError, run_cmkms
+from judge.signer_process import run_cmkms
 from tests.realnode.networks import AT_THE_USUAL_PACE, validators
 from tests.realnode.other_signers import CHAIN, PrivValServer, Replicas
 from tests.support.binaries import COMETBFT_0_38, REFERENCE_SIGNER
@@ -20,7 +20,7 @@ _LONG_PAUSES = AT_THE_USUAL_PACE | {"timeout_commit": "4s"}
 
 
 @pytest.mark.parametrize("rpc", ["own", "sentry"])
-def test_activation_needs_confirmation_unless_a_sentry_shows_the_halt(make_node, tmp_path, ended, rpc):
+def test_activation_from_the_final_state_resumes_the_chain(make_node, tmp_path, ended, rpc):
     node, other = validators(make_node, CHAIN, (10, 10), _LONG_PAUSES)
     old = PrivValServer(tmp_path, node)
     ended.callback(old.stop)
@@ -37,10 +37,5 @@ def test_activation_needs_confirmation_unless_a_sentry_shows_the_halt(make_node,
         config.write_text(f'rpc = "{node.rpc if rpc == "own" else other.rpc}"\n{config.read_text()}')
     replicas.start()
 
-    begin = ("cluster", "begin", "--home", replicas.home, "--from", str(old.state), "--yes")
-    if rpc == "own":
-        with pytest.raises(SignerProcessError, match="The chain cannot make progress without this validator"):
-            run_cmkms(*begin)
-        begin += ("--confirm", CHAIN)
-    run_cmkms(*begin)
+    run_cmkms("cluster", "begin", "--home", replicas.home, "--from", str(old.state), "--yes")
     node.wait_for_height(int(last["height"]) + 2, _SECONDS)

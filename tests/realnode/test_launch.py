@@ -25,14 +25,18 @@ def is_in_consensus(node):
     return False
 
 
-def activate(cluster):
+def activate(cluster, outputs):
+    """Try to activate the key, and add the output to `outputs` if that succeeds."""
     with suppress(SignerProcessError):
-        return run_on(cluster, "cluster", "activate", "--yes")
-    return None
+        outputs.append(run_on(cluster, "cluster", "activate", "--yes"))
+    return outputs
 
 
 def launch(make_node, ended, powers, initial_height):
-    """Activate the first validator's key before the first block. The last node is its sentry, and has no power."""
+    """Activate the first validator's key before the first block. The last node is its sentry, and has no power.
+
+    If the chain needs the key, no block can prove the first height, so it has to be confirmed.
+    """
     ours, *others = nodes = validators(make_node, "launch-1", (*powers, 0))
     genesis = ours.genesis() | {"initial_height": str(initial_height)}
     genesis["validators"].pop()
@@ -47,7 +51,12 @@ def launch(make_node, ended, powers, initial_height):
     ours.start()
     wait_until(lambda: is_in_consensus(sentry), READY_SECONDS, "the sentry has left block sync", sentry.logs)
     # The replicas report the sentry as catching up until they next poll it.
-    wait_until(lambda: activate(cluster), READY_SECONDS, "activation", cluster.logs)
+    outputs = []
+    wait_until(lambda: activate(cluster, outputs), READY_SECONDS, "activation", cluster.logs)
+    is_needed = 3 * powers[0] >= sum(powers)
+    assert ("needs a confirmation before it signs" in outputs[0]) == is_needed
+    if is_needed:
+        run_on(cluster, "chain", "allow-height", "launch-1", str(initial_height), "--confirm", "launch-1")
     for node in others[:-1]:
         node.start()
     return cluster, ours, sentry

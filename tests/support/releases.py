@@ -47,7 +47,7 @@ class Build(StrEnum):
     GUARD_RECORD_V2 = "860733bd"
     """Stores version 2 of the guard's record, and publications without their revocations. Its scripts."""
     WITHOUT_RELAY_HANDOVER = "5922f8e7"
-    """Stores the first revocations and rejected logins. Its relay cannot hand over."""
+    """Stores the first revocations and rejected logins."""
     WITHOUT_REJECTION_REASONS = "a22300ff"
     """Extends those revocations and logins. Its relay rejects without a reason, and its manifests have no relay."""
     FOURTH_CONTROL_REPLIES = "deacd5e5"

@@ -154,7 +154,8 @@ def test_promoted_sentry_resumes_a_halted_chain_beside_a_second_chain(site, sdk_
     sdk_chain.start()
     sdk_chain.add_node(site.add("sentry", "10.0.0.21"))
     sdk_chain.cut_over(site.play())
-    site.cmkms("kms-0", "cluster", "activate", "--yes", "--chain-waits", "--confirm", "sdk-1")
+    activated = site.cmkms("kms-0", "cluster", "activate", "--yes", "--confirm", "sdk-1")
+    site.cmkms("kms-0", *re.search("chain allow-height sdk-1 [0-9]+", activated)[0].split(), "--confirm", "sdk-1")
     sdk_chain.wait_for_vote()
     for name in REPLICAS:
         site.cmkms(name, "chain", "add", "second-1", "--validator-addr", "tcp://10.0.0.20:9441", "--key", KEY_FILE)
