@@ -353,6 +353,8 @@ class Approvals:
             return  # Signing has stopped anyway.
         guards = [self.guard_of(member.id) for member in roster.members if self.is_available(member)]
         watermarks = [Watermark(guard.report.hrs) for guard in guards if guard is not None]
+        if not watermarks:
+            return  # Every connected member has lost its guard, so the ballot will not find enough of them ready.
         issued = self._signatures.last
         highest_signed = NEVER if issued is None or issued.roster_number < roster.number else issued.hrs
         # The result is not needed. We call this only for the error that it may raise.
