@@ -1,0 +1,1 @@
+"""A random search over sequences of the real commands. See README.md."""
