@@ -212,6 +212,17 @@ class VoteFilters:
         self._host.status_changed()
         return None if self.is_verified else Objection(rule.name, is_final=True)
 
+    def end_wait_for_sentry(self, record: GuardRecord) -> None:
+        """Rule again on a vote that still lacks proof after its wait for a sentry, so that the status moves on.
+
+        The leader normally asks again, but not if another guard has already made it refuse the request.
+        """
+        if self.ruling is None or self.ruling.rule is not AWAITING_SENTRY:
+            return
+        case = self.case(record, self.ruling.hrs)
+        if case.seconds_waited >= PATIENCE_SECONDS and not case.is_allowed:
+            self.objection(record, case.asked)
+
     # ---------------------------------------------------------------------------------------------------------- queries
 
     @property

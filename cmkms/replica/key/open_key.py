@@ -509,6 +509,8 @@ class OpenKey:
         peers = self.guards.peers
         self._advance_guard(peers)
         self.roster_change.step()
+        if (record := self.guard.record) is not None:
+            self.filters.end_wait_for_sentry(record)
         self.update_report()
         self.skipped_heights.recheck(self.reported_status, peers)
         self.proof_forecast.step()

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import ProofReason, SignEvent
-from cmkms.core.votes.hrs import chain_and_hrs_of, end_of
+from cmkms.core.votes.hrs import HRS, Step, chain_and_hrs_of, end_of
 from cmkms.core.votes.signbytes import encode_sign_bytes, parse_sign_bytes
 from cmkms.core.votes.values import Timestamp
 from cmkms.diagnosis.rows import Outcome
@@ -110,6 +110,17 @@ def test_guard_that_alone_accepted_a_vote_is_not_shown_at_that_height(tmp_path):
     assert not life.ask(prevote(4))
     chain = status(life.cluster.process("node-0"))
     assert (chain.guard.height, shown(chain)[1]) == (4, "ready at 3")
+
+
+def test_confirmation_is_suggested_if_one_guard_refuses_while_the_others_still_wait_for_a_sentry(tmp_path):
+    life = halted(rebooted(tmp_path))
+    life.node.connect("node-0")
+    life.cluster.run(2)
+    early = life.cluster.process("node-1").open_key
+    early.filters.objection(early.guard.record, HRS(4, 0, Step.PREVOTE))
+    life.cluster.run(2)
+    assert not life.ask(prevote(4))
+    assert commands(halted(life)) == {f"{CONFIRM} 4"}
 
 
 def test_no_warning_if_the_guards_will_sign_because_the_chain_needs_the_key(tmp_path):
