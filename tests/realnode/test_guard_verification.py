@@ -23,7 +23,7 @@ _AWAY_SECONDS = 15.0
 
 
 @pytest.mark.exclusive
-@pytest.mark.parametrize(("rpc", "most"), [("none", 8), ("own", 5), ("sentry", 4), ("silent", 8)])
+@pytest.mark.parametrize(("rpc", "most"), [("none", 4), ("own", 5), ("sentry", 4), ("silent", 8)])
 def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, most):
     """If no endpoint responds, a reboot needs an operator, whose command must work on a moving chain.
 
