@@ -48,7 +48,10 @@ class HardFork:
 
     @property
     def settings(self) -> dict[str, str | list[str]]:
-        """The old chain's settings that are not defaults, as values for config.toml."""
+        """The old chain's settings that are not defaults, as values for config.toml.
+
+        `sign_without_proof` is left out, because the new chain may have stake at risk even if the old one had none.
+        """
         old = self.old
         values: dict[str, str | list[str]] = {
             "rpc": old.rpc[0] if len(old.rpc) == 1 else [*old.rpc],

@@ -231,10 +231,15 @@ def with_chain(content: str, values: Mapping[str, str | Sequence[str]]) -> tuple
     return f"{_with_tables_only(content).rstrip()}\n\n{added}", added
 
 
-def _chain_table(values: Mapping[str, str | Sequence[str]]) -> str:
+def _chain_table(values: Mapping[str, str | bool | Sequence[str]]) -> str:
     lines = [f"[[{CHAIN_TABLE}]]"]
     for key, value in values.items():
-        text = toml_string(value) if isinstance(value, str) else f"[{', '.join(map(toml_string, value))}]"
+        if isinstance(value, bool):
+            text = "true" if value else "false"
+        elif isinstance(value, str):
+            text = toml_string(value)
+        else:
+            text = f"[{', '.join(map(toml_string, value))}]"
         lines.append(f"{key} = {text}")
     return "\n".join(lines) + "\n"
 

@@ -139,7 +139,7 @@ async def test_peer_list_change_requires_all_replicas_to_be_upgraded(program_of,
     await signs(node, 10)
     add = ("cluster", "add", f"new=127.0.0.1:1#{'ab' * 32}", "--yes")
     for home in homes[:-1]:
-        await upgrade(running[home], home, start)
+        await upgrade(running[home], home, start, WITHOUT_PROOF)
         with pytest.raises(
             SignerProcessError, match=r"peer list cannot be changed until you upgrade .* from an older release"
         ):
@@ -158,7 +158,9 @@ async def test_chain_id_that_looks_like_a_rotated_key_id_keeps_signing(program_o
         node.knows(await node.boot())
         await signs(node, 10)
         for height, home in enumerate(homes, 11):
-            await upgrade(running[home], home, start, WITHOUT_PROOF)
+            config = home / "config.toml"  # `chain add` cannot move a flag into the chain's table.
+            config.write_text(f"sign_without_proof = true\n{config.read_text()}")
+            await upgrade(running[home], home, start)
             await signs(node, height)
         at_home = ("--home", str(homes[0]))
         assert "CAN SIGN" in await asyncio.to_thread(run_cmkms, "status", chain, *at_home)

@@ -21,6 +21,12 @@ def test_added_chain_can_be_removed(before):
     assert tomllib.loads(without_chain(content, "two-1")) == others | {"chain": [ONE, *known.get("chain", [])]}
 
 
+@pytest.mark.parametrize("text", ["true", "false"])
+def test_switch_moves_into_its_own_chains_table(text):
+    content, _ = with_chain(f"sign_without_proof = {text}\n{TOP}", VALUES)
+    assert tomllib.loads(content) == {"id": "kms-0", "chain": [ONE | {"sign_without_proof": text == "true"}, VALUES]}
+
+
 def test_top_level_chain_is_commented_out_on_removal():
     assert tomllib.loads(without_chain(f"{TOP}\n[[chain]]\nid = 'two-1'\n", "one-1")) == {
         "id": "kms-0",
