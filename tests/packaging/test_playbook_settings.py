@@ -39,6 +39,11 @@ def test_options_are_accepted_as_people_write_them(options):
     assert hosts({"init_options": options})[0]["replica_settings"] == {"http_addr": ":8080"}
 
 
+def test_sign_without_proof_is_a_switch_for_the_whole_cluster():
+    wanted = hosts({"init_options": "--sign-without-proof"})[0]["cluster_settings"]
+    assert INVENTORY["flags"](wanted) == ["--sign-without-proof"]
+
+
 @pytest.mark.parametrize(
     ("name", "variables", "problem"),
     [

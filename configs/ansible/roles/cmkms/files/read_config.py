@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 _LISTS = ("peer", "validator_addr", "rpc")
-_CHAIN_KEYS = ("validator_addr", "key", "on_outage", "raw_bytes", "rpc")
+_CHAIN_KEYS = ("validator_addr", "key", "on_outage", "raw_bytes", "sign_without_proof", "rpc")
 _OVERRIDES = {"--validator-addr": "cmdline", "CMKMS_VALIDATOR_ADDR": "environ", "COMETKMS_VALIDATOR_ADDR": "environ"}
 """What overrides `validator_addr`, in order of precedence, and the file in /proc/PID that shows it."""
 

@@ -15,7 +15,7 @@ Facts = Mapping[str, Any]
 
 PER_REPLICA_OPTIONS = ("raft_addr", "http_addr", "log_level", "log_format", "rpc")
 _KEY_OPTIONS = ("key", "generate_key", "type", "state", "shares", "threshold", "recovery")
-CLUSTER_OPTIONS = ("default_ttl", "validator_addr", "allow_unsafe_disk", *_KEY_OPTIONS)
+CLUSTER_OPTIONS = ("default_ttl", "validator_addr", "allow_unsafe_disk", "sign_without_proof", *_KEY_OPTIONS)
 RELAY_OPTIONS = ("node", "listen", "pub_key", "replica", "identity", "node_rpc", "http_addr", "log_level", "log_format")
 _SWITCHES = {
     "generate_key": {"generate_key": True},
@@ -24,6 +24,8 @@ _SWITCHES = {
     "allow_unsafe_disk": {"allow_unsafe_disk": True},
     "no_allow_unsafe": {"allow_unsafe_disk": False},
     "no_allow_unsafe_disk": {"allow_unsafe_disk": False},
+    "sign_without_proof": {"sign_without_proof": True},
+    "no_sign_without_proof": {"sign_without_proof": False},
 }
 _LISTS = ("rpc", "validator_addr", "replica")
 _LISTEN_OPTIONS = ("raft_addr", "http_addr", "listen")
