@@ -44,7 +44,11 @@ def reclaim_key(context: Context, request: ReclaimKey) -> SigningState:
     for key in keys.current:
         key.custody.require_reclaimable()
     keys.apply(keys.usable, OpenKey.reclaim_key)
-    return keys.state(needs_second_replica=any(key.custody.needs_second_reclaim for key in keys.current))
+    return SigningState(
+        stopped=keys.in_use.custody.stopped_count,
+        needs_second_replica=any(key.custody.needs_second_reclaim for key in keys.current),
+        highest_vote=max(key.guards.highest_vote for key in keys.usable),
+    )
 
 
 class _ChainKeys:
@@ -76,10 +80,3 @@ class _ChainKeys:
         self._replica.broadcast.announce()
         if failures:
             raise failures[0]
-
-    def state(self, *, needs_second_replica: bool = False) -> SigningState:
-        return SigningState(
-            stopped=self.in_use.custody.stopped_count,
-            needs_second_replica=needs_second_replica,
-            highest_vote=max(key.guards.highest_vote for key in self.usable),
-        )

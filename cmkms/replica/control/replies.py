@@ -6,6 +6,7 @@ unless it has a default and is omitted when set to that default.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from enum import StrEnum
 
 from msgspec import Struct, field
@@ -199,7 +200,7 @@ class ConfirmationReply(Struct, frozen=True, kw_only=True):
 
 
 class SigningState(Struct, frozen=True, kw_only=True):
-    """Whether a chain's guards are signing, after a request to reclaim a key or open a height.
+    """Whether a chain's guards are signing, after a request to reclaim a key.
 
     Attributes:
         stopped: The number of members that have stopped signing with the current key.
@@ -219,6 +220,10 @@ class ExportDoubt(StrEnum):
     EXPORTED = "exported"
     OTHER_SIGNER = "other-signer"
     LOST_VOTES = "lost-votes"
+
+    @classmethod
+    def gravest(cls, doubts: Collection[ExportDoubt | None]) -> ExportDoubt | None:
+        return next((doubt for doubt in cls if doubt in doubts), None)
 
 
 class ExportStatus(Struct, frozen=True, kw_only=True):

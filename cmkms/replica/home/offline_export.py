@@ -52,7 +52,7 @@ def stopped_replica(keys: Sequence[LoadedKey]) -> Generator[StoppedReplica]:
         _require_standalone(loaded.files)
     with HomeLock(keys[0].files.home, "cmkms state export"), ExitStack() as stack:
         guards = []
-        doubts = set[ExportDoubt | None]()
+        doubts = set[ExportDoubt]()
         for loaded in keys:
             # Opening the guard must not apply the home's state file, because a refused export changes nothing.
             files = replace(loaded.files, state_file=loaded.files.path.with_name("no-state-file"))
@@ -73,8 +73,7 @@ def stopped_replica(keys: Sequence[LoadedKey]) -> Generator[StoppedReplica]:
             elif guard.verifier.trust.has_doubt and not is_retired:
                 doubts.add(ExportDoubt.LOST_VOTES)
         last = max(states, key=lambda state: (state.hrs, state.signature is not None))
-        doubt = next((doubt for doubt in ExportDoubt if doubt in doubts), None)
-        yield StoppedReplica(guards, ExportStatus(last=last, doubt=doubt))
+        yield StoppedReplica(guards, ExportStatus(last=last, doubt=ExportDoubt.gravest(doubts)))
 
 
 def _require_standalone(files: GuardFiles) -> None:

@@ -31,13 +31,12 @@ def export_status(current: Sequence[OpenKey], usable: Sequence[OpenKey]) -> Expo
         usable: Those keys, and any earlier ones whose votes the export must cover too.
     """
     keys = [_Guards(key) for key in current]
-    doubts = {key.doubt for key in keys}
     highest = max(*(key.guards.highest_vote for key in usable), *(key.proven_bound for key in keys))
     # With the signature, the next signer can answer a node that requests its last vote again.
     signed = (last for key in usable if (last := key.signatures.last) is not None and last.hrs == highest)
     return ExportStatus(
         last=next(signed, SignState(highest, _accepted_vote(usable, highest))),
-        doubt=next((doubt for doubt in ExportDoubt if doubt in doubts), None),
+        doubt=ExportDoubt.gravest({key.doubt for key in keys}),
         obstacle=next((key.obstacle for key in keys if key.obstacle), None),
         has_stopped=all(key.has_stopped for key in keys),
     )

@@ -381,11 +381,8 @@ def _print_plan_table(chains: PendingChains, points: Mapping[KeyId, StartingPoin
 
 def _last_known(history: KeyHistory | None, point: StartingPoint | None) -> str:
     """Describe the last signature, from a state file or from the chain, whichever sets the starting point."""
-    if point is not None:
-        hrs = point.initial.hrs
-        is_between_heights = hrs.step is Step.NONE or hrs.round == MAX_ROUND
-        if hrs.height and not is_between_heights:
-            return hrs.words
+    if point is not None and point.is_from_state_file:
+        return point.initial.hrs.words
     if history is None:
         return ""
     if not (history.requested_height or history.latest_block):
@@ -469,8 +466,7 @@ def _require_active(history: KeyHistory, *, awaits_operator: bool) -> None:
     if not history.is_active:
         raise NotYetError(history.waiting_for or "its guards are not ready yet")
     has_no_blocks = history.rpc_responds and not history.latest_block
-    awaits_launch = has_no_blocks and history.skipped_height > 0
-    lacks_only_proof = awaits_launch or (awaits_operator and history.skipped_height > 0)
+    lacks_only_proof = history.skipped_height > 0 and (has_no_blocks or awaits_operator)
     if history.waiting_for and not lacks_only_proof:
         raise NotYetError(history.waiting_for)
 
