@@ -86,11 +86,19 @@ groups:
           summary: "{{ $labels.chain_id }} is halted or idle, and is not waiting for this validator."
           runbook: docs/INCIDENTS.md#chain-halted
       - alert: CmkmsDegraded
-        expr: max by (job, chain_id, code) (cmkms_warning{code!~"misses-shared|node-gave-up|no-sentry"}) unless on (job) cmkms:maintenance
+        # A faulty node gets an alert of its own. Its reason is not a label, because a broken node can alternate between several.
+        expr: >-
+          (max by (job, chain_id, code, addr) (label_replace(cmkms_node_faulty, "code", "spare-node", "", ""))
+          or on (job, chain_id, code)
+          max by (job, chain_id, code) (cmkms_warning{code!~"misses-shared|node-gave-up|confirmation-needed|no-sentry"}))
+          unless on (job) cmkms:maintenance
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The validator on {{ $labels.chain_id }} has the problem {{ $labels.code }}. `cmkms status` shows what to do."
+          summary: >-
+            The validator on {{ $labels.chain_id }} has the problem {{ $labels.code }}
+            {{- with printf "cmkms_node_faulty{job=%q,chain_id=%q,addr=%q}" $labels.job $labels.chain_id $labels.addr | query }}:
+            the node at {{ $labels.addr }} counts as {{ . | first | label "reason" }}{{ end }}. `cmkms status` shows what to do.
           runbook: docs/TROUBLESHOOTING.md#CmkmsDegraded
       - alert: CmkmsNoNode
         expr: sum by (job, chain_id) (cmkms_privval_connected) == 0 unless cmkms:before_cut_over unless cmkms:another_signer_confirmed

@@ -72,6 +72,7 @@ def _scrape_replica() -> bytes:
         MISSING,
         connections=(replace(node, relay="b"),),
         on_chain=OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_500),
+        nodes=(replace(CHAIN.nodes[0], fault="hung"),),
         held=MissCause.DISK,
         warnings={"spare-node": "down"},
     )

@@ -18,15 +18,16 @@ from cmkms.common.reports import ProofReason
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.guard.liveness_marker import LIFETIME_SECONDS
 from cmkms.core.votes.names import ChainId, chain_of
-from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.chain_status import ChainStatus, GuardEvidence, ProofEvidence
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.times import duration, to_second, unix
-from cmkms.problems.signing import UNSIGNED
+from cmkms.problems.signing import UNSIGNED, ConfirmationNeeded, NodeGaveUp
 from cmkms.replica.control.requests import GetConfirmation, GetKeyHistory, OpenHeight
 
 _DELIVERY_SECONDS: Final = 10.0
 """How long to wait for the peers to report a confirmation, which normally takes one heartbeat."""
+_TASKS: Final = (ConfirmationNeeded.code, NodeGaveUp.code)
+"""The warnings which say that the replicas are ready, and that the next vote awaits an operator."""
 _RETRY_SECONDS: Final = 12.0
 """How long to wait for a node that was still asking. After 10 s without a request, the status says that it gave up."""
 _REASONS: Final[Mapping[ProofReason, str]] = {
@@ -140,6 +141,9 @@ def _next_step(home: str | None, chain_id: ChainId, status_before: ChainStatus |
     if status_before is None or status_before.proof is None:
         return _IF_GIVEN_UP
 
+    # The guards hold a vote only once the node has requested it, so before that there is no request to wait for.
+    was_idle = status_before.can_sign or any(code in status_before.warnings for code in _TASKS)
+
     def current_advice() -> str:
         chain = _status(home, chain_id)
         if chain is None:
@@ -147,11 +151,11 @@ def _next_step(home: str | None, chain_id: ChainId, status_before: ChainStatus |
         if (last := chain.last_signed) is not None and chain.signed_at != status_before.signed_at:
             return f"The {last.kind} at height {last.height} is signed."
         has_no_node = chain.served == 0
-        if has_no_node and (status_before.can_sign or chain.can_sign):
+        if has_no_node and (was_idle or chain.can_sign or NodeGaveUp.code in chain.warnings):
             return "Start the node now. If it restarts again before it has voted, repeat this command."
-        if problem := chain.warnings.get(Code.NODE_GAVE_UP):
+        if problem := chain.warnings.get(NodeGaveUp.code):
             return f"A restart of the node is needed: {problem}."
-        if status_before.can_sign:
+        if was_idle:
             return "If the node restarts before it has voted, repeat this command."
         raise NotYetError("the node has not repeated its request")
 

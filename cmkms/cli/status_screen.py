@@ -15,7 +15,7 @@ import typer
 from cmkms.cli.tables import aligned
 from cmkms.cli.terminal import printable
 from cmkms.config.shortening import excerpt
-from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import ChainRow, Priority, chain_details, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.summaries import merge_subjects
@@ -84,7 +84,7 @@ def _wrapped(line: _Line, columns: int) -> list[str]:
 
 def _verdict_lines(status: NodeStatus) -> Iterator[_Line]:
     verdict = summary(status)
-    yield _Line(verdict.headline, verdict.tone)
+    yield _Line(verdict.headline(verdict.outcome.words.upper()), verdict.tone)
     for index, reason in enumerate(verdict.reasons):
         priority = Priority.ESSENTIAL if index == 0 else Priority.HIGH
         yield _Line(excerpt(reason, _MAX_PROBLEM_CHARS), verdict.tone, priority, "- ")
@@ -121,7 +121,7 @@ def _replica_lines(status: NodeStatus, columns: int) -> Iterator[_Line]:
 
 def _chain_lines(status: NodeStatus) -> Iterator[_Line]:
     if len(status.chains) == 1:
-        for detail in chain_details(status, status.chains[0], time.time()):
+        for detail in chain_details(status.chains[0], time.time()):
             yield _Line(detail.text, detail.tone, detail.priority, f"{detail.label:13}")
         return
     rows = chain_rows(status, time.time())

@@ -23,6 +23,8 @@ SignResult = Literal["signed", "replayed", "refused", "gone"]
 
 OTHER_NODE: Final = "other_node"
 """The reason for refusing a request that another of the validator's nodes has preempted."""
+MAX_WAIT_SECONDS: Final = 2.0
+"""The longest that a request waits for the validator's other nodes to ask. It is below every timeout."""
 EMPTY_EXTENSION: Final = "empty_extension"
 FULL_EXTENSION: Final = "full_extension"
 """What a signed precommit reports in place of a reason. Earlier releases send neither, and ignore both."""

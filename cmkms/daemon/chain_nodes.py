@@ -26,6 +26,7 @@ from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.request_log import RequestLog
+from cmkms.monitoring.timeline import STALL_SECONDS
 from cmkms.nodes.link import NodeLink
 from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
 from cmkms.nodes.replacement import NodeReplacement, can_replace
@@ -87,7 +88,8 @@ class _RequestRecorder:
                 event = replace(event, detail=f"{event.detail}. Failing sentry: {sentry_problem}")
         elif event.result == "gone":  # The node disconnected while its request was being held.
             event = replace(event, reason="outage", detail=text_of(waiting_for(self._key)))
-        self._request_log.signed(event)
+        was_held = event.seconds >= STALL_SECONDS and self._recent.was_held_on_purpose(event)
+        self._request_log.signed(event, was_held=was_held)
         self._recent.record_request(event)
 
 

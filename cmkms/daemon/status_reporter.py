@@ -18,18 +18,20 @@ from cmkms.daemon.load_errors import LoadErrors
 from cmkms.daemon.node_connections import NodeConnections
 from cmkms.daemon.served_chains import ServedChains
 from cmkms.diagnosis.chain_watch import validator_report
-from cmkms.diagnosis.status.chain import ChainStatuses, rpc_statuses
-from cmkms.diagnosis.status.nodes import with_old_membership, with_relay_rejections
+from cmkms.diagnosis.findings import Findings
+from cmkms.diagnosis.periods import Periods
+from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.peers import own_stall, peer_statuses
 from cmkms.diagnosis.status.rotation import key_statuses, missing_key, rotation_note
 from cmkms.diagnosis.status.standby import on_standby, running_instead, siblings_of
-from cmkms.diagnosis.steady_periods import SteadyPeriods
+from cmkms.diagnosis.verdict import conclude
 from cmkms.monitoring.chain_status import ChainStatus, OwnGuardStatus, PubKey
 from cmkms.monitoring.history import History
-from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus, ProblemStatus
+from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus
 from cmkms.problems import Problem, problem_of, text_of
 from cmkms.problems.host import ChainUnlisted, SettingsNotApplied, Unreachable
 from cmkms.problems.membership import Starting
+from cmkms.problems.network import RejectedAt
 from cmkms.replica.assembly import Assembly
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import Ports
@@ -62,37 +64,28 @@ class StatusReporter:
         self._faults = faults
         self._machine_problems = machine_problems
         self._statuses = ChainStatuses(ports.recent, ports.environment)
-        self._steady_periods = SteadyPeriods(ports.recent.blocks, ports.environment.wall)
+        self._periods = Periods(ports.recent.blocks, ports.environment.wall)
         self._started = time.monotonic()
 
     def status(self) -> NodeStatus:
         """Return this replica's state and its view of the peers. A standalone replica is its own leader."""
-        return self._steady_periods.observe(self._snapshot())
-
-    def _snapshot(self) -> NodeStatus:
-        """Build the status as if this replica were standalone, and then add the cluster's details if it has peers."""
         config = self._config.at_start
         replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)
-        problems = [problem for problem in (stall, *self._local_problems()) if problem]
-        standalone_status = NodeStatus(
+        status = NodeStatus(
             id=config.id,
             version=__version__,
             uptime_seconds=round(time.monotonic() - self._started, 3),
             is_leader=True,
             leader_id=config.id,
             leader_addr=str(config.own_peer.addr),
-            chains=self._chain_statuses(),
             maintenance=self._history.maintained_until,
-            troubles=tuple(map(str, problems)),
-            problems=tuple(
-                ProblemStatus(problem.code, problem.remedy, problem.diagnosis, problem.instruction)
-                for problem in problems
-            ),
         )
-        if len(config.peers) == 1:
-            return standalone_status
-        return self._with_cluster(standalone_status, is_stalled=bool(stall))
+        if len(config.peers) > 1:
+            status = self._with_cluster(status, is_stalled=bool(stall))
+        latency_problem = None if stall else replica.latency_problem  # A stall inflates every round trip.
+        host_problems = [problem for problem in (stall, *self._local_problems(), latency_problem) if problem]
+        return self._periods.observe(conclude(status, host_problems, self._findings()))
 
     def _with_cluster(self, status: NodeStatus, *, is_stalled: bool) -> NodeStatus:
         """Add the leader and the peers to a status. `is_stalled` means that this replica's own process is stalling."""
@@ -119,16 +112,15 @@ class StatusReporter:
             lease=lease,
             handover=replica.placement.handover,
             peers=tuple(map(self._with_guards_by_chain, peers)),
-            advice="" if is_stalled else text_of(replica.latency_problem),  # A stall inflates every round trip.
         )
 
     def log_reminders(self) -> None:
         """Log the reasons why chains cannot sign again, because an old log line is easily missed."""
         log = self._ports.environment.log
-        for key in self._chains.in_use:
-            health = self._statuses.evaluate(key, key.on_chain.monitored_report)
-            if why := health.waiting_for:
-                log.warning("still waiting", chain=key.chain_id, code=health.code, waiting_for=why)
+        for chain in self.status().chains:
+            if chain.address and not chain.can_sign:  # A chain without an address has failed to load, as logged below.
+                verdict = chain.verdict
+                log.warning("still waiting", chain=chain.chain_id, code=verdict.code, waiting_for=verdict.explanation)
         if why := text_of(self._network.trouble):
             log.warning("the other replicas cannot connect to this one", reason=why)
         for key_id, error in self._errors.of_unserved_keys.items():
@@ -158,61 +150,57 @@ class StatusReporter:
         remaining_seconds = lease.until - now if lease is not None and lease.leader == leader else 0.0
         return LeaseStatus(leader, term, round(max(0.0, remaining_seconds), 3))
 
-    def _chain_statuses(self) -> tuple[ChainStatus, ...]:
-        """Return the status of every chain in configuration order, followed by any misconfigured chains."""
-        statuses: dict[str, ChainStatus] = {key.chain_id: self._status_or_error(key) for key in self._chains.in_use}
+    def _findings(self) -> list[Findings]:
+        """Return the findings about every chain in configuration order, followed by any misconfigured chains."""
+        found: dict[str, Findings] = {key.chain_id: self._findings_or_error(key) for key in self._chains.in_use}
         # A key that failed to load gets a status of its own only if its chain has no working key.
         load_errors = {
-            key_id: error for key_id, error in self._errors.of_unserved_keys.items() if chain_of(key_id) not in statuses
+            key_id: error for key_id, error in self._errors.of_unserved_keys.items() if chain_of(key_id) not in found
         }
-        statuses |= {
-            self._shown_name(key_id): self._error_status(key_id, error) for key_id, error in load_errors.items()
-        }
-        names_in_order = dict.fromkeys([*self._config.current.chain_ids, *statuses])
-        return tuple(statuses[name] for name in names_in_order if name in statuses)
+        found |= {self._shown_name(key_id): self._only_error(key_id, error) for key_id, error in load_errors.items()}
+        names_in_order = dict.fromkeys([*self._config.current.chain_ids, *found])
+        return [found[name] for name in names_in_order if name in found]
 
-    def _status_or_error(self, key: OpenKey) -> ChainStatus:
+    def _findings_or_error(self, key: OpenKey) -> Findings:
         try:
-            return self._chain_status(key)
+            return self._chain_findings(key)
         except Exception as error:  # noqa: BLE001 - keep showing the other chains
-            return self._error_status(key_id_of(key.chain_id, 1), self._faults.report(key.chain_id, error))
+            return self._only_error(key_id_of(key.chain_id, 1), self._faults.report(key.chain_id, error))
 
-    def _error_status(self, key_id: KeyId, error: CmkmsError) -> ChainStatus:
-        """Return a placeholder status that shows only the error, with an empty address and public key."""
+    def _only_error(self, key_id: KeyId, error: CmkmsError) -> Findings:
+        """Return a placeholder that shows only the error, with an empty address and public key."""
         guard = OwnGuardStatus("refused", str(self._config.at_start.home.guard_file(key_id)))
-        status = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard)
-        problem = problem_of(error)
-        return replace(status, waiting_for=str(error), diagnosis=problem.diagnosis, instruction=problem.instruction)
+        return Findings(ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard), obstacle=problem_of(error))
 
     def _shown_name(self, key_id: KeyId) -> ChainId:
         """Return the display name of an unserved key. A key from `config.toml` keeps its name, including any suffix."""
         is_rotated = any(key.id == key_id and key.is_rotated for key in self._config.current.chains)
         return chain_of(key_id) if is_rotated else ChainId(key_id)
 
-    def _chain_status(self, key: OpenKey) -> ChainStatus:
-        """Return the status of a chain's current key. For its other keys, show only the rotation progress."""
+    def _chain_findings(self, key: OpenKey) -> Findings:
+        """Return the findings about a chain's current key. For its other keys, show only the rotation progress."""
         nodes = self._nodes[key.chain_id]
         rotation = self._replica.key_rotation
         keys = ValidatorKeys(nodes.served, self._ports.keys.stored)
         siblings = siblings_of(key, self._config.current, rotation)
         running_sibling = running_instead(key, siblings, self._ports.recent.requests)
-        status = self._statuses.status(
+        found = self._statuses.find(
             key,
             validator_report(key, nodes.served, rotation.retirement),
             unloaded_key=self._why_unloaded(key, keys),
             is_on_standby=running_sibling is not None,
         )
-        status = replace(
-            status,
-            rpc=rpc_statuses(key),
+        chain = replace(
+            found.chain,
             refusals=nodes.refusals(key),
             connections=tuple(link.status() for link in nodes.links),
             rotation=rotation_note(rotation, keys, self._replica.keys.values()),
             keys=key_statuses(keys),
         )
-        status = with_relay_rejections(status, nodes.links)
-        status = with_old_membership(status, nodes.old_membership)
-        return status if running_sibling is None else on_standby(status, key, running_sibling)
+        rejections = (RejectedAt(str(link.address), link.rejection) for link in nodes.links if link.rejection)
+        from_relays = filter(None, (nodes.old_membership, *rejections))
+        found = replace(found, chain=chain, warnings=(*from_relays, *found.warnings))
+        return found if running_sibling is None else on_standby(found, key, running_sibling)
 
     def _why_unloaded(self, in_use: OpenKey, keys: ValidatorKeys) -> Problem | None:
         """Return why the key with which the validator signs is not open on this replica, or None if it is."""

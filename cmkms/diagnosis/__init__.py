@@ -1,1 +1,1 @@
-"""Explain a replica's state to its operator. Start with `rules.py`, the table that decides what the status says."""
+"""Explain a replica's state to its operator. Start with `verdict.py`, which decides what the status says."""

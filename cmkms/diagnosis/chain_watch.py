@@ -9,6 +9,7 @@ from typing import Final
 from cmkms.common.reports import Stage, Stall
 from cmkms.core.votes.names import ChainId
 from cmkms.diagnosis.stalls import why_held, why_unserved
+from cmkms.diagnosis.status.nodes import by_address
 from cmkms.monitoring.health import node_served_elsewhere
 from cmkms.monitoring.link_watch import LinkWatch
 from cmkms.monitoring.missed_blocks import MissRun
@@ -88,6 +89,7 @@ class ChainWatch:
         self._note_stages(keys)
         if now >= self._measured_at + _LINK_SECONDS:
             self._measure_links(in_use, links)
+            self._note_restarts(now, in_use)
             self._note_unserved(now, in_use)
         pulses = [pulse for link in links if link.connection and (pulse := link.connection.pulse)]
         self._link_watch.tick(pulses, is_waiting=self._is_node_idle, is_ignored=self._is_node_long_idle)
@@ -164,6 +166,13 @@ class ChainWatch:
                 detail = f"a round trip to {report.address} takes {short_duration(report.round_trip)}"
                 recent.record_span(chain_id, Stall(Stage.NODE_LINK, detail), slow_seconds)
             recent.record_link(report)
+
+    def _note_restarts(self, now: float, in_use: OpenKey) -> None:
+        if not in_use.nodes.has_several:
+            return
+        views = by_address(in_use.nodes.by_replica)
+        for address in self._recent.directory.nodes(self._chain_id):
+            self._recent.nodes.restarts[self._chain_id].observe(address, views.get(address, {}).values(), now)
 
     def _note_unserved(self, now: float, in_use: OpenKey) -> None:
         """Record why no replica is serving a node, so that the blocks that are missed meanwhile get a cause.

@@ -16,7 +16,9 @@ from cmkms.monitoring.history_log import LOCAL, reports_of
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.status import NodeStatus
 from cmkms.problems import Problem
+from cmkms.problems.actions import current_platform
 from cmkms.problems.host import DiskFull, DiskUnwritable
+from cmkms.problems.manual import sections
 from cmkms.replica.key.skipped_heights import AppliedConfirmation
 from cmkms.replica.ports import Ports
 from cmkms.replica.replica import Replica
@@ -53,6 +55,8 @@ class HistoryWriter:
         if not self._is_loaded:
             self._is_loaded = True  # Do not load the file again if this job restarts after a failure.
             await asyncio.to_thread(history.load)
+            # Every verdict needs the manual, and an upgrade may remove this package's files while the replica runs.
+            await asyncio.to_thread(sections, current_platform())
             history.note("note", f"{self._replica.others.me} started (cmkms {__version__})")
         while True:
             self.sample(time.monotonic())

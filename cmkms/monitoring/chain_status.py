@@ -12,17 +12,21 @@ from msgspec import Struct, field
 
 from cmkms.common.reports import KeyState, ProofReason, Stage
 from cmkms.core.guard.roster_id import majority
+from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.chain_health import ChainHealth, Code
-from cmkms.monitoring.missed_blocks import MissRun
+from cmkms.monitoring.health import Participant
+from cmkms.monitoring.miss_causes import MissCause
+from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import short_duration
-from cmkms.problems import Problem, Verbatim
-from cmkms.problems.inclusion import AwaitsRefusedVote, AwaitsVote, SpareNodeFails, VoteUndelivered
+from cmkms.monitoring.verdict import NO_VERDICT, Verdict
+from cmkms.problems import Problem, Remedy, text_of
+from cmkms.problems.inclusion import AwaitsRefusedVote, AwaitsVote, VoteUndelivered
 from cmkms.problems.keys import RelayListsFormerMembers
 from cmkms.problems.network import EndpointFails
 
-_AWAITED_VOTES: Final = frozenset({AwaitsVote.code, AwaitsRefusedVote.code, VoteUndelivered.code})
+AWAITED_VOTES: Final = frozenset({AwaitsVote.code, AwaitsRefusedVote.code, VoteUndelivered.code})
+"""The codes which say that the chain is waiting for a vote that the nodes have failed to deliver."""
 
 
 class LastSigned(Struct, frozen=True):
@@ -96,7 +100,7 @@ class ConnectionStatus(Struct, frozen=True):
         relay: The replica that the node's relay prefers. Empty if there is no relay.
         relay_quorum: The number of replicas that must agree before the relay accepts a new key, or 0 if unknown.
         reason: While dialing, why the last attempt ended, as in `cmkms_privval_reconnects_total`.
-        diagnosis: While dialing, `detail` without the hints on what to check. Empty in earlier releases.
+        diagnosis: While dialing, `detail` without the hints on what to check.
     """
 
     address: str
@@ -109,6 +113,30 @@ class ConnectionStatus(Struct, frozen=True):
     relay_quorum: int = 0
     reason: str = ""
     diagnosis: str = ""
+
+
+class ReplicaHealth(Struct, frozen=True):
+    """A `Participant` rendered for the status, with the command that fixes it. Empty text means no problem."""
+
+    replica: str
+    guard: str = ""
+    key: str = ""
+    node: str = ""
+    just_disconnected: bool = field(name="left", default=False)
+    is_offline: bool = field(name="away", default=False)
+    remedy: Remedy | None = None
+    diagnosis: str = ""
+
+    @classmethod
+    def of(cls, member: Participant) -> ReplicaHealth:
+        guard, key, node = map(text_of, (member.guard, member.key, member.node))
+        problem = member.trouble or member.node
+        remedy, diagnosis = (problem.remedy, problem.diagnosis) if problem else (None, "")
+        return cls(member.replica, guard, key, node, member.just_disconnected, member.is_offline, remedy, diagnosis)
+
+    @property
+    def trouble(self) -> str:
+        return self.guard or self.key
 
 
 class PubKey(Struct, frozen=True):
@@ -188,6 +216,9 @@ class Inclusion(Struct, frozen=True):
     is_overdue: bool = False
 
 
+_NOT_OPEN: Final = Inclusion("unchecked", "inclusion is not checked, because the chain could not be opened")
+
+
 class ValidatorNode(Struct, frozen=True):
     """One node, as seen by all replicas.
 
@@ -196,6 +227,8 @@ class ValidatorNode(Struct, frozen=True):
         is_voting: Whether it is connected, has obtained a signature at the chain's latest height, and does not keep
             asking for weaker votes than another node.
         id: Its relay's ID or its own pinned ID, or empty if no replica has found one.
+        fault: If it could not take over from another node, the stable name of the reason, such as `unsteady`.
+        fault_text: That reason in words.
     """
 
     address: str
@@ -206,6 +239,8 @@ class ValidatorNode(Struct, frozen=True):
     complaint: str = ""
     is_voting: bool = False
     id: str = ""
+    fault: str = ""
+    fault_text: str = ""
 
     @property
     def activity(self) -> str:
@@ -244,10 +279,14 @@ class ProofEvidence(Struct, frozen=True):
     unknown_vote: str = ""
 
 
-class ChainStatus(ChainHealth, frozen=True):
-    """One chain's status: its health, key, guard, connections, last signature and refused requests.
+class ChainStatus(Struct, frozen=True):
+    """One chain's status: its verdict, key, guard, connections, last signature and refused requests.
 
     Attributes:
+        can_sign: False if the key is in danger, or something is known to keep the votes from being signed.
+        since: When `can_sign` last changed.
+        spare: The fault tolerance, or how many more replicas can fail in any combination before signing stops.
+        needed: The number of `participants` that must take part in a signature.
         refusals: The number of refused requests, by reason.
         heights_missed: How many of the last `heights_counted` heights have no precommit from this validator.
         nil_heights: The number of consecutive recent heights at which the node voted nil.
@@ -259,6 +298,27 @@ class ChainStatus(ChainHealth, frozen=True):
     address: str
     pub_key: PubKey
     guard: OwnGuardStatus
+    verdict: Verdict = NO_VERDICT
+    can_sign: bool = False
+    since: str = ""
+    steady_since: str = ""
+    """Since when the headline has been "can sign". Empty if it is not."""
+    spare: int = 0
+    needed: int = 0
+    participants: tuple[ReplicaHealth, ...] = field(name="parts", default=())
+    in_shares: bool = False
+    elsewhere: str = ""
+    """The address of a node that appears to be using another signer, or empty."""
+    notice: str = ""
+    """A problem outside cmkms, such as jail or nil votes."""
+    next: HRS = NEVER
+    """The lowest height, round and step that can still be signed."""
+    served: int | None = None
+    """The number of node connections in use across all replicas, or None if a replica does not report it."""
+    missing: Missing | None = None
+    """The blocks that the chain is committing without this validator, even if the cluster can sign."""
+    held: MissCause | None = None
+    """Why a vote is on hold while the cluster cannot sign. Unlike `missing`, this needs no view of the chain."""
     connections: tuple[ConnectionStatus, ...] = ()
     last_signed: LastSigned | None = None
     signed_at: str = ""
@@ -277,33 +337,43 @@ class ChainStatus(ChainHealth, frozen=True):
     """Every key that the validator has had on this chain, oldest first."""
     awaits_block: bool = False
     """Whether the guard has just started, so that a vote that needs it waits for a sentry until the next block."""
-    rpc_problems: tuple[str, ...] = ()
-    """The cause and remedy for each failing `rpc` endpoint."""
     rpc: tuple[RpcStatus, ...] = ()
     misses: tuple[MissRun, ...] = ()
     """The most recent runs of missed blocks, oldest first."""
-    inclusion: Inclusion | None = None
-    """None if the chain could not be opened, or if an earlier release reports it."""
+    inclusion: Inclusion = _NOT_OPEN
     nodes: tuple[ValidatorNode, ...] = ()
     timeline: Mapping[Stage, float] = {}
     """The seconds that a typical recent vote spent in each stage, longest first."""
     warnings: Mapping[str, str] = {}
-    """The problems that do not keep the cluster from signing, by code."""
+    """The problems that need attention although the replicas are healthy, by code."""
     proof: ProofEvidence | None = None
     """None unless a guard may have lost votes or is skipping a height."""
     lock_notice: str = ""
     """Why the validator should not keep running several nodes. Empty if it may, or has only one."""
-    restart_risks: tuple[str, ...] | None = None
-    """Why restarting a replica could stop or delay signing. None if an earlier release reports the status."""
+    restart_risks: tuple[str, ...] = ()
+    """Why restarting a replica could stop or delay signing."""
     rpc_failures: tuple[RpcFailure, ...] = ()
-    """The parts of each entry in `rpc_problems`."""
-    steady_since: str = ""
-    """Since when the headline has been "can sign". Empty if it is not, or if an earlier release reports the status."""
 
     @property
-    def operator_task(self) -> str:
-        """What an operator must do before the next vote is signed, although the replicas are up. Empty if nothing."""
-        return self.warnings.get(Code.CONFIRMATION_NEEDED) or self.warnings.get(Code.NODE_GAVE_UP, "")
+    def is_inactive(self) -> bool:
+        """Whether this replica's guard has yet to be activated."""
+        return self.guard.state == "unborn"
+
+    @property
+    def is_at_start_of_height(self) -> bool:
+        """Whether the next thing that can be signed is the first proposal of a height."""
+        return (self.next.round, self.next.step) == (0, Step.PROPOSE)
+
+    @property
+    def prospects(self) -> str:
+        """A phrase that gives the fault tolerance and, before the first signature, the starting height."""
+        shows_start = self.is_at_start_of_height and self.next.height > 0
+        starts = f"starting at height {self.next.height}, " if shows_start else ""
+        if len(self.participants) == 1:
+            return f"{starts}with {self.participants[0].replica} as the only replica"
+        if self.spare > 0:
+            return f"{starts}and {self.spare} more replica{'s' if self.spare > 1 else ''} can fail"
+        return f"{starts}but signing will stop if one more replica fails"
 
     @property
     def signed_height(self) -> int:
@@ -319,26 +389,7 @@ class ChainStatus(ChainHealth, frozen=True):
     @property
     def is_on_standby(self) -> bool:
         """Whether its nodes are running the other side of a hard fork."""
-        return self.inclusion is not None and self.inclusion.state == "standby"
-
-    @property
-    def is_unconfirmed(self) -> bool:
-        return self.inclusion is not None and self.inclusion.state == "unconfirmed"
-
-    @property
-    def has_stalled(self) -> bool:
-        """Whether votes are overdue."""
-        if self.inclusion is None or not self.inclusion.is_overdue:
-            return False
-        if self.inclusion.state == "unchecked":
-            # Without `rpc`, only an earlier signature shows that the chain has started.
-            return bool(self.signed_at)
-        return self.is_unconfirmed
-
-    @property
-    def has_stalled_in_round(self) -> bool:
-        """Whether the chain is waiting for a vote that the nodes have failed to deliver."""
-        return self.inclusion is not None and self.inclusion.code in _AWAITED_VOTES
+        return self.inclusion.state == "standby"
 
     @property
     def distinct_nodes(self) -> dict[str, str]:
@@ -353,12 +404,12 @@ class ChainStatus(ChainHealth, frozen=True):
         nodes = self.distinct_nodes
         voting = {node.id or node.address: node.address for node in self.nodes if node.is_voting}
         voting = {name: address for name, address in voting.items() if name in nodes}
-        if not voting or len(nodes) == 1 or self.has_stalled_in_round:
+        if not voting or len(nodes) == 1 or self.inclusion.code in AWAITED_VOTES:
             return None
         first, *spares = voting.values()
         if not spares:
             return f"only {first} is voting, so keep it running"
-        if len(voting) == len(nodes) and SpareNodeFails.code in self.warnings:
+        if any(node.is_voting and node.fault for node in self.nodes):
             return f"{len(voting)} nodes are voting, but not all of them reliably"
         if self.lock_notice:
             return f"{len(voting)} nodes are voting, but {self.lock_notice}"
@@ -371,16 +422,6 @@ class ChainStatus(ChainHealth, frozen=True):
         found = {node.address: node.complaint for node in self.nodes if node.complaint}
         found |= {link.address: link.detail for link in self.connections if link.state == "refused"}
         return tuple(f"{address}: {complaint}" for address, complaint in found.items())
-
-    @property
-    def failing_endpoints(self) -> tuple[RpcFailure, ...]:
-        """Like `rpc_failures`, but also for earlier releases, which report only text."""
-        if self.rpc_failures:
-            return self.rpc_failures
-        texts = self.rpc_problems
-        if not texts and self.on_chain and self.on_chain.trouble:
-            texts = (self.on_chain.trouble,)  # The earliest ones report a problem only if all endpoints fail.
-        return tuple(RpcFailure.of(Verbatim(text)) for text in texts)
 
     @property
     def jail(self) -> Literal["", "Jailed", "Tombstoned"]:

@@ -21,7 +21,6 @@ from cmkms.problems.signing import (
     KeyFails,
     LeaderCutOff,
     LeaderKeyFails,
-    NotReady,
     TooFew,
 )
 
@@ -154,7 +153,7 @@ def why_unable(view: ClusterView) -> Problem | None:
     if view.is_able and not view.why_no_leader:
         return None
     if view.precondition:
-        return NotReady(view.precondition)
+        return view.precondition
     if view.key:
         return LeaderKeyFails(view.leader, view.key) if view.leader else KeyFails(view.key)
     if _count_available(view.participants, view.shared) < view.needed:

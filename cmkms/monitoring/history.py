@@ -69,6 +69,12 @@ _CLOCKS_DIFFER_SECONDS: Final = 60
 _LAG_REPEAT_SECONDS: Final = 600.0
 """Minimum time without a refusal before a lagging node gets a new entry."""
 
+_SERIES: Final = frozenset({"sealed", "regression"})
+"""The reasons for a refusal that share one entry, whatever the vote."""
+_COPY_SECONDS: Final = 60.0
+"""How far apart two replicas' reports of one request can be."""
+_MAX_RECORDED_REQUESTS: Final = 1000
+
 _MAX_MERGED: Final = 100
 """The number of a topic's recent entries that remain open for merging events from other chains."""
 _MERGE_SECONDS: Final = 10.0
@@ -151,6 +157,8 @@ class History:
         """The number of consecutive checks at which the cluster could not sign, by chain."""
         self._last_regression: dict[tuple[Topic, str], float] = {}
         """When a lagging node was last refused, by topic and chain."""
+        self._recorded_requests: dict[object, CompletedRequest] = {}
+        """The latest requests that have an entry, by what the entry is about."""
         self._unwritten_topics: set[Topic] = set()
         self._writes = WriteBudget()
         self._announced = Maintenance()
@@ -302,11 +310,10 @@ class History:
         name = chain.chain_id
         checks_before = self._failed_checks.get(name, 0)
         was_recorded = checks_before >= _UNABLE_CHECKS
-        # A recorded outage lasts until the operator has acted.
-        is_outage = not chain.can_sign or (was_recorded and chain.operator_task)
+        is_outage = not chain.can_sign
         checks = checks_before + 1 if is_outage else 0
         if checks == _UNABLE_CHECKS:
-            self._note_chain(HEALTH, name, "bad", "Cannot sign for ", f": {chain.waiting_for}")
+            self._note_chain(HEALTH, name, "bad", "Cannot sign for ", f": {chain.verdict.explanation}")
         elif was_recorded and not is_outage:
             self._note_chain(HEALTH, name, "good", "Signing resumed for ")
         self._failed_checks[name] = checks
@@ -373,7 +380,8 @@ class History:
     def request(self, request: CompletedRequest) -> None:
         """Add an entry for a request, on any replica, that was refused, answered late or not answered."""
         event = request.event
-        if event.is_routine_refusal or (event.is_signed and request.waited < LATE_SECONDS):
+        is_on_time = request.waited < LATE_SECONDS or request.awaited_other_node
+        if event.is_routine_refusal or (event.is_signed and is_on_time):
             return
         chain_id = event.chain_id
         topic = self._topic_of(request.at, if_local=REQUESTS)
@@ -386,9 +394,26 @@ class History:
         # A node retries unanswered requests, so record each vote only once. Blocked heights share a single entry.
         vote = None if event.reason == "sealed" else (event.kind, event.height, event.round)
         occurrences = self._repeat_filters[topic, chain_id].should_log((event.result, event.reason, vote), request.when)
-        if occurrences == 1:
+        if occurrences == 1 and not self._is_copy(request):
             text = _describe_request(request)
             self._note_chain(topic, chain_id, text.kind, text.prefix, text.suffix, subject=text.subject)
+
+    def _is_copy(self, request: CompletedRequest) -> bool:
+        """Return True if another replica's report of the same request has an entry, or else note that this one has.
+
+        A relay sends a slow request to every replica, and a node repeats it at the next one.
+        """
+        event = request.event
+        result = "signed" if event.is_signed else event.result
+        subject = event.chain_id, result, event.reason, None if event.reason in _SERIES else event.hrs
+        first = self._recorded_requests.get(subject)
+        if first is not None and first.at != request.at and request.when - first.when < _COPY_SECONDS:
+            return True
+        self._recorded_requests.pop(subject, None)  # Reinserting it keeps the oldest request first.
+        self._recorded_requests[subject] = request
+        if len(self._recorded_requests) > _MAX_RECORDED_REQUESTS:
+            del self._recorded_requests[next(iter(self._recorded_requests))]
+        return False
 
     def missed(self, chain_id: str, miss: MissRun) -> None:
         """Add a missed block to the chain's latest entry if that is recent and has the same cause, or start one."""
@@ -486,10 +511,10 @@ def _changes(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind, str,
 
 def _warnings(chain: ChainStatus) -> Mapping[str, str]:
     """Return a chain's warnings by code, together with the reason that votes are overdue."""
-    if not chain.can_sign or chain.missing:
-        return chain.warnings  # The outage has an entry of its own.
+    if not chain.can_sign:  # The outage has an entry of its own.
+        return {code: text for code, text in chain.warnings.items() if code != chain.verdict.code}
     inclusion = chain.inclusion
-    if inclusion and inclusion.code and inclusion.is_overdue:
+    if inclusion.code and inclusion.is_overdue and not chain.missing:
         return {**chain.warnings, inclusion.code: inclusion.text}
     return chain.warnings
 

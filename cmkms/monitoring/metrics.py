@@ -62,7 +62,7 @@ class Metrics:
         self._requests = counter("cmkms_sign_requests", "Sign requests, by result.", ["chain_id", "type", "result"])
         self._sign_seconds = histogram(
             "cmkms_sign_duration_seconds",
-            "Latency from a sign request to its signature, including replayed signatures.",
+            "Latency from a sign request to its signature, unless the request was held on purpose.",
             ["type"],
             buckets=_SIGN_BUCKETS,
         )
@@ -115,9 +115,10 @@ class Metrics:
             for labels in series:
                 metric.labels(*labels)
 
-    def sign_request(self, event: SignEvent) -> None:
+    def sign_request(self, event: SignEvent, *, was_held: bool = False) -> None:
+        """Count a request. The latency of one that `was_held` on purpose says nothing about the signer's speed."""
         _series(self._requests, event.chain_id, event.kind, event.result).inc()
-        if event.is_signed:
+        if event.is_signed and not was_held:
             _series(self._sign_seconds, event.kind).observe(event.seconds)
         elif event.result == "refused" and event.label in DOUBLE_SIGN_REASONS:
             _series(self._prevented, event.chain_id, event.label).inc()

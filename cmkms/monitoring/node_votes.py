@@ -45,11 +45,13 @@ class Absence(NamedTuple):
         seconds: For how long they have done so. The longest absence that has ended is left out, as maintenance.
         weakness: How the node's requests have fallen short in the latest rounds, if they have.
         dropouts: How often it has returned after making no request for longer than a hiccup.
+        restarts: How often it has restarted recently, as `node_restarts.py` counts it.
     """
 
     seconds: float = 0.0
     weakness: Weakness | None = None
     dropouts: int = 0
+    restarts: int = 0
 
 
 class _Round(Struct):

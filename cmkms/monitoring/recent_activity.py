@@ -15,6 +15,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from cmkms.common.reports import (
+    EMPTY_EXTENSION,
+    FULL_EXTENSION,
+    MAX_WAIT_SECONDS,
     Delays,
     LinkReport,
     Reach,
@@ -42,6 +45,8 @@ _ONGOING_SECONDS: Final = 1.5 * _REPORT_SECONDS
 _REPORTED_SECONDS: Final = 0.001
 """Shorter spans are not worth reporting to the peers."""
 _ALL_CHAINS: Final = ChainId("")
+_DELIBERATE_STAGES: Final = frozenset({Stage.VERIFICATION, Stage.MEMBERSHIP})
+"""The stages in which a vote is held back for safety."""
 
 
 class RecentActivity:
@@ -222,6 +227,24 @@ class RecentActivity:
                 return Stall(stage, details.get(stage, ""))
         return None
 
+    def was_held_on_purpose(self, event: SignEvent) -> bool:
+        """Return True if a slow request that has just ended was waiting by design, and not for a slow component."""
+        if len(self.directory.nodes(event.chain_id)) > 1 and self._has_awaited_other_node(event):
+            return True
+        stall = self.stall(event.chain_id)
+        return stall is not None and stall.stage in _DELIBERATE_STAGES
+
+    def _has_awaited_other_node(self, event: SignEvent) -> bool:
+        """Return True if the leader's wait for a better request (`signing/voting_nodes.py`) explains a delay.
+
+        Only the leader knows that it has waited, so go by which requests it holds back, and for how long at most.
+        """
+        if not STALL_SECONDS <= event.seconds <= MAX_WAIT_SECONDS + STALL_SECONDS:
+            return False
+        if event.reason == EMPTY_EXTENSION and event.block_hash:
+            return any(request.event.reason == FULL_EXTENSION for request in self.requests.of(event.chain_id))
+        return not event.block_hash
+
     def block_seconds(self, chain_id: ChainId) -> float:
         return (self.blocks.get(chain_id) or MissedBlocks(self._wall)).block_seconds
 
@@ -244,6 +267,7 @@ class RecentActivity:
             self.blocks[event.chain_id].signed(event, waited, now, is_hearsay=member != self._me)
         link = self.nodes.links[event.chain_id].get((member, event.who))
         round_trip = link.round_trip if link else 0.0
-        request = CompletedRequest(now, member, event, waited, round_trip, unix_time)
+        awaited_other_node = len(nodes) > 1 and self._has_awaited_other_node(event)
+        request = CompletedRequest(now, member, event, waited, round_trip, unix_time, awaited_other_node)
         self.requests.add(request, waiting_since)
         self._on_request(request)

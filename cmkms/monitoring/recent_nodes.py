@@ -9,6 +9,7 @@ from typing import Final
 from cmkms.common.reports import OTHER_NODE, LinkReport, SignEvent
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.eviction import to_evict
+from cmkms.monitoring.node_restarts import NodeRestarts
 from cmkms.monitoring.node_votes import NodeVotes
 from cmkms.monitoring.timeline import Period
 
@@ -33,6 +34,8 @@ class RecentNodes:
         """The last proposal that was signed for each chain."""
         self.votes: Final = defaultdict[ChainId, NodeVotes](NodeVotes)
         """The recent rounds of each chain that has several nodes."""
+        self.restarts: Final = defaultdict[ChainId, NodeRestarts](NodeRestarts)
+        """The recent restarts of each such chain's nodes."""
         self.reached: Final = defaultdict[ChainId, deque[Period]](lambda: deque(maxlen=_MAX_PERIODS))
         """The periods in which any replica had a live connection to one of a chain's nodes."""
 

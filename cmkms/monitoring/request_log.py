@@ -54,9 +54,9 @@ class RequestLog:
         # Keyed by chain and address. Both come from the configuration, so this cannot grow without bound.
         self._nodes: defaultdict[tuple[str, str], _Node] = defaultdict(_Node)
 
-    def signed(self, event: SignEvent) -> None:
-        """Record a sign request, whatever its result."""
-        self._metrics.sign_request(event)
+    def signed(self, event: SignEvent, *, was_held: bool = False) -> None:
+        """Record a sign request, whatever its result. One that `was_held` on purpose does not count as slow."""
+        self._metrics.sign_request(event, was_held=was_held)
         node = self._nodes[event.chain_id, event.who]
         if event.result == "gone":
             node.is_unanswered = True
@@ -74,13 +74,13 @@ class RequestLog:
             if not times:
                 return
             suppressed = node.requests.take_suppressed()
-        self._log_request(event, times, suppressed)
+        self._log_request(event, times, suppressed, was_held=was_held)
 
-    def _log_request(self, event: SignEvent, times: int, suppressed: int) -> None:
+    def _log_request(self, event: SignEvent, times: int, suppressed: int, *, was_held: bool) -> None:
         """Log a request that has occurred `times` times, after the rate limit has `suppressed` other lines."""
         is_signed = event.is_signed
         write = self._log.warning
-        if event.is_routine_refusal or (is_signed and event.seconds < LATE_SECONDS):
+        if event.is_routine_refusal or (is_signed and (was_held or event.seconds < LATE_SECONDS)):
             write = self._log.info
         elif event.reason in _ALARMS:
             write = self._log.error

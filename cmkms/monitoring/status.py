@@ -6,7 +6,7 @@ Values are already in their JSON form, with times in RFC 3339 UTC and signatures
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import Final, Literal
+from typing import Any, Final
 
 from msgspec import Struct, field, json, to_builtins
 from msgspec.structs import replace
@@ -16,10 +16,8 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_status import ChainStatus, ConnectionStatus
 from cmkms.monitoring.summaries import group_by_text
-from cmkms.problems import Remedy
-
-Tone = Literal["good", "doubt", "bad"]
-"""A severity. "doubt" warns of lost redundancy or a suspicious setting, and "bad" means something is broken."""
+from cmkms.monitoring.verdict import Tone
+from cmkms.problems import Problem, Remedy
 
 
 class LeaseStatus(Struct, frozen=True):
@@ -100,6 +98,10 @@ class ProblemStatus(Struct, frozen=True):
     diagnosis: str = ""
     instruction: str = ""
 
+    @classmethod
+    def of(cls, problem: Problem) -> ProblemStatus:
+        return cls(problem.code, problem.remedy, problem.diagnosis, problem.instruction)
+
 
 class NodeStatus(Struct, frozen=True):
     """The status of a whole replica. `leader_id` and `leader_addr` are empty while no leader is known."""
@@ -115,7 +117,6 @@ class NodeStatus(Struct, frozen=True):
     """The end of the current maintenance window, or empty if there is none."""
     troubles: tuple[str, ...] = ()
     """Problems on this host, which may also make the peers appear to be offline."""
-    advice: str = ""
     term: int = 0
     lease: LeaseStatus | None = None
     handover: str = ""
@@ -202,10 +203,6 @@ class NodeStatus(Struct, frozen=True):
         tone: Tone = "bad" if seems_to_use_other_signer else "doubt"
         return tone, "not served by any replica; it is using another signer or is unresponsive"
 
-    def has_lost_node(self, chain: ChainStatus) -> bool:
-        """Return True if a chain has no node, and has signed before or its node is on another chain."""
-        return bool(chain.last_signed or chain.foreign_nodes) and not self.served(chain)
-
     def guard_tasks(self) -> dict[str, list[str]]:
         """Return each chain's tasks for guards that are active, such as dealing with a refused state file."""
         return group_by_text(
@@ -232,13 +229,15 @@ def _as_peer_guard(chain: ChainStatus) -> PeerGuardStatus:
 
 
 def status_json(status: NodeStatus) -> str:
-    """Return the JSON status, to which `diagnosis/views/document.py` adds the verdicts.
+    """Return the JSON status.
 
     The first four keys match those of the Go CometKMS (`pkg/api/server.go`). The leader keys are omitted while there is
     no leader, and `last_sign_state` is omitted before the first signature. That state belongs to the first chain.
     """
     body = to_builtins(status)
     chains = body["chains"]
+    for encoded, chain in zip(chains, status.chains, strict=True):
+        encoded.update(_main_problem(chain))
     go_fields = {
         "is_leader": body.pop("is_leader"),
         "leader_addr": body.pop("leader_addr") or None,
@@ -249,3 +248,16 @@ def status_json(status: NodeStatus) -> str:
     body |= {"can_sign": status.can_sign, "fuse": fuses[0] if fuses else None}
     leading = {key: value for key, value in go_fields.items() if value is not None}
     return json.encode(leading | body).decode()
+
+
+def _main_problem(chain: ChainStatus) -> dict[str, Any]:
+    """Return the fields that repeat parts of a chain's verdict beside it."""
+    verdict = chain.verdict
+    return {
+        "code": verdict.code,
+        "cause": verdict.code,
+        "diagnosis": "; ".join(verdict.reasons),
+        "instruction": verdict.advice,
+        "remedy": verdict.command,
+        "waiting_for": "" if chain.can_sign else verdict.explanation,
+    }

@@ -96,6 +96,7 @@ class CompletedRequest(NamedTuple):
         waited: Seconds that the node waited for a signature, including earlier unanswered attempts.
         round_trip: The round-trip time between that replica and the node.
         unix_time: `when` by the wall clock, for display only.
+        awaited_other_node: Whether its delay is explained by a deliberate wait for another of the validator's nodes.
     """
 
     when: float
@@ -104,6 +105,7 @@ class CompletedRequest(NamedTuple):
     waited: float
     round_trip: float = 0.0
     unix_time: float = 0.0
+    awaited_other_node: bool = False
 
     @property
     def asked_at(self) -> float:

@@ -51,7 +51,11 @@ listen backlog.
 SILENCE_SECONDS: Final = 15.0
 """The idle time after which a connection is considered dead. An idle node pings every 3.3 s."""
 MAX_QUEUED_EVENTS: Final = 8
-"""Upper bound on queued requests. A real node sends only one at a time."""
+"""Upper bound on a node's queued requests. A real node sends only one at a time."""
+MAX_RELAY_BACKLOG: Final = 1024
+"""The same for a relay, which goes on with another replica's responses while this one is slow."""
+_MAX_QUEUED_BYTES: Final = 8 * 1024 * 1024
+"""Upper bound on the data that arrives while any request is queued."""
 
 _OPTIONS: Final = (
     # Close with RST, because after a FIN the node keeps the dead connection and wastes a 0.1 s retry on it. Set this up
@@ -135,6 +139,7 @@ class NodeConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._session = _session(address, caller)
         self._queued_requests: deque[Request | RequestUndecodable] = deque()
+        self._queued_bytes = 0
         self._pending: object = None
         """The request that is awaiting a response, or None."""
         self._received_at = 0.0
@@ -171,6 +176,7 @@ class NodeConnection(asyncio.Protocol):
         """Handle received bytes. Any error closes this connection, and a bug is also passed to `fatal`."""
         self._received_at = time.perf_counter()
         self._last_data_at = self._loop.time()
+        self._queued_bytes = self._queued_bytes + len(data) if self._queued_requests else 0
         if self.state == "waiting" and self.address.scheme != "unix":
             self._start_handshake_timer()
         try:
@@ -293,15 +299,18 @@ class NodeConnection(asyncio.Protocol):
                 self._handle_event(event)
             case _ if self._pending is None:
                 self._handle_request(event)
-            case _ if len(self._queued_requests) < MAX_QUEUED_EVENTS:
-                self._queued_requests.append(event)
             case _:
-                self._end(
-                    ConnectionProblem(
-                        ConnectionProblemKind.PROTOCOL,
-                        "it sent many requests at once, but a node sends only one at a time",
-                    )
-                )
+                self._enqueue(event)
+
+    def _enqueue(self, request: Request | RequestUndecodable) -> None:
+        limit = MAX_RELAY_BACKLOG if self.relay else MAX_QUEUED_EVENTS
+        if len(self._queued_requests) < limit and self._queued_bytes < _MAX_QUEUED_BYTES:
+            self._queued_requests.append(request)
+        elif self.relay:
+            self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, "this replica has fallen far behind the relay"))
+        else:
+            reason = "it sent many requests at once, but a node sends only one at a time"
+            self._end(ConnectionProblem(ConnectionProblemKind.PROTOCOL, reason))
 
     def _handle_request(self, request: Request | RequestUndecodable) -> None:
         """Respond to a ping or an undecodable request, and pass any other request to the subclass."""

@@ -16,8 +16,11 @@ from cmkms.privval.messages import NOT_LISTED_MESSAGE, Request, decode_request
 from cmkms.privval.noise import NoiseConnection
 from cmkms.privval.secret_connection import SecretConnection, SessionKeys
 
-MAX_REQUESTS_AT_ONCE = 8
-"""Upper bound on the requests in one read. A node sends one at a time, and thousands would stall other connections."""
+MAX_REQUESTS_AT_ONCE = 256
+"""Upper bound on the requests in one read, since thousands would stall other connections.
+
+A node sends one at a time, but a relay's pile up while this process is paused. One read holds fewer encrypted frames.
+"""
 
 
 class SendBytes(Struct, frozen=True):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 from cmkms.problems.problem import THE_NODE, Problem
 
 
@@ -24,6 +26,16 @@ class HaltUnproven(Problem, frozen=True):
 
     tip: int
     cause: Problem
+
+
+class VotesStopped(Problem, frozen=True):
+    code = "votes-stopped"
+    message = "the node has stopped advancing, and no sentry shows whether the chain is halted"
+
+
+class NodeQuiet(Problem, frozen=True):
+    code = "node-quiet"
+    message = "the node is not asking for votes, and without `rpc` the reason is unknown"
 
 
 class NoRecentVote(Problem, frozen=True):
@@ -114,20 +126,26 @@ _NO_SPARE = ", so it could not take over from another node"
 
 
 class SpareNodeFails(Problem, frozen=True):
+    """A node that could not take over from another. `fault` is the reason's stable name, for a metric's label."""
+
     code = "spare-node"
+    fault: ClassVar[str]
 
     address: str
 
 
 class SpareNodeDown(SpareNodeFails, frozen=True):
+    fault = "unreachable"
     message = "no replica can reach the node at {address}" + _NO_SPARE
 
 
 class SpareNodeIdle(SpareNodeFails, frozen=True):
+    fault = "not-voting"
     message = "the node at {address} is not requesting current votes" + _NO_SPARE
 
 
 class SpareNodeSilent(SpareNodeFails, frozen=True):
+    fault = "hung"
     message = (
         "the node at {address} is hung or is using another signer" + _NO_SPARE + "; so far, the chain shows no vote "
         "that cmkms did not sign"
@@ -135,20 +153,35 @@ class SpareNodeSilent(SpareNodeFails, frozen=True):
 
 
 class SpareNodeUnsteady(SpareNodeFails, frozen=True):
+    fault = "unsteady"
     message = "the node at {address} keeps dropping out, so it may be unable to take over from another node"
 
 
+class SpareNodeRestarts(SpareNodeFails, frozen=True):
+    fault = "restarting"
+    message = (
+        "the node at {address} has restarted or reconnected {count} times in {minutes:.0f} minutes, so it may be "
+        "unable to take over from another node"
+    )
+
+    count: int
+    minutes: float
+
+
 class SpareNodeVotesNil(SpareNodeFails, frozen=True):
+    fault = "votes-nil"
     message = (
         "the node at {address} rejects blocks or times out early: it votes nil where the others do not" + _NO_SPARE
     )
 
 
 class SpareNodeLacksExtensions(SpareNodeFails, frozen=True):
+    fault = "empty-extensions"
     message = "the node at {address} sends empty vote extensions where the others do not" + _NO_SPARE
 
 
 class SpareNodeFarAhead(SpareNodeFails, frozen=True):
+    fault = "far-ahead"
     message = "the node at {address} has asked for height {height}, and may be on an earlier chain" + _NO_SPARE
 
     height: int

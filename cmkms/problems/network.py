@@ -123,6 +123,16 @@ class TooFewGuards(Problem, frozen=True):
     unavailable: tuple[GuardUnavailable, ...]
 
 
+class LinkDown(Problem, frozen=True):
+    code = "link-down"
+    message = "{replica} is not connected to {peer}, although {witness} is: {detail}"
+
+    replica: str
+    peer: str
+    witness: str
+    detail: str
+
+
 class ReplicasTooFar(Problem, frozen=True):
     code = "replicas-too-far"
     message = "a round trip to the other replicas takes {seconds:.2g} s, but at most {limit:g} s is supported"
@@ -134,9 +144,17 @@ class ReplicasTooFar(Problem, frozen=True):
 class RelayRejects(Problem, frozen=True):
     code = "relay-unknown-replica"
     message = 'the relay rejects this replica, because its `replica` setting does not list "{entry}"'
-    advice = "Add that entry to that setting, in place of any other with the same ID"
+    advice = "If this replica should be signing, add that entry there, in place of any other with the same ID"
 
     entry: str
+
+
+class RejectedAt(Problem, frozen=True):
+    code = RelayRejects.code
+    message = "{address}: {cause}"
+
+    address: str
+    cause: Problem
 
 
 class OldMembership(Problem, frozen=True):

@@ -54,13 +54,6 @@ class NodeUsesOldSigner(Problem, frozen=True):
 # --------------------------------------------------------------------------------------------------------- the replicas
 
 
-class NotReady(Problem, frozen=True):
-    code = "not-ready"
-    message = "{cause}"
-
-    cause: Problem
-
-
 class KeyFails(Problem, frozen=True):
     code = "key-fails"
     message = "{cause}"
@@ -99,6 +92,16 @@ class CutOff(Problem, frozen=True):
 
     heard: int
     voters: int
+
+
+class OthersSign(Problem, frozen=True):
+    code = "cut-off"
+    message = "{replica} cannot reach {offline}, but {evidence}"
+    advice = "Check this host's network. If those replicas are in fact stopped, find and stop the other signer"
+
+    replica: str
+    offline: tuple[str, ...]
+    evidence: str
 
 
 class Electing(Problem, frozen=True):
@@ -181,22 +184,29 @@ class NodeHangs(Problem, frozen=True):
     address: str
 
 
+class NodeHostLost(Problem, frozen=True):
+    code = "no-node"
+    message = "no node's host responds"
+    advice = (
+        "Check the node's host and the network. If the host is lost, follow "
+        "docs/OPERATING.md#replacing-a-lost-node-host"
+    )
+
+
+class NodeIsBack(Problem, frozen=True):
+    code = "missed-no-node"
+    message = "{last_miss}"
+    advice = "Wait a few blocks, because the node is back. If it disconnects again, read its log"
+
+    last_miss: str
+
+
 class NodeVotesNil(Problem, frozen=True):
     code = "node-votes-nil"
     message = "the node voted nil at the last {heights} heights, so it is too slow or has lost its peers"
-    advice = "Check its log, CPU, disk and peers"
+    advice = "Check the node's log, CPU, disk and peers"
 
     heights: int
-
-
-class NodeQuiet(Problem, frozen=True):
-    code = "node-quiet"
-    message = (
-        "its node is connected but has not requested a signature for {minutes:.0f} minutes: the chain is halted, the "
-        "node is hung, or the validator is jailed"
-    )
-
-    minutes: float
 
 
 UNSIGNED: Final = "this key has signed nothing at height {height} or above"

@@ -20,6 +20,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from cmkms.common.reports import MAX_WAIT_SECONDS
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.vote_extensions import extension_of
@@ -28,8 +29,6 @@ WAIT_SECONDS: Final = 0.8
 """The usual wait for another node's request, or for the voting power. A signature counts as late after a second."""
 MIN_WAIT_SECONDS: Final = 0.2
 """Lower bound on a precommit's wait, which is otherwise half a block. Even healthy nodes can be this far apart."""
-MAX_WAIT_SECONDS: Final = 2.0
-"""Upper bound on a prevote's wait, which grows with the block time and the round. It is below every timeout."""
 HEAD_START_SECONDS: Final = 0.3
 """How long a better request stays ahead. Peers keep the first extension that they get, and gossip every 0.1 s."""
 _SILENT_BLOCKS: Final = 2

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.compat.codes import load_pinned, observe
+from tests.compat.codes import load_pinned
+from tests.support.checks import observe
 from tests.support.fake_replica import FakeReplica
 from tests.support.states import ALL_STATES
 

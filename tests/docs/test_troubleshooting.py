@@ -8,11 +8,12 @@ import pytest
 import yaml
 
 from cmkms.cluster.peers.journal import LinkState
-from cmkms.monitoring.chain_health import Code
+from cmkms.monitoring.verdict import Outcome
 from cmkms.nodes.connection_errors import ConnectionProblemKind
 from cmkms.problems.manual import entries, outline, pattern, problem_types, search
 from tests.support.markdown import repository
 from tests.support.sources import ANY, messages, sources, text_of, texts
+from tests.support.states import ALL_STATES, Cluster
 
 ROWS = tuple(entries())
 NAMES = {name for row in ROWS for name in row.names}
@@ -33,8 +34,9 @@ def warnings(nodes):
                     yield text
 
 
-def test_every_health_code_and_alert_has_an_entry():
-    assert {code.value for code in Code} | {rule["alert"] for rule in ALERTS if "alert" in rule} <= NAMES
+def test_every_verdict_code_and_alert_has_an_entry():
+    codes = {state(Cluster()).status().chains[0].verdict.code for state in ALL_STATES.values()} - {""}
+    assert codes | {rule["alert"] for rule in ALERTS if "alert" in rule} <= NAMES
 
 
 def test_each_problem_has_an_entry_and_codes_are_unique():
@@ -86,6 +88,7 @@ def test_every_quoted_message_exists_in_the_code():
             *texts(),
             *(outline(kind.template()) for kind in problem_types()),
             *alerts,
+            *(outcome.words for outcome in Outcome),
             *(f"peer {state}" for state in LinkState),
         ]
     ).lower()

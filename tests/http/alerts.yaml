@@ -393,6 +393,28 @@ tests:
           - {labels: '{alertname="CmkmsNoValidator", chain_id="inactive", severity="warning"}', value: 1}
           - {labels: '{alertname="CmkmsDegraded", chain_id="two-nodes", severity="warning"}', value: 1}
 
+  - name: a faulty node is named once, although its reason changes
+    interval: 1m
+    input_series:
+      - {series: 'cmkms_warning{job="cmkms", chain_id="c-1", code="spare-node", instance="a"}', values: 1x10}
+      - {series: 'cmkms_warning{job="cmkms", chain_id="c-1", code="votes-slow", instance="a"}', values: 1x10}
+      - {series: 'cmkms_node_faulty{job="cmkms", chain_id="c-1", addr="tcp://n:9440", reason="unreachable", instance="a"}', values: 1 1 stale}
+      - {series: 'cmkms_node_faulty{job="cmkms", chain_id="c-1", addr="tcp://n:9440", reason="restarting", instance="a"}', values: _ _ 1x8}
+    alert_rule_test:
+      - alertname: CmkmsDegraded
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: cmkms, chain_id: c-1, code: spare-node, addr: "tcp://n:9440", severity: warning}
+            exp_annotations:
+              summary: >-
+                The validator on c-1 has the problem spare-node: the node at tcp://n:9440 counts as restarting.
+                `cmkms status` shows what to do.
+              runbook: docs/TROUBLESHOOTING.md#CmkmsDegraded
+          - exp_labels: {job: cmkms, chain_id: c-1, code: votes-slow, severity: warning}
+            exp_annotations:
+              summary: The validator on c-1 has the problem votes-slow. `cmkms status` shows what to do.
+              runbook: docs/TROUBLESHOOTING.md#CmkmsDegraded
+
   - name: events from the first to the last moment of a window do not warn after it is ended
     interval: 1m
     input_series:

@@ -9,10 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.summary import summary
 from cmkms.monitoring.on_chain import Block, Presence
+from cmkms.problems import Verbatim
 from tests.support.states import ALL_STATES, Cluster
-from tests.support.statuses import MISSING, peer
+from tests.support.statuses import MISSING, found, judged, peer
 from tests.support.timeouts import within
 
 CHROMIUM = shutil.which("chromium")
@@ -65,7 +66,7 @@ async def test_page_renders_the_verdict_in_every_state(served):
         served.status = state(Cluster()).status()
         verdict = summary(served.status)
         text = (await served.client.get("/")).text
-        assert f'class="{verdict.tone}" role="status">\n<h1>{verdict.outcome}</h1>' in text
+        assert f'class="{verdict.tone}" role="status">\n<h1>{verdict.outcome.words.capitalize()}</h1>' in text
         assert verdict.advice in html.unescape(re.sub("</?code>", "`", text))
         assert text.count("What to do") == bool(verdict.advice)
 
@@ -74,7 +75,7 @@ async def test_page_renders_the_verdict_in_every_state(served):
 async def test_browser_escapes_untrusted_text_and_refreshes(served, tmp_path):
     chain = replace(served.status.chains[0], chain_id=MARKUP)
     served.status = replace(served.status, chains=(chain,), peers=(peer("b", detail=MARKUP),))
-    later = replace(served.status, chains=(replace(chain, can_sign=False, waiting_for=MARKUP),))
+    later = judged(found(chain, obstacle=Verbatim(MARKUP)), peers=served.status.peers)
 
     def snapshot_once():
         now = served.status

@@ -101,7 +101,11 @@ async def test_first_panel_shows_the_validators_state_even_if_the_signer_is_read
         "Missing blocks": MISSING,
         "No node is connected": replace(CHAIN, connections=CHAIN.connections[1:]),
         "Jailed": replace(CHAIN, on_chain=OnChain(height=91, is_jailed=True, is_outside=True)),
-        "Not confirmed in a block": replace(CHAIN, inclusion=None, last_signed=replace(CHAIN.last_signed, height=98)),
+        "Not confirmed in a block": replace(
+            CHAIN,
+            inclusion=replace(CHAIN.inclusion, state="unconfirmed"),
+            last_signed=replace(CHAIN.last_signed, height=98),
+        ),
         "Signing": replace(CHAIN, last_signed=replace(CHAIN.last_signed, height=99)),
     }.items():
         served.status = replace(served.status, chains=(chain,))

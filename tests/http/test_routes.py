@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from cmkms.common.reports import SignEvent
 from cmkms.monitoring.chain_status import ChainStatus, DisabledStatus, LastSigned, OwnGuardStatus, PubKey
 from cmkms.monitoring.status import PeerGuardStatus
-from tests.support.statuses import peer
+from cmkms.problems import Verbatim
+from tests.support.statuses import found, judged, peer
 
 PATHS = ["/", "/healthz", "/livez", "/readyz", "/status", "/metrics"]
 
@@ -45,7 +46,7 @@ async def test_status_describes_replica_and_chains(served):
     node = {"address": "tcp://10.0.0.20:26659", "state": "connected", "requests": 61}
     roster = {"number": 1, "members": [*"abc"], "together": 2, "approved_by": [*"ab"]}
     part = empty("guard", "key", "node", "diagnosis") | {"left": False, "away": False, "remedy": None}
-    troubles = empty("waiting_for", "key_notice", "key_silent_since", "elsewhere", "alarm", "notice", "code", "cause")
+    troubles = empty("waiting_for", "key_notice", "key_silent_since", "elsewhere", "notice", "code", "cause")
     assert chain == {
         "chain_id": "testnet-1",
         "address": "AB" * 20,
@@ -60,7 +61,6 @@ async def test_status_describes_replica_and_chains(served):
         "roster": roster | {"since": "2026-12-21T07:00:00.000Z"},
         "can_sign": True,
         "on_chain": None,
-        "rpc_problems": [],
         "rpc_failures": [],
         "in_shares": False,
         "inclusion": {
@@ -79,14 +79,14 @@ async def test_status_describes_replica_and_chains(served):
                 "is_relay": False,
                 "complaint": "",
                 "is_voting": False,
-                "id": "",
+                **empty("id", "fault", "fault_text"),
             }
         ],
         "timeline": {"node-link": 0.012, "disk": 0.001},
         "warnings": {},
         "proof": None,
         "lock_notice": "",
-        "restart_risks": None,
+        "restart_risks": [],
         "served": None,
         "remedy": None,
         "next": {"height": 0, "round": 0, "step": 0},
@@ -99,7 +99,16 @@ async def test_status_describes_replica_and_chains(served):
         **{name: [] for name in ("keys", "misses", "rpc")},
         **dict.fromkeys(("missing", "held")),
         "awaits_block": False,
-        "verdict": {"outcome": "can-sign", "code": "", "reasons": [], "remedy": ""},
+        "verdict": {
+            "outcome": "can-sign",
+            "extent": "and 1 more replica can fail",
+            "tone": "good",
+            "evidence": "block 19 has this validator's precommit",
+            "command": None,
+            **empty("code", "remedy", "since"),
+            **{name: [] for name in ("reasons", "others")},
+            **dict.fromkeys(("is_danger", "is_voting_unseen"), False),
+        },
     }
 
 
@@ -120,8 +129,7 @@ async def test_status_describes_peers(served):
 
 class TestReadiness:
     async def test_cluster_that_cannot_sign_is_not_ready(self, served):
-        chain = replace(served.status.chains[0], can_sign=False, waiting_for="node-2 (never seen)")
-        served.status = replace(served.status, lease=None, chains=(chain,))
+        served.status = judged(found(obstacle=Verbatim("node-2 (never seen)")), lease=None)
         answer = await served.client.get("/readyz")
         assert answer.status_code == 503
         assert answer.headers["content-type"] == "text/plain; charset=utf-8"

@@ -6,7 +6,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from cmkms.diagnosis.restart import restart_obstacles
+from cmkms.diagnosis.checks import restart_obstacles
 from cmkms.monitoring.status import status_json
 from cmkms.problems import Verbatim, guards, inclusion
 from tests.support.packaging.kubernetes_readme import RECIPE

@@ -66,7 +66,6 @@ OPTIONAL_STRATEGIES = {
     "cmkms/common/binary.py: to_wire",
     "cmkms/common/binary.py: from_wire",
     "cmkms/core/json_text.py: object_pairs_hook",
-    "cmkms/diagnosis/rows.py: briefly",
     "cmkms/secrets/client.py: attest",
 }
 """Callable parameters whose absence selects a different behavior rather than dropping an event."""

@@ -2,14 +2,16 @@
 
 from pathlib import PurePath
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from cmkms.common.reports import KeyState, NodeSeen, SignEvent, Stage, Stall
 from cmkms.config.syntax import parse_validator_addr
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
-from cmkms.diagnosis.status.health import render_health
+from cmkms.diagnosis.periods import dated
 from cmkms.diagnosis.status.inclusion import unchecked
 from cmkms.diagnosis.status.obstacles import ChainView, find_obstacles
+from cmkms.diagnosis.status.spare_nodes import with_faults
+from cmkms.diagnosis.verdict import conclude
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     ConnectionStatus,
@@ -21,20 +23,19 @@ from cmkms.monitoring.chain_status import (
     ProofEvidence,
     PubKey,
     RosterStatus,
-    RpcFailure,
     RpcStatus,
     ValidatorNode,
     VerificationStatus,
 )
-from cmkms.monitoring.health import Participant
+from cmkms.monitoring.health import Participant, absences
 from cmkms.monitoring.miss_causes import UNPROVEN, MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus, ProblemStatus
+from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus
 from cmkms.monitoring.times import rfc3339, unix
 from cmkms.nodes.connection_errors import from_os_error
 from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS
-from cmkms.problems import Hinted, Verbatim, guards, host, inclusion, membership, network, signing
+from cmkms.problems import Hinted, Verbatim, guards, host, inclusion, membership, network, restart, signing
 
 NOW = unix("2026-12-21T03:00:00Z")
 RELEASE = "0.1.0"
@@ -50,6 +51,7 @@ STORE_DOWN = "Vault at https://10.0.0.40:8200 is sealed"
 SLOW_VOTE = "node link 1.9 s, guards 2.1 ms, disk 0.60 ms"
 GUARD_STATES = {guards.PeerGuardDisabled: "fused", guards.GuardLost: "refused", membership.Inactive: "unborn"}
 GUARD_STATES |= dict.fromkeys((guards.GuardIsNew, guards.HomeIsNew), "unborn")
+_TASKS = {signing.NodeGaveUp.code, signing.ConfirmationNeeded.code}
 
 
 def ago(seconds):
@@ -67,6 +69,7 @@ class Cluster:
         self._report = OnChain(HEIGHT - 1, HEIGHT - 2, 23, 10_000, 9_500, observed_at=ago(2))
         self._view = {}
         self._chain = {}
+        self._found = {}
         self._replica = {}
         self._peers = {name: {} for name in self.peers}
         self._nodes = {RELAY: "served"}
@@ -77,6 +80,7 @@ class Cluster:
         self._node_fields = {}
         self._node_seconds = 95
         self._unverified = False
+        self._has_ids = False
         self._stages = {Stage.GUARDS: 0.0021, Stage.NODE_LINK: 0.0008, Stage.DISK: 0.0006}
         self._dial_error = ConnectionRefusedError()
         self.included(HEIGHT - 2)
@@ -87,6 +91,10 @@ class Cluster:
 
     def chain(self, **changed):
         self._chain |= changed
+        return self
+
+    def found(self, **changed):
+        self._found |= changed
         return self
 
     def replica(self, **changed):
@@ -109,6 +117,11 @@ class Cluster:
     def node(self, state, address=RELAY, seconds=95):
         self._node_seconds = seconds
         self._nodes[address] = state
+        return self
+
+    def identified(self):
+        """Give every node an ID of its own."""
+        self._has_ids = True
         return self
 
     def dial(self, address):
@@ -220,12 +233,14 @@ class Cluster:
         return self.view(newest_signed=None).chain(on_chain=None, rpc=(), inclusion=known, signed_at=ago(age))
 
     def status(self):
-        problems = (ProblemStatus(one.code, one.remedy, one.diagnosis, one.instruction) for one in self._local)
         leader = self.names[len(self.names) > 1]
-        status = NodeStatus("kms-0", RELEASE, 1_040_000, leader == "kms-0", leader, chains=(self._chain_status(),))
-        status = replace(status, troubles=tuple(map(str, self._local)), problems=tuple(problems))
         lease = LeaseStatus(leader, 7, 0.4) if self.peers else None
-        return replace(status, **{"lease": lease, "peers": tuple(map(self._peer, self.peers))} | self._replica)
+        peers = tuple(map(self._peer, self.peers))
+        replica = NodeStatus("kms-0", RELEASE, 1_040_000, leader == "kms-0", leader, lease=lease, peers=peers)
+        status = conclude(replace(replica, **self._replica), self._local, [self._findings()])
+        [chain] = status.chains
+        since = chain.since or ago(86_400 if chain.can_sign else 95)
+        return replace(status, chains=(dated(chain, since, steady_since=ago(86_400)),))
 
     def _guard(self, name):
         state = GUARD_STATES.get(type(self._parts[name].guard), "armed")
@@ -239,7 +254,7 @@ class Cluster:
         )
         return replace(peer, nodes=[*self._nodes.values()].count("served"), **self._peers[name])
 
-    def _health(self):
+    def _findings(self):
         seen = tuple(NodeSeen(CHAIN, address, state, self._node_seconds) for address, state in self._nodes.items())
         view = ChainView(
             tuple(self._parts.values()),
@@ -252,12 +267,18 @@ class Cluster:
             standing=self._report,
             has_several_nodes=len(self._nodes) > 1,
         )
-        view = replace(view, **self._view)
-        tasks = [
-            one for one in self._warnings if one.code in {signing.NodeGaveUp.code, signing.ConfirmationNeeded.code}
-        ]
-        health = render_health(view, find_obstacles(view), task=tasks[0] if tasks else None, warning_code=None)
-        return replace(health, since=ago(86_400 if health.can_sign else 95))
+        found = find_obstacles(self._chain_status(), replace(view, **self._view))
+        can_spare_none = found.chain.spare == 0 and len(self.names) > len(self.majority)
+        risks = (str(restart.NoReplicaToSpare(absences(found.members))),) if can_spare_none else ()
+        tasks = [one for one in self._warnings if one.code in _TASKS]
+        found = replace(
+            found,
+            chain=replace(found.chain, restart_risks=risks, **self._chain),
+            task=tasks[0] if tasks else None,
+            warnings=tuple(one for one in self._warnings if one not in tasks),
+            sentries=tuple(network.EndpointFails(name, SENTRY_DOWN) for name in self._silent),
+        )
+        return replace(found, **self._found)
 
     def _connection(self, address, state):
         if state == "served":
@@ -275,29 +296,26 @@ class Cluster:
         )
         state, height = self._guard("kms-0")
         unserved = ValidatorNode("", last_height=height or None, is_relay=True)
-        status = ChainStatus(
+        nodes = [
+            replace(
+                served if how == "served" else unserved, address=at, id=at if self._has_ids else "", **self._node_fields
+            )
+            for at, how in self._nodes.items()
+        ]
+        return ChainStatus(
             CHAIN,
             ADDRESS,
             PubKey("ed25519", ""),
             OwnGuardStatus(state, "", height=height, **self._own_guard),
             connections=tuple(self._connection(*node) for node in self._nodes.items()),
-            nodes=tuple(
-                replace(served if how == "served" else unserved, address=at, **self._node_fields)
-                for at, how in self._nodes.items()
-            ),
+            nodes=with_faults(nodes, [one for one in self._warnings if isinstance(one, inclusion.SpareNodeFails)]),
             last_signed=LastSigned(HEIGHT, 0, 3, "", ""),
             signed_at=ago(1.2),
             on_chain=self._report,
             roster=RosterStatus(1, tuple(self.names), len(self.majority)),
             rpc=tuple(RpcStatus(name, name not in self._silent) for name in SENTRIES),
-            rpc_problems=tuple(f"{name}: {SENTRY_DOWN}" for name in self._silent),
-            rpc_failures=tuple(RpcFailure.of(network.EndpointFails(name, SENTRY_DOWN)) for name in self._silent),
-            steady_since=ago(86_400),
             timeline=dict(sorted(self._stages.items(), key=lambda stage: -stage[1])),
-            warnings={problem.code: str(problem) for problem in self._warnings},
-            **asdict(self._health()),
         )
-        return replace(status, **self._chain)
 
 
 def rotating(cluster):
@@ -314,15 +332,13 @@ def _on_other_chain(cluster):
 
 
 def _rejected_by_relay(cluster):
-    return cluster.chain(
-        warnings={_REJECTED.code: f"{RELAY}: {_REJECTED.diagnosis}"},
+    return cluster.warn(network.RejectedAt(RELAY, _REJECTED)).chain(
         connections=(ConnectionStatus(RELAY, "dialling", "", str(_REJECTED), reason="not_listed"),),
     )
 
 
 def _old_membership(cluster):
-    problem = network.OldMembership(1, 2)
-    return cluster.chain(warnings={problem.code: problem.diagnosis})
+    return cluster.warn(network.OldMembership(1, 2))
 
 
 def _state_unknown(cluster):
@@ -407,8 +423,12 @@ STATES = {
         "A spare node that has stopped responding": lambda c: c.node("waits", SPARE).warn(
             inclusion.SpareNodeSilent(SPARE)
         ),
-        "A spare node that hangs": lambda c: c.node("waits", SPARE, seconds=200),
-        "A spare node in a crash loop": lambda c: c.node("served", SPARE).warn(inclusion.SpareNodeUnsteady(SPARE)),
+        "A spare node that keeps dropping out": lambda c: c.node("served", SPARE).warn(
+            inclusion.SpareNodeUnsteady(SPARE)
+        ),
+        "A spare node that keeps restarting": lambda c: c.node("served", SPARE).warn(
+            inclusion.SpareNodeRestarts(SPARE, 3, 5)
+        ),
         "A replica that does not reach the spare node": lambda c: c.node("served", SPARE).warn(
             inclusion.NodeUnreached(SPARE, ("kms-2",))
         ),
@@ -424,10 +444,10 @@ STATES = {
         "A relay that lists former members": lambda c: c.chain(
             connections=(ConnectionStatus(RELAY, "connected", "", relay="kms-1", relay_quorum=len(c.names)),)
         ),
-        "A key whose credentials are expiring": lambda c: c.chain(key_notice=f"cannot renew the token: {STORE_DOWN}"),
-        "Replicas too far apart": lambda c: c.slow(Stage.GUARDS, 1.2).replica(
-            advice=str(network.ReplicasTooFar(1.2, 1))
+        "A key whose credentials are expiring": lambda c: c.found(
+            key_notice=Verbatim(f"cannot renew the token: {STORE_DOWN}")
         ),
+        "Replicas too far apart": lambda c: c.slow(Stage.GUARDS, 1.2).local(network.ReplicasTooFar(1.2, 1)),
         "Nil votes": lambda c: c.view(nil_heights=12),
         "Lost proposals": lambda c: c.warn(inclusion.ProposalsLost(2, HEIGHT - 40)),
         "An edit that needs a restart": lambda c: c.local(host.RestartNeeded()),
@@ -456,7 +476,6 @@ STATES = {
         ),
         "An unexplained wait": lambda c: c.view(unanswered_seconds=8).idle(14),
         "A wait that may need a stopped replica": lambda c: c.stop("kms-2").view(unanswered_seconds=8).idle(14),
-        "A replica of an earlier release": lambda c: c.hold(membership.Changing()).chain(cause="", instruction=""),
         "A membership change that waits": lambda c: c.hold(
             membership.ChangeWaits(membership.NewMemberOffline("kms-3"))
         ),
@@ -465,6 +484,7 @@ STATES = {
         "This replica was paused": lambda c: _cut_off(c, 4).local(host.ReplicaPaused("kms-0", 4.0)),
         "This replica listens on loopback": lambda c: _cut_off(c).local(_LOOPBACK),
         "This replica is new": lambda c: _turned_away(c).inactive(),
+        "This replica is new, and a peer is down": lambda c: c.inactive().stop("kms-2"),
         "This replica was replaced": _turned_away,
         "This replica was removed": lambda c: c.hold(guards.ReplicaRemoved(tuple(c.peers), CHAIN)).chain(
             roster=RosterStatus(2, tuple(c.peers), 2)
@@ -496,6 +516,7 @@ STATES = {
         "A stopped node": lambda c: c.node("away").stall(),
         "An unreachable node host": lambda c: c.lose_node_host().stall(),
         "A stopped node, and a state file to apply": lambda c: _state_unknown(c).node("away").stall(),
+        "Both nodes stopped": lambda c: c.node("away").node("away", SPARE).stall(),
         "A relay that lists no replica": lambda c: _rejected_by_relay(c).node("away").stall(),
         "No identity for a `noise://` node": lambda c: (
             c.dial(NOISE).stall().local(host.NoiseIdentityMissing(CHAIN, HOME / "priv/node_key.json"))

@@ -3,7 +3,9 @@
 from msgspec.structs import replace
 
 from cmkms.common.reports import Stage
-from cmkms.monitoring.chain_health import ReplicaHealth
+from cmkms.diagnosis.findings import Findings
+from cmkms.diagnosis.status.obstacles import find_obstacles
+from cmkms.diagnosis.verdict import conclude
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     ConnectionStatus,
@@ -15,12 +17,14 @@ from cmkms.monitoring.chain_status import (
     RpcStatus,
     ValidatorNode,
 )
+from cmkms.monitoring.health import Participant
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus
 
-CHAIN = ChainStatus(
+_MEMBERS = tuple(map(Participant, "abc"))
+_FACTS = ChainStatus(
     chain_id="testnet-1",
     address="AB" * 20,
     pub_key=PubKey("ed25519", ""),
@@ -34,23 +38,10 @@ CHAIN = ChainStatus(
     inclusion=Inclusion("included", "block 19 has this validator's precommit", 19),
     nodes=(ValidatorNode("tcp://10.0.0.20:26659", ("a",), 0.012, 20),),
     timeline={Stage.NODE_LINK: 0.012, Stage.DISK: 0.001},
-    can_sign=True,
     spare=1,
     needed=2,
-    participants=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c")),
     roster=RosterStatus(1, ("a", "b", "c"), 2, "2026-12-21T07:00:00.000Z", ("a", "b")),
 )
-
-_SINCE = "2026-12-21T08:00:00.000Z"
-MISSING = replace(
-    CHAIN,
-    code="missing-blocks",
-    missing=Missing(70, None, is_lower_bound=False, cause=MissCause.NODE_SILENT, detail="", since=_SINCE),
-    misses=(MissRun(21, 90, MissCause.NODE_SILENT, "", _SINCE),),
-    on_chain=OnChain(height=91, missed=70, window=100, may_miss=95),
-    rpc=(RpcStatus("rpc 1 (http://10.0.0.30:26657)", is_up=True),),
-)
-"""The same chain after its node has hung for 70 blocks."""
 
 
 def peer(name, **changed):
@@ -69,15 +60,45 @@ def peer(name, **changed):
     return PeerStatus(**(values | changed))
 
 
-STATUS = NodeStatus(
+_REPLICA = NodeStatus(
     id="a",
     version="0.2.0",
     uptime_seconds=3700.0,
     is_leader=False,
     leader_id="b",
     leader_addr="10.0.0.98:9430",
-    chains=(CHAIN,),
     term=7,
     lease=LeaseStatus("b", 7, 0.25),
     peers=(peer("b"), peer("c")),
 )
+
+
+def found(chain=_FACTS, **changed):
+    """Return a chain's findings. Each keyword overrides one of them, or else one of the chain's facts."""
+    problems = {name: changed.pop(name) for name in Findings.__struct_fields__ if name in changed}
+    return Findings(replace(chain, **changed), **{"members": _MEMBERS} | problems)
+
+
+def judged(*findings, on_host=(), **changed):
+    """Return the status, with its verdicts, of a replica that has these findings. Keywords override its facts."""
+    return conclude(replace(_REPLICA, **changed), on_host, findings or [found()])
+
+
+def evaluate_chain(view):
+    """Return the status of a chain with a served node, as far as it follows from a `ChainView`."""
+    facts = replace(_FACTS, roster=None, guard=replace(_FACTS.guard, members=()))
+    return judged(find_obstacles(facts, view)).chains[0]
+
+
+STATUS = judged()
+[CHAIN] = STATUS.chains
+
+_SINCE = "2026-12-21T08:00:00.000Z"
+MISSED = found(
+    missing=Missing(70, None, is_lower_bound=False, cause=MissCause.NODE_SILENT, detail="", since=_SINCE),
+    misses=(MissRun(21, 90, MissCause.NODE_SILENT, "", _SINCE),),
+    on_chain=OnChain(height=91, missed=70, window=100, may_miss=95),
+    rpc=(RpcStatus("rpc 1 (http://10.0.0.30:26657)", is_up=True),),
+)
+"""The same chain after 70 blocks without its vote."""
+[MISSING] = judged(MISSED).chains

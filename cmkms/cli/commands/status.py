@@ -16,21 +16,21 @@ from cmkms.cli.replica_client import ask_status, fetch_status, home_at
 from cmkms.cli.status_screen import COLORS, print_status
 from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
 from cmkms.core.errors import OperatorError, UnavailableError
-from cmkms.diagnosis.rows import Outcome
-from cmkms.diagnosis.verdict import one_line_each, summary, verdicts
-from cmkms.diagnosis.views.document import with_verdicts
+from cmkms.diagnosis.outages import NO_NODE, NO_RELAY
+from cmkms.diagnosis.summary import NO_CHAINS, one_line_each, summary, worst_first
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.compat import search_terms
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.status import NodeStatus, status_json
 from cmkms.monitoring.summaries import name_some
 from cmkms.monitoring.times import to_second
+from cmkms.monitoring.verdict import Outcome
 from cmkms.problems.manual import plain, search
 
 EXIT_DANGER: Final = 3
 """Exit code of `--check` when another signer is, or may be, using the key."""
 
 _CHECK_PREFIXES: Final = {Outcome.CANNOT_SIGN: "cannot sign", Outcome.NO_NODE: "warning"}
-_NO_NODE_CODES: Final = frozenset({"no-node", "no-relay"})
 
 _MAX_EXPLANATIONS: Final = 3
 """Maximum number of results from `explain`, since a short word can match many entries."""
@@ -48,9 +48,8 @@ def status(
         bool,
         flag(
             "--check",
-            "Run a health check. Exits with 0 if the cluster is signing or no vote is due; 1 if it cannot sign, a "
-            "chain has lost its node, votes have stopped or are not reaching the blocks, or a validator is jailed or "
-            "tombstoned; and 3 (DANGER) if another signer is, or may be, using the key.",
+            "Run a health check. Exits with 0 if votes are being signed or none is due; 3 (DANGER) if another signer "
+            "is, or may be, using the key; and 1 otherwise.",
         ),
     ] = False,
 ) -> None:
@@ -81,13 +80,13 @@ def status(
 def _check(chain_id: str | None, home: str | None, http_addr: str | None) -> None:
     snapshot = ask_status(home, http_addr).only(chain_id)
     if not snapshot.chains:
-        raise UnavailableError("cannot sign: no chains are configured")
-    failing = [(chain, verdict) for chain, verdict in verdicts(snapshot) if not verdict.passes_check]
-    for outcome, group in groupby(failing, key=lambda chain_and_verdict: chain_and_verdict[1].outcome):
-        for line in one_line_each(group):
-            typer.echo(f"{_CHECK_PREFIXES.get(outcome, outcome.upper())}: {printable(line)}", err=True)
+        raise UnavailableError(f"cannot sign: {NO_CHAINS}")
+    failing = [chain for chain in worst_first(snapshot) if not chain.verdict.passes_check]
+    for outcome, chains in groupby(failing, key=lambda chain: chain.verdict.outcome):
+        for line in one_line_each(chains):
+            typer.echo(f"{_CHECK_PREFIXES.get(outcome, outcome.words.upper())}: {printable(line)}", err=True)
     if failing:
-        raise typer.Exit(EXIT_DANGER if any(chain.is_danger for chain, _ in failing) else EXIT_FAILED)
+        raise typer.Exit(EXIT_DANGER if any(chain.verdict.is_danger for chain in failing) else EXIT_FAILED)
     print_can_sign(snapshot)
 
 
@@ -97,8 +96,7 @@ def _show(
     snapshot, text = fetch_status(home, http_addr)
     snapshot = snapshot.only(chain)
     if output is OutputFormat.JSON:
-        document = text if chain is None else status_json(snapshot)
-        typer.echo(with_verdicts(document, snapshot))
+        typer.echo(text if chain is None else status_json(snapshot))
     else:
         typer.echo(_CLEAR_SCREEN if clear else "", nl=False)
         print_status(snapshot)
@@ -106,16 +104,15 @@ def _show(
 
 def print_can_sign(snapshot: NodeStatus) -> None:
     """Print that the replicas are up, and list any remaining problems on standard error."""
-    has_task = any(chain.operator_task for chain in snapshot.chains)
-    typer.echo(f"{'waiting for an operator' if has_task else 'can sign'}: {can_sign_sentence(snapshot)}")
-    troubled = []
-    for chain, verdict in verdicts(snapshot):
-        # A new cluster passes the check before it has a node, which is no cause for a warning.
-        awaits_first_node = verdict.passes_check and verdict.code in _NO_NODE_CODES
-        if verdict.why and not awaits_first_node:
-            troubled.append((chain, verdict))
+    typer.echo(f"can sign: {can_sign_sentence(snapshot)}")
+    troubled = [chain for chain in worst_first(snapshot) if chain.verdict.why and not _awaits_first_node(chain)]
     for warning in (*one_line_each(troubled), *summary(snapshot).others):
         typer.echo(printable(f"warning: {warning}"), err=True)
+
+
+def _awaits_first_node(chain: ChainStatus) -> bool:
+    """Return True if a chain has never signed, and lacks only its node, which is no cause for a warning."""
+    return chain.verdict.code in {NO_NODE, NO_RELAY} and chain.last_signed is None
 
 
 def can_sign_sentence(snapshot: NodeStatus) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from cmkms.monitoring.status import Tone
+from cmkms.monitoring.verdict import Tone
 from cmkms.problems import Problem
 
 

@@ -11,11 +11,10 @@ from msgspec.structs import replace
 from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.core.votes.names import signs_for
 from cmkms.diagnosis.doctor import Finding
-from cmkms.diagnosis.doctor.compat import general_code
+from cmkms.diagnosis.ranking import NO_SPARE
 from cmkms.diagnosis.status.obstacles import exclusion
-from cmkms.diagnosis.verdict import Verdict, summary, verdicts
+from cmkms.diagnosis.summary import summary, worst_first
 from cmkms.diagnosis.views.tables import replica_rows
-from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.status import NodeStatus, PeerStatus
 from cmkms.monitoring.times import to_minute
@@ -35,6 +34,7 @@ from cmkms.problems.host import (
 )
 from cmkms.problems.inclusion import LockNotKept
 from cmkms.problems.problem import Several, text_of
+from cmkms.problems.signing import TooFew
 from cmkms.replica.home.guard_opening import inspect_guard, recovery_hint
 from cmkms.replica.home.guard_recovery import may_have_been_active
 from cmkms.replica.home.key_loading import LoadedKey
@@ -46,27 +46,23 @@ _SURVEY_SECONDS: Final = 3.0
 
 def diagnose_cluster(status: NodeStatus) -> Iterator[Finding]:
     overall = summary(status)
-    ranked = verdicts(status)
-    code = overall.code
-    if ranked:
-        worst_chain, _ = ranked[0]
-        code = general_code(status, worst_chain, code)
-    headline = overall.headline.replace(overall.outcome.upper(), overall.outcome.lower(), 1)
-    yield Finding(overall.tone, "signing", f"{headline}; {overall.evidence}" if overall.evidence else headline, code)
+    text = "; ".join(filter(None, (overall.headline(overall.outcome.words), overall.evidence)))
+    yield Finding(overall.tone, "signing", text, overall.code)
     if status.maintenance:
         yield Finding("doubt", "signing", f"maintenance until {to_minute(status.maintenance)} UTC")
-    for chain, verdict in ranked:
-        yield from _diagnose_chain(status, chain, verdict)
+    for chain in worst_first(status):
+        yield from _diagnose_chain(status, chain)
     notes = {row.id: "; ".join(row.notes) for row in replica_rows(status)}
     yield from (_diagnose_peer(peer, notes[peer.id], status.version) for peer in status.peers)
 
 
-def _diagnose_chain(status: NodeStatus, chain: ChainStatus, verdict: Verdict) -> Iterator[Finding]:
-    if verdict.why and verdict.code != Code.NO_SPARE:  # Each replica has a finding of its own below.
+def _diagnose_chain(status: NodeStatus, chain: ChainStatus) -> Iterator[Finding]:
+    verdict = chain.verdict
+    if verdict.why and verdict.code != NO_SPARE:  # Each replica has a finding of its own below.
         yield Finding(verdict.tone, "signing", f"{chain.chain_id}: {verdict.explanation}", verdict.code)
     yield from (Finding("doubt", "signing", f"{chain.chain_id}: {other}") for other in verdict.others)
     # Under any other obstacle, the members' problems would only repeat it.
-    if chain.is_ready or chain.code == Code.TOO_FEW:
+    if chain.can_sign or verdict.code == TooFew.code:
         for member in chain.participants:
             # A replica without a node is advised to run doctor. For this replica, show the diagnosis without that.
             node_problem = member.diagnosis if member.replica == status.id else member.node

@@ -1,4 +1,4 @@
-"""Build a key's status: whether it can sign, the state of its guard, and its signed and missed votes."""
+"""Gather a key's findings: what keeps it from signing, the state of its guard, and its signed and missed votes."""
 
 from __future__ import annotations
 
@@ -11,22 +11,21 @@ from msgspec.structs import asdict, replace
 
 from cmkms.common.reports import SignEvent, Stage
 from cmkms.core.guard.status import GuardPhase
-from cmkms.diagnosis.status.health import evaluate_chain, render_health
+from cmkms.core.votes.names import ChainId
+from cmkms.diagnosis.findings import Findings
 from cmkms.diagnosis.status.inclusion import Observations, evaluate_inclusion, unchecked
 from cmkms.diagnosis.status.nodes import last_votes, lock_problem, node_statuses, without_lost_races
-from cmkms.diagnosis.status.obstacles import ChainView, Obstacles, find_obstacles
+from cmkms.diagnosis.status.obstacles import ChainView, find_obstacles
 from cmkms.diagnosis.status.patterns import do_others_miss_too, persistent_refusal, typical_timeline
 from cmkms.diagnosis.status.peers import explain_absence
 from cmkms.diagnosis.status.proof import canceled_confirmation, operator_task, proof_evidence
 from cmkms.diagnosis.status.restart import restart_risks
-from cmkms.diagnosis.status.spare_nodes import relay_problems, spare_node_problems
-from cmkms.monitoring.chain_health import ChainHealth, Code
+from cmkms.diagnosis.status.spare_nodes import relay_problems, spare_node_problems, with_faults
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     Inclusion,
     LastSigned,
     PubKey,
-    RpcFailure,
     RpcStatus,
     ValidatorNode,
 )
@@ -34,14 +33,14 @@ from cmkms.monitoring.miss_causes import grace_seconds
 from cmkms.monitoring.node_votes import Absence
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_activity import RecentActivity
-from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest, describe_stages
 from cmkms.monitoring.times import rfc3339, short_duration
 from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import Problem, text_of
 from cmkms.problems.host import NoBlockSource, OnlyOwnNodes
-from cmkms.problems.inclusion import MissesShared, NodeProposalsLost, ProposalsLost, VotesSlow
+from cmkms.problems.inclusion import MissesShared, NodeProposalsLost, ProposalsLost, SpareNodeFails, VotesSlow
+from cmkms.problems.signing import NodeGaveUp
 from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.queries import is_guard_starting, key_notice, key_silent_since, rpc_problems, situation
@@ -63,25 +62,18 @@ class ChainStatuses:
         self._recent = recent
         self._environment = environment
         self._clock = environment.clock
-        self._wall = environment.wall
-        self._can_sign_since = WeakKeyDictionary[OpenKey, tuple[bool, float]]()
-        """Whether each chain could sign at its last evaluation, and when that last changed."""
         self._excused_at = WeakKeyDictionary[OpenKey, float]()
         """When each chain was last known to need no vote from this cluster."""
 
-    def evaluate(self, key: OpenKey, on_chain: OnChain | None) -> ChainHealth:
-        """Evaluate whether the cluster can sign, and whether the nodes are requesting votes that it may sign."""
-        return evaluate_chain(self._view(key, on_chain))
-
-    def status(
+    def find(
         self,
         key: OpenKey,
         on_chain: OnChain | None,
         *,
         unloaded_key: Problem | None = None,
         is_on_standby: bool = False,
-    ) -> ChainStatus:
-        """Return a key's status. `ChainView` explains the keyword arguments."""
+    ) -> Findings:
+        """Return a key's facts and problems. `ChainView` explains the keyword arguments."""
         recent = self._recent
         blocks = recent.blocks[key.chain_id]
         view = replace(self._view(key, on_chain), unloaded_key=unloaded_key, is_on_standby=is_on_standby)
@@ -92,28 +84,34 @@ class ChainStatuses:
             view = replace(view, missing=None)
             self._excused_at[key] = self._clock()
 
-        obstacles = find_obstacles(view)
+        found = find_obstacles(self._facts(key, on_chain), view)
         task = None
-        if obstacles.obstacle is None and not is_on_standby:
+        if found.obstacle is None and not is_on_standby:
             task = operator_task(key, view, recent.requests.abandoned(key.chain_id), self._clock())
-        up_to_date = recent.requests.voting_nodes(key.chain_id)
-        absences = self._absences(key, up_to_date)
-        outdone = {address for address, absence in absences.items() if absence.weakness}
-        nodes = self._nodes(key, view, voting=up_to_date - outdone)
-        problems = [task] if task else []
-        problems += spare_node_problems(view.nodes, nodes, absences, _silent_spare(obstacles))
-        problems += relay_problems(view.nodes, nodes)
-        problems += self._warnings(key, view, slow_votes)
-        warnings = group_by_text((problem.code, str(problem)) for problem in problems)
         inclusion = self._inclusion(key, view, on_chain)
-        if Code.NODE_GAVE_UP in warnings or view.unanswered_seconds > _OVERDUE_SECONDS:
+        if (task and task.code == NodeGaveUp.code) or view.unanswered_seconds > _OVERDUE_SECONDS:
             inclusion = replace(inclusion, is_overdue=True)  # A signature that no node received does not count.
-        health = render_health(view, obstacles, task=task, warning_code=_warning_code(view, inclusion, problems))
-
-        signed = recent.requests.last_signed(key.chain_id)
-        missed, counted = blocks.tally(on_chain)
+        # A node that ignores every replica is a mere warning only while it is not a sign of another signer.
+        nodes, faults = self._nodes(key, view, silent_node="" if found.danger else found.chain.elsewhere)
         lock_notice = lock_problem(nodes, is_key_needed=key.outlook.chain_needs_key) if key.nodes.has_several else None
-        endpoint_problems = rpc_problems(key)
+        chain = replace(
+            found.chain,
+            inclusion=inclusion,
+            nodes=nodes,
+            timeline=timeline,
+            restart_risks=restart_risks(key, nodes),
+            lock_notice=text_of(lock_notice),
+        )
+        warnings = (*faults, *relay_problems(view.nodes, nodes), *self._warnings(key, view, slow_votes))
+        return replace(
+            found, chain=chain, task=task, warnings=warnings, sentries=rpc_problems(key), key_notice=key_notice(key)
+        )
+
+    def _facts(self, key: OpenKey, on_chain: OnChain | None) -> ChainStatus:
+        """Return the part of a key's status that involves no judgment."""
+        blocks = self._recent.blocks[key.chain_id]
+        signed = self._recent.requests.last_signed(key.chain_id)
+        missed, counted = blocks.tally(on_chain)
         silent_since = key_silent_since(key)
         return ChainStatus(
             chain_id=key.chain_id,
@@ -127,20 +125,11 @@ class ChainStatuses:
             misses=tuple(blocks.runs[-_SHOWN_RUNS:]),
             nil_heights=blocks.nil_heights,
             on_chain=on_chain,
-            rpc_problems=tuple(map(str, endpoint_problems)),
-            rpc_failures=tuple(map(RpcFailure.of, endpoint_problems)),
+            rpc=tuple(RpcStatus(name, _is_up(key, name, report)) for name, report in key.rpc.reports.items()),
             awaits_block=is_guard_starting(key) and key.nodes.is_served,
-            restart_risks=restart_risks(key, nodes),
-            key_notice=text_of(key_notice(key)),
             key_silent_since="" if silent_since is None else rfc3339(silent_since),
             roster=None if key.roster is None else roster_status(key.roster, key.roster_change.proofs[-1:]),
-            inclusion=inclusion,
-            nodes=nodes,
-            lock_notice=text_of(lock_notice),
-            timeline=timeline,
-            warnings={code: "; ".join(texts) for code, texts in warnings.items()},
             proof=proof_evidence(key, self._environment),
-            **asdict(self._with_since(key, health)),
         )
 
     def _view(self, key: OpenKey, on_chain: OnChain | None) -> ChainView:
@@ -166,40 +155,38 @@ class ChainStatuses:
             nil_heights=blocks.nil_heights,
             standing=on_chain or OnChain(),
             awaits_cut_over=_awaits_cut_over(key),
-            quiet_seconds=recent.requests.quiet_seconds(chain_id),
             stall=recent.stall(chain_id),
             missing=missing,
             was_reset=blocks.was_reset,
             has_several_nodes=key.nodes.has_several,
         )
 
-    def _with_since(self, key: OpenKey, health: ChainHealth) -> ChainHealth:
-        """Record any change in `can_sign`, and add the time of the last one."""
-        now = self._wall()
-        opened_at = now - key.seconds_open
-        could_sign, since = self._can_sign_since.get(key, (False, opened_at))
-        if health.can_sign != could_sign:
-            since = now
-        self._can_sign_since[key] = health.can_sign, since
-        return replace(health, since=rfc3339(since))
-
-    def _absences(self, key: OpenKey, up_to_date: Collection[str]) -> dict[str, Absence]:
+    def _nodes(
+        self, key: OpenKey, view: ChainView, silent_node: str
+    ) -> tuple[tuple[ValidatorNode, ...], list[SpareNodeFails]]:
+        """Return each node's status, and the problem of each one that could not take over from another."""
         recent = self._recent
-        votes = recent.nodes.votes[key.chain_id]
-        return {
-            address: votes.absence_of(address, self._clock(), has_current_vote=address in up_to_date)
-            for address in recent.directory.nodes(key.chain_id)
+        chain_id = key.chain_id
+        up_to_date = recent.requests.voting_nodes(chain_id)
+        absences = {
+            address: self._absence(chain_id, address, has_current_vote=address in up_to_date)
+            for address in recent.directory.nodes(chain_id)
         }
-
-    def _nodes(self, key: OpenKey, view: ChainView, voting: Collection[str]) -> tuple[ValidatorNode, ...]:
-        recent = self._recent
-        return node_statuses(
+        outdone = {address for address, absence in absences.items() if absence.weakness}
+        nodes = node_statuses(
             view.nodes,
-            recent.nodes.links[key.chain_id],
-            recent.nodes.heights[key.chain_id],
-            voting,
-            recent.directory.ids(key.chain_id),
+            recent.nodes.links[chain_id],
+            recent.nodes.heights[chain_id],
+            up_to_date - outdone,
+            recent.directory.ids(chain_id),
         )
+        faults = [*spare_node_problems(view.nodes, nodes, absences, silent_node)]
+        return with_faults(nodes, faults), faults
+
+    def _absence(self, chain_id: ChainId, address: str, *, has_current_vote: bool) -> Absence:
+        nodes = self._recent.nodes
+        absence = nodes.votes[chain_id].absence_of(address, self._clock(), has_current_vote=has_current_vote)
+        return absence._replace(restarts=nodes.restarts[chain_id].count(address, self._clock()))
 
     def _inclusion(self, key: OpenKey, view: ChainView, report: OnChain | None) -> Inclusion:
         """Return what is known about the votes reaching the chain, and whether they are overdue."""
@@ -250,11 +237,6 @@ class ChainStatuses:
             yield NoBlockSource()
 
 
-def _silent_spare(obstacles: Obstacles) -> str | None:
-    """Return the address of a node that ignores every replica, unless an alarm already covers that."""
-    return None if obstacles.alarm else obstacles.elsewhere
-
-
 def _lost_proposals(heights: Collection[int], last_proposal: SignEvent | None, view: ChainView) -> Problem:
     if view.has_several_nodes and last_proposal is not None and last_proposal.height == max(heights):
         return NodeProposalsLost(len(heights), max(heights), view.name_node(last_proposal.who))
@@ -266,16 +248,6 @@ def _slow_votes(timeline: Mapping[Stage, float], block_seconds: float) -> Proble
     if total < min(grace_seconds(block_seconds), LATE_SECONDS):
         return None
     return VotesSlow(short_duration(total), describe_stages(timeline))
-
-
-def _warning_code(view: ChainView, inclusion: Inclusion, warnings: Sequence[Problem]) -> str | None:
-    """Return the code of a chain that has nothing worse than a warning. A chain without a node has none."""
-    has_no_node = bool(view.nodes) and not view.served
-    if has_no_node or view.is_on_standby:
-        return None
-    if inclusion.code:
-        return inclusion.code
-    return warnings[0].code if warnings else None
 
 
 def _signing_times(key: OpenKey, requests: Sequence[CompletedRequest]) -> dict[int, float]:
@@ -293,11 +265,6 @@ def _last_signed(key: OpenKey) -> LastSigned | None:
     hrs = issued.hrs
     signature = b64encode(issued.signature).decode()
     return LastSigned(hrs.height, hrs.round, int(hrs.step), signature, issued.sign_bytes.hex().upper())
-
-
-def rpc_statuses(key: OpenKey) -> tuple[RpcStatus, ...]:
-    """Return the state of each endpoint that has been polled."""
-    return tuple(RpcStatus(name, _is_up(key, name, report)) for name, report in key.rpc.reports.items())
 
 
 def _is_up(key: OpenKey, name: str, report: OnChain) -> bool:

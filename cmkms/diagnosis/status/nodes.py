@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from operator import attrgetter
 from typing import Final
 
-from msgspec.structs import replace
-
 from cmkms.common.reports import LinkReport, NodeSeen, SignEvent
-from cmkms.monitoring.chain_status import ChainStatus, ValidatorNode
+from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.monitoring.timeline import CompletedRequest
-from cmkms.nodes.link import NodeLink
 from cmkms.problems import Problem
 from cmkms.problems.inclusion import NodeUnidentified, PowerTooHigh, PowerUnknown
-from cmkms.problems.network import RelayRejects
 
 _REORDERED_SECONDS: Final = 2.0
 """How far apart two requests of one node can be and still be recorded in the wrong order."""
@@ -62,21 +58,6 @@ def lock_problem(nodes: Sequence[ValidatorNode], *, is_key_needed: bool | None) 
         return PowerTooHigh()
     direct = [node.address for node in nodes if node.served_by and not (node.id or node.is_relay)]
     return NodeUnidentified(direct[0]) if direct else None
-
-
-def with_relay_rejections(status: ChainStatus, links: Iterable[NodeLink]) -> ChainStatus:
-    """Add a warning if any relay rejects this replica."""
-    rejections = [f"{link.address}: {why.diagnosis}" for link in links if (why := link.rejection)]
-    if not rejections:
-        return status
-    return replace(status, warnings={RelayRejects.code: "; ".join(rejections), **status.warnings})
-
-
-def with_old_membership(status: ChainStatus, problem: Problem | None) -> ChainStatus:
-    """Add a warning if a relay turns this replica away because it has missed a membership change."""
-    if problem is None:
-        return status
-    return replace(status, warnings={problem.code: problem.diagnosis, **status.warnings})
 
 
 def last_votes(requests: Sequence[CompletedRequest]) -> list[SignEvent]:

@@ -1,6 +1,6 @@
 """Find what keeps a chain's votes from being signed or from counting, as typed problems.
 
-These are facts for the diagnosis table, which decides what an operator sees first.
+`diagnosis/ranking.py` decides what an operator sees first.
 """
 
 from __future__ import annotations
@@ -8,20 +8,22 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import OTHER_NODE, NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, Step
+from cmkms.diagnosis.findings import Findings
+from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.health import (
     ELSEWHERE_SECONDS,
     ClusterView,
     Participant,
     absences,
+    fault_tolerance,
     node_served_elsewhere,
     why_unable,
 )
-from cmkms.monitoring.miss_causes import CAUSE_OF, describe
+from cmkms.monitoring.miss_causes import CAUSE_OF, MissCause, describe
 from cmkms.monitoring.missed_blocks import Missing
 from cmkms.monitoring.on_chain import OnChain, Tip, is_reset
 from cmkms.monitoring.times import to_second
@@ -37,15 +39,14 @@ from cmkms.problems.signing import (
     NodeBehind,
     NodeHangs,
     NodePerhapsTaken,
-    NodeQuiet,
     NodeTaken,
     NodeTooHigh,
     NodeUsesOldSigner,
     NodeVotesNil,
-    NotReady,
     NoValidator,
     OldSignerSigns,
     PerhapsJailed,
+    QuorumAwaitsBlock,
     ReachesNoNode,
     RivalCluster,
     RoundBehind,
@@ -60,7 +61,7 @@ from cmkms.problems.signing import (
     VoteHeld,
 )
 
-HOLDS: Final = frozenset(Stage) - {Stage.CONNECTION, Stage.CHAIN_ID, Stage.LEADER, Stage.PROCESSING, Stage.NODE_LINK}
+_HOLDS: Final = frozenset(Stage) - {Stage.CONNECTION, Stage.CHAIN_ID, Stage.LEADER, Stage.PROCESSING, Stage.NODE_LINK}
 """The stages that say why a vote is on hold."""
 
 UNANSWERED_SECONDS: Final = 6.0
@@ -69,8 +70,6 @@ SEEN_ON_CHAIN_SECONDS: Final = 150
 """How long another signer's signatures take to show up through RPC, which is polled at least once a minute."""
 NIL_HEIGHTS: Final = 5
 """Consecutive nil votes that indicate a faulty node. An offline proposer causes only one or two."""
-QUIET_SECONDS: Final = 120.0
-"""Idle time after which a node is reported as quiet, if no RPC endpoint shows whether a vote is due."""
 
 
 class ChainView(ClusterView, frozen=True):
@@ -97,8 +96,6 @@ class ChainView(ClusterView, frozen=True):
     """The validator's on-chain status, such as whether it is in the validator set or jailed."""
     awaits_cut_over: bool = False
     """Whether all replicas are connected but inactive, so that any signatures must come from the old signer."""
-    quiet_seconds: float = 0.0
-    """Seconds since a node last sent a request."""
     stall: Stall | None = None
     """Why a vote is currently stalled, according to the replica that knows best."""
     missing: Missing | None = None
@@ -134,57 +131,56 @@ class ChainView(ClusterView, frozen=True):
         return replace(passed, step=Step(passed.step + 1))
 
 
-class Obstacles(Struct, frozen=True):
-    """A chain's problems, which `health.py` renders for the status.
-
-    Attributes:
-        obstacle: Why the next vote would not be signed.
-        alarm: A problem that needs immediate attention, even if the cluster can sign.
-        notice: A problem outside cmkms.
-        elsewhere: The address of a node that appears to be using another signer.
-    """
-
-    participants: tuple[Participant, ...]
-    obstacle: Problem | None
-    alarm: Problem | None
-    notice: Problem | None
-    elsewhere: str | None
-
-
-def find_obstacles(view: ChainView) -> Obstacles:
+def find_obstacles(chain: ChainStatus, view: ChainView) -> Findings:
+    """Return a chain's findings, given its status without the facts that `view` supplies."""
     # A node that ignores us is suspicious only if we could sign. Before activation, it is using the old signer.
     elsewhere = None
     if not view.precondition and not _may_be_served(view):
         elsewhere = node_served_elsewhere(view.nodes)
-    return Obstacles(
-        participants=_with_node_troubles(view),
-        obstacle=_obstacle(view, elsewhere),
-        alarm=_alarm(view, elsewhere),
-        notice=None if view.is_on_standby else _notice(view),
-        elsewhere=elsewhere,
+    members = _with_node_troubles(view)
+    # Any sign of another signer would otherwise be about a key or chain that the nodes are not using.
+    danger = None if view.unloaded_key or view.is_on_standby else _danger(view, elsewhere)
+    obstacle = _obstacle(view, elsewhere, danger)
+    chain = replace(
+        chain,
+        spare=0 if obstacle else fault_tolerance(members, view.needed, view.shared, tuple(sorted(view.hears.items()))),
+        needed=view.needed,
+        in_shares=view.shared,
+        next=view.next_hrs,
+        elsewhere=elsewhere or "",
+        served=view.served if view.nodes else None,
+        missing=view.missing,
+        held=_why_held(view) if obstacle else None,
     )
+    return Findings(chain, members, danger, obstacle, notice=None if view.is_on_standby else _notice(view))
 
 
-def _obstacle(view: ChainView, elsewhere: str | None) -> Problem | None:
-    """Return why the next vote would not be signed. `elsewhere` is a node that seems to use another signer."""
+def _obstacle(view: ChainView, elsewhere: str | None, danger: Problem | None) -> Problem | None:
+    """Return why the next vote would not be signed. `elsewhere` is a node that ignores all replicas."""
     if view.unloaded_key:
-        return NotReady(view.unloaded_key)
+        return view.unloaded_key
     if view.is_on_standby:
         return why_unable(view)  # No vote is due, so the nodes' requests say nothing.
     obstacle = why_unable(view) or _why_height_refused(view)
     if obstacle is None:
-        has_lost_last_node = elsewhere is not None and not view.served
-        obstacle = _alarm(view, elsewhere) if has_lost_last_node else _why_unanswered(view)
+        obstacle = (danger or NodeHangs(elsewhere)) if elsewhere and not view.served else _why_unanswered(view)
     if view.stall is not None and _is_explained(obstacle, view.stall.stage):
         return VoteHeld(describe(CAUSE_OF[view.stall.stage], view.stall.detail))
     return obstacle
+
+
+def _why_held(view: ChainView) -> MissCause | None:
+    """Return the cause of the stall that is holding a vote, if there is one."""
+    if isinstance(view.precondition, QuorumAwaitsBlock):
+        return CAUSE_OF[Stage.VERIFICATION]  # The guards may refuse each vote too quickly for it to count as a stall.
+    return CAUSE_OF[view.stall.stage] if view.stall and view.stall.stage in _HOLDS else None
 
 
 def _is_explained(obstacle: Problem | None, stall: Stage) -> bool:
     """Return True if a stall's cause says more than the obstacle, which may be only a symptom of it."""
     if isinstance(obstacle, TooFew | UnansweredWithoutReplica):
         return stall is Stage.VERIFICATION
-    return isinstance(obstacle, LeaderCutOff | Unanswered) and stall in HOLDS
+    return isinstance(obstacle, LeaderCutOff | Unanswered) and stall in _HOLDS
 
 
 def _with_node_troubles(view: ChainView) -> tuple[Participant, ...]:
@@ -207,8 +203,8 @@ def _may_be_served(view: ChainView) -> bool:
     return any(member.just_disconnected for member in view.participants) or view.is_quorum_offline
 
 
-def _alarm(view: ChainView, address: str | None) -> Problem | None:
-    """Return any sign of another signer, or of a hung node. `address` is a node that ignores all replicas."""
+def _danger(view: ChainView, address: str | None) -> Problem | None:
+    """Return any sign of another signer. `address` is a node that ignores all replicas."""
     if view.rivals:
         return RivalCluster(view.rivals)
     if view.signed_elsewhere:
@@ -219,7 +215,7 @@ def _alarm(view: ChainView, address: str | None) -> Problem | None:
     do_blocks_lack_votes = view.missing is not None and view.newest_signed == 0
     has_rpc_had_time = view.has_rpc and node_served_elsewhere(view.nodes, SEEN_ON_CHAIN_SECONDS)
     if do_blocks_lack_votes or has_rpc_had_time:
-        return NodeHangs(address)
+        return None
     if view.served and view.has_rpc:
         return None  # Another node's votes explain the blocks. Any that we did not sign would be `signed_elsewhere`.
     offline = tuple(member.replica for member in view.participants if member.is_offline)
@@ -232,13 +228,7 @@ def _notice(view: ChainView) -> Problem | None:
         return excluded
     if view.awaits_cut_over:
         return _old_signer(view)
-    if view.nil_heights >= NIL_HEIGHTS:
-        return NodeVotesNil(view.nil_heights)
-    if view.missing or view.has_rpc:
-        return None  # The blocks say more than the node's silence.
-    connection_ages = [node.seconds for seen in view.nodes.values() for node in seen if node.state == "served"]
-    quiet_while_connected = min(view.quiet_seconds, max(connection_ages, default=0))
-    return NodeQuiet(QUIET_SECONDS / 60) if quiet_while_connected >= QUIET_SECONDS else None
+    return NodeVotesNil(view.nil_heights) if view.nil_heights >= NIL_HEIGHTS else None
 
 
 def exclusion(report: OnChain) -> Problem | None:

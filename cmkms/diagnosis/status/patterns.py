@@ -26,7 +26,7 @@ _SHARED_STREAK: Final = 7
 
 def typical_timeline(evidence: Evidence) -> Mapping[Stage, float]:
     """Return the stages of the median recent vote, or none if there are too few votes."""
-    signed = [request for request in evidence.requests if request.event.is_signed]
+    signed = [request for request in evidence.requests if request.event.is_signed and not request.awaited_other_node]
     recent = first_responses(signed)[:_TYPICAL_VOTES]
     if len(recent) < _TYPICAL_VOTES // 2:
         return {}

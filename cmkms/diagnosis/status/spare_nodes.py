@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cmkms.common.reports import NodeSeen
 from cmkms.diagnosis.status.nodes import Seen, by_address
 from cmkms.monitoring.chain_status import ValidatorNode
+from cmkms.monitoring.node_restarts import RESTART_WINDOW_SECONDS
 from cmkms.monitoring.node_votes import Absence, Weakness
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.problems import Problem
@@ -15,9 +18,11 @@ from cmkms.problems.inclusion import (
     NodeUnreached,
     SameRelayId,
     SpareNodeDown,
+    SpareNodeFails,
     SpareNodeFarAhead,
     SpareNodeIdle,
     SpareNodeLacksExtensions,
+    SpareNodeRestarts,
     SpareNodeSilent,
     SpareNodeUnsteady,
     SpareNodeVotesNil,
@@ -27,12 +32,14 @@ from cmkms.signing.node_arbiter import FAR_HEIGHTS
 _RESTART_SECONDS: Final = 30
 """How long one of several nodes may be out of service without a warning, which leaves time to restart it."""
 _MAX_DROPOUTS: Final = 3
-"""How often it may drop out, however briefly. An operator restarts a node once or twice, but a crash loop goes on."""
+"""How often it may drop out of the rounds, however briefly."""
+_MAX_RESTARTS: Final = 2
+"""An operator restarts a node once or twice, but a crash loop goes on."""
 
 
 def spare_node_problems(
-    seen: Seen, nodes: Sequence[ValidatorNode], absences: Mapping[str, Absence], silent_node: str | None
-) -> Iterator[Problem]:
+    seen: Seen, nodes: Sequence[ValidatorNode], absences: Mapping[str, Absence], silent_node: str
+) -> Iterator[SpareNodeFails]:
     """Yield a problem for each node that could not take over. `silent_node` is one that may use another signer."""
     if not any(node.served_by for node in nodes):
         return
@@ -45,6 +52,8 @@ def spare_node_problems(
             yield SpareNodeSilent(node.address)
         elif states == {"waits"} and not node.id:
             continue  # This may be a standby's own address for the node that another replica serves.
+        elif absence.restarts > _MAX_RESTARTS:
+            yield SpareNodeRestarts(node.address, absence.restarts, RESTART_WINDOW_SECONDS / 60)
         elif not node.served_by:
             # No node votes while the chain is halted, but one that cannot be reached is lost even then.
             seconds_unserved = max(view.seconds for view in views[node.address].values())
@@ -55,7 +64,7 @@ def spare_node_problems(
             yield _why_absent(node, absence, others_height)
 
 
-def _why_absent(node: ValidatorNode, absence: Absence, others_height: int) -> Problem:
+def _why_absent(node: ValidatorNode, absence: Absence, others_height: int) -> SpareNodeFails:
     """Return why the other nodes have been voting without one that is connected."""
     if absence.weakness is Weakness.EMPTY_EXTENSION:
         return SpareNodeLacksExtensions(node.address)
@@ -66,6 +75,12 @@ def _why_absent(node: ValidatorNode, absence: Absence, others_height: int) -> Pr
     if node.last_height is not None and node.last_height > others_height + FAR_HEIGHTS:
         return SpareNodeFarAhead(node.address, node.last_height)
     return SpareNodeIdle(node.address)
+
+
+def with_faults(nodes: Sequence[ValidatorNode], faults: Sequence[SpareNodeFails]) -> tuple[ValidatorNode, ...]:
+    """Mark the nodes that these problems are about."""
+    marks = {problem.address: {"fault": problem.fault, "fault_text": problem.diagnosis} for problem in faults}
+    return tuple(replace(node, **marks.get(node.address, {})) for node in nodes)
 
 
 def relay_problems(seen: Seen, nodes: Sequence[ValidatorNode]) -> Iterator[Problem]:

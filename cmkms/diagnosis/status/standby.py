@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from cmkms.config.model import NodeConfig
+from cmkms.diagnosis.findings import Findings
 from cmkms.diagnosis.status.restart import restart_risks
-from cmkms.monitoring.chain_status import ChainStatus, Inclusion
+from cmkms.monitoring.chain_status import Inclusion
 from cmkms.monitoring.recent_requests import RecentRequests
 from cmkms.problems.inclusion import ForkHasOtherKey
 from cmkms.replica.key.open_key import OpenKey
@@ -42,17 +43,16 @@ def running_instead(key: OpenKey, siblings: Iterable[OpenKey], recent: RecentReq
     return None if running is key else running
 
 
-def on_standby(status: ChainStatus, key: OpenKey, running: OpenKey) -> ChainStatus:
-    """Drop what a status says about votes and endpoints, because no vote is due and no endpoint shows this chain."""
-    problem = None if key.address == running.address else ForkHasOtherKey(running.chain_id)
-    return replace(
-        status,
+def on_standby(found: Findings, key: OpenKey, running: OpenKey) -> Findings:
+    """Drop the findings about votes, nodes and endpoints, because no vote is due and no endpoint shows this chain."""
+    chain = replace(
+        found.chain,
         on_chain=None,
         rpc=(),
-        rpc_problems=(),
-        rpc_failures=(),
         awaits_block=False,
+        lock_notice="",
         restart_risks=restart_risks(key, (), is_on_standby=True),
         inclusion=Inclusion("standby", f"on standby, because its node is running {running.chain_id}"),
-        warnings={} if problem is None else {problem.code: str(problem)},
     )
+    warnings = () if key.address == running.address else (ForkHasOtherKey(running.chain_id),)
+    return replace(found, chain=chain, sentries=(), warnings=warnings)

@@ -11,8 +11,6 @@ from prometheus_client import (
     Metric,
 )
 
-from cmkms.diagnosis.verdict import verdicts
-from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
@@ -41,10 +39,11 @@ _GAUGES: Final = {
     "cmkms_verdict": "Always 1, labeled with the headline of `cmkms status` and the code of its main problem.",
     "cmkms_inclusion": "Always 1, labeled with what is known about the votes reaching the chain.",
     "cmkms_signing_overdue": "1 if no new height has been signed for several blocks, although a vote may be due.",
-    "cmkms_warning": "1 for each problem that does not keep the replicas from signing; otherwise absent.",
+    "cmkms_warning": "1 for each problem that needs attention although the replicas are healthy; otherwise absent.",
     "cmkms_vote_stage_seconds": "Time that a typical recent vote spent in each stage.",
     "cmkms_node_round_trip_seconds": "Round-trip time between the node and the replica that serves it.",
     "cmkms_node_last_requested_height": "Height of the node's last sign request to any replica.",
+    "cmkms_node_faulty": "1 if this one of several nodes could not take over from another; otherwise absent.",
     "cmkms_peer_round_trip_seconds": "Round-trip time to the peer.",
     "cmkms_vote_held": "1 while the cluster cannot sign and a vote is on hold for a known cause; otherwise absent.",
     "cmkms_rpc_up": "1 if the RPC endpoint responds and keeps up with the chain.",
@@ -64,9 +63,7 @@ _GAUGES: Final = {
     "cmkms_guard_armed": "1 if the guard is active; 0 if it is inactive, disabled or unusable.",
     "cmkms_fuse_tripped": "1 if the guard has been disabled after a fault.",
     "cmkms_key_sound": "1 if this replica's consensus key can sign and has no warning, such as a failing renewal.",
-    "cmkms_can_sign": (
-        "1 if the cluster can sign for this chain, as far as this replica can tell, and no node has given up on a vote."
-    ),
+    "cmkms_can_sign": "1 if the cluster can sign for this chain, as far as this replica can tell, as for `/readyz`.",
     "cmkms_another_signer": "1 if another signer is using the key, or is connected to a node that no replica serves.",
     "cmkms_heights_voted_nil": "Consecutive heights, up to the latest, at which the node voted nil.",
     "cmkms_spare_replicas": (
@@ -112,9 +109,8 @@ def _inclusion_gauges(chain: ChainStatus, labels: dict[str, str]) -> Iterator[tu
     if chain.missing is not None:
         yield "cmkms_missing_blocks", labels | {"cause": chain.missing.cause}, chain.missing.blocks
         yield "cmkms_missing_blocks_seconds", labels, abs(time.time() - (unix(chain.missing.since) or 0))
-    if chain.inclusion is not None:
-        yield "cmkms_inclusion", labels | {"state": chain.inclusion.state}, 1
-        yield "cmkms_signing_overdue", labels, chain.inclusion.is_overdue
+    yield "cmkms_inclusion", labels | {"state": chain.inclusion.state}, 1
+    yield "cmkms_signing_overdue", labels, chain.inclusion.is_overdue
     yield from (
         ("cmkms_vote_stage_seconds", labels | {"stage": stage}, spent) for stage, spent in chain.timeline.items()
     )
@@ -122,6 +118,8 @@ def _inclusion_gauges(chain: ChainStatus, labels: dict[str, str]) -> Iterator[tu
         if any(link.address == node.address for link in chain.connections):
             yield "cmkms_node_round_trip_seconds", labels | {"addr": node.address}, node.round_trip_seconds
             yield "cmkms_node_last_requested_height", labels | {"addr": node.address}, node.last_height
+        if node.fault and not chain.is_on_standby:
+            yield "cmkms_node_faulty", labels | {"addr": node.address, "reason": node.fault}, 1
     if chain.held is not None:
         yield "cmkms_vote_held", labels | {"cause": chain.held}, 1
     for endpoint in chain.rpc:
@@ -149,10 +147,10 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
     for peer in status.peers:
         yield "cmkms_peer_connected", {"peer": peer.id}, peer.connected
         yield "cmkms_peer_round_trip_seconds", {"peer": peer.id}, peer.round_trip_seconds
-    for chain, verdict in verdicts(status):
+    for chain in status.chains:
         labels: dict[str, str] = {"chain_id": chain.chain_id}
         last = chain.last_signed
-        yield "cmkms_verdict", labels | {"outcome": verdict.outcome.label, "code": verdict.code}, 1
+        yield "cmkms_verdict", labels | {"outcome": chain.verdict.outcome, "code": chain.verdict.code}, 1
         yield "cmkms_last_signed_height", labels, last.height if last else 0
         yield "cmkms_last_signed_round", labels, last.round if last else 0
         yield "cmkms_last_signed_step", labels, last.step if last else 0
@@ -166,9 +164,9 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
         yield "cmkms_guard_armed", labels, chain.guard.state == "armed"
         yield "cmkms_fuse_tripped", labels, chain.guard.fuse is not None
         yield "cmkms_key_sound", labels, not chain.key_notice
-        yield "cmkms_can_sign", labels, chain.can_sign and Code.NODE_GAVE_UP not in chain.warnings
-        yield "cmkms_another_signer", labels, chain.is_danger
-        yield "cmkms_spare_replicas", labels, chain.spare or 0
+        yield "cmkms_can_sign", labels, chain.can_sign
+        yield "cmkms_another_signer", labels, chain.verdict.is_danger
+        yield "cmkms_spare_replicas", labels, chain.spare
         yield "cmkms_guards_answering", labels, sum(not member.guard for member in chain.participants)
         yield "cmkms_guards_needed", labels, chain.needed
         for node in chain.connections:

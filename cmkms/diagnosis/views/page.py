@@ -12,7 +12,7 @@ from statistics import median
 from time import time
 from typing import Any, Final
 
-from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import Row, chain_details, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.history import History
@@ -23,8 +23,6 @@ from cmkms.monitoring.recent_writes import SLOW_SYNC_SECONDS
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.monitoring.times import duration, rfc3339, short_duration, to_minute, unix
-from cmkms.problems.actions import current_platform
-from cmkms.problems.manual import sections
 
 _DASH: Final = "\u2013"
 
@@ -49,8 +47,6 @@ class Page:
     def __init__(self, recent: RecentActivity, history: History) -> None:
         self._recent = recent
         self._history = history
-        # Warm the cache, because an upgrade may remove this package's files while the replica is running.
-        sections(current_platform())
         self._template, self.headers = load_template(Path(__file__).with_name("page.html"))
 
     def render(self, status: NodeStatus) -> str:
@@ -64,13 +60,13 @@ class Page:
             day=now[:10],
             time=now[11:19],
             verdict=verdict,
-            title=f"{verdict.outcome} {verdict.count}".strip(),
+            title=f"{verdict.outcome.words.capitalize()} {verdict.count}".strip(),
             brief=without_node_ids,
             lasts="" if (since := unix(verdict.since)) is None else duration(max(0.0, time() - since)),
             maintenance=to_minute(status.maintenance),
             replicas=[self._replica(row, pages.get(row.id, "")) for row in replica_rows(status)],
             # With several chains, show only one row each, because the page is rendered on the event loop that signs.
-            chain=self._chain(status.chains[0], status) if len(status.chains) == 1 else None,
+            chain=self._chain(status.chains[0]) if len(status.chains) == 1 else None,
             rows=chain_rows(status, time()) if len(status.chains) > 1 else [],
             events=self._history.latest,
         )
@@ -81,7 +77,7 @@ class Page:
         disk = short_duration(sync_seconds) if sync_seconds else _DASH
         return {"row": row, "page": page, "disk": disk, "slow": sync_seconds >= SLOW_SYNC_SECONDS}
 
-    def _chain(self, chain: ChainStatus, status: NodeStatus) -> dict[str, Any]:
+    def _chain(self, chain: ChainStatus) -> dict[str, Any]:
         """Return the template's values for one chain: its block strip, details and latency plot."""
         requests = self._recent.requests.of(chain.chain_id)[-_BARS:]
         latencies = [request.event.seconds for request in requests if request.event.is_signed]
@@ -96,7 +92,7 @@ class Page:
             "blocks": [(block, style, _BLOCK_STYLES[style]) for block, style in blocks],
             "legend": [(style, counts[style], text) for style, text in _BLOCK_STYLES.items() if counts[style]],
             "misses": chain.misses[::-1],
-            "facts": [*chain_details(status, chain, time())],
+            "facts": [*chain_details(chain, time())],
             "latency": latency,
             "plot": _plot(requests),
         }

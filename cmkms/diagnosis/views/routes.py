@@ -11,9 +11,7 @@ from starlette.exceptions import HTTPException
 
 from cmkms.config.model import HostPort
 from cmkms.core.errors import OperatorError
-from cmkms.diagnosis.restart import restart_obstacles
-from cmkms.diagnosis.verdict import obstacles
-from cmkms.diagnosis.views.document import with_verdicts
+from cmkms.diagnosis.checks import obstacles, restart_obstacles
 from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.diagnosis.views.page import Page
 from cmkms.monitoring.history import History
@@ -36,10 +34,6 @@ def create_app(
         except OperatorError as error:
             raise HTTPException(404, str(error)) from None
 
-    def json_status(request: Request) -> Response:
-        status = status_of(request)
-        return Response(with_verdicts(status_json(status), status), media_type="application/json")
-
     def readyz(request: Request) -> Response:
         # A readiness probe for load balancers and, with `?all`, for rolling restarts. Never use it to trigger a
         # restart.
@@ -52,7 +46,7 @@ def create_app(
         {
             "/": lambda request: HTMLResponse(page.render(status_of(request)), headers=page.headers),
             "/readyz": readyz,
-            "/status": json_status,
+            "/status": lambda request: Response(status_json(status_of(request)), media_type="application/json"),
             "/metrics": lambda _: Response(
                 metrics.expose(status_gauges(snapshot())), media_type=CONTENT_TYPE_PLAIN_0_0_4
             ),

@@ -12,12 +12,13 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct
 
 from cmkms.common.reports import KeyState
-from cmkms.diagnosis.rows import Outcome
-from cmkms.diagnosis.verdict import Verdict, verdicts
+from cmkms.diagnosis.summary import worst_first
 from cmkms.monitoring.chain_status import ChainStatus
-from cmkms.monitoring.status import NodeStatus, PeerGuardStatus, PeerStatus, Tone, describe_guard
+from cmkms.monitoring.status import NodeStatus, PeerGuardStatus, PeerStatus, describe_guard
 from cmkms.monitoring.timeline import describe_stages
 from cmkms.monitoring.times import duration, short_duration, unix
+from cmkms.monitoring.verdict import Outcome, Tone
+from cmkms.problems.keys import KeyMissing
 
 _TRANSIENT_STATES: Final = frozenset({"unborn", "bound", "moved", "missing", "unverified"})
 """Guard states that need no repair. "missing" means that the replica does not sign for a chain, or not yet."""
@@ -42,21 +43,21 @@ class Detail(NamedTuple):
     tone: Literal["", "doubt"] = ""
 
 
-def chain_details(status: NodeStatus, chain: ChainStatus, now: float) -> Iterator[Detail]:
+def chain_details(chain: ChainStatus, now: float) -> Iterator[Detail]:
     """Yield the details of one chain. `now` is the Unix time."""
     shares = f", key in shares ({chain.needed} of {len(chain.participants)})" if chain.in_shares else ""
     yield Detail("chain", f"{chain.chain_id}, validator {chain.address or 'unknown'}{shares}", Priority.ESSENTIAL)
     kept = [key for key in chain.keys if key.state is not KeyState.DELETED]
     if len(kept) > 1:
         yield Detail("keys", ", ".join(f"{key.address or 'a new key'} {key.state}" for key in kept), Priority.NORMAL)
-    if chain.rotation not in {"", chain.waiting_for}:  # The verdict already shows a missing key.
+    if chain.rotation and chain.verdict.code != KeyMissing.code:  # The verdict already shows a missing key.
         yield Detail("rotation", chain.rotation, Priority.NORMAL)
     vote = f"{last.height}/{last.round} {last.kind}" if (last := chain.last_signed) else "nothing"
     yield Detail("last signed", ", ".join(filter(None, (vote, _age(chain, now)))), Priority.HIGH)
     if (check := chain.guard.verification) and check.outcome in {"wait", "skip"}:
         action = "holding" if check.outcome == "wait" else "skipping"
         yield Detail("unverified", f"{action} height {check.height}: {check.reason} ({check.rule})", Priority.LOW)
-    for index, text in enumerate(_nodes(status, chain)):
+    for index, text in enumerate(_nodes(chain)):
         yield Detail("nodes" if index == 0 else "", text, Priority.NORMAL)
     yield from _on_chain(chain, now)
     if chain.timeline:
@@ -67,16 +68,12 @@ def chain_details(status: NodeStatus, chain: ChainStatus, now: float) -> Iterato
         )
 
 
-def _nodes(status: NodeStatus, chain: ChainStatus) -> Iterator[str]:
+def _nodes(chain: ChainStatus) -> Iterator[str]:
     for node in chain.nodes:
         served = "served" if node.served_by else "not served"
         if len(chain.distinct_nodes) > 1:
             served += ", voting" if node.is_voting else ", not voting"
         yield f"{node.address}: {served}, {node.activity}"
-    if not chain.nodes:  # Earlier releases report only their own connections.
-        for link in chain.connections:
-            _, description = status.describe(link, chain)
-            yield f"{link.address}: {description}"
     if chain.node_advice:
         yield chain.node_advice
 
@@ -102,7 +99,7 @@ def _age(chain: ChainStatus, now: float) -> str:
 
 
 class ChainRow(Struct, frozen=True):
-    """A row of the chain table. `state` is "signs", "standby", or the problem with its `Code`."""
+    """A row of the chain table. `state` is "signs", "standby", or the problem with its code."""
 
     id: str
     tone: Tone
@@ -115,10 +112,11 @@ class ChainRow(Struct, frozen=True):
 
 def chain_rows(status: NodeStatus, now: float) -> list[ChainRow]:
     """Return a row for every chain, worst first. `now` is the Unix time."""
-    return [_chain_row(chain, verdict, now) for chain, verdict in verdicts(status)]
+    return [_chain_row(chain, now) for chain in worst_first(status)]
 
 
-def _chain_state(chain: ChainStatus, verdict: Verdict) -> str:
+def _chain_state(chain: ChainStatus) -> str:
+    verdict = chain.verdict
     match verdict.outcome:
         case Outcome.CAN_SIGN if chain.is_on_standby:
             state = "standby"
@@ -127,24 +125,24 @@ def _chain_state(chain: ChainStatus, verdict: Verdict) -> str:
         case Outcome.NO_NODE:
             state = "NO NODE"
         case outcome:
-            state = outcome.upper()
+            state = outcome.words.upper()
     repeats_state = verdict.code == state.lower().replace(" ", "-")
     if not verdict.code or repeats_state:
         return state
     return f"{state}, {verdict.code.removeprefix('missed-')}"
 
 
-def _chain_row(chain: ChainStatus, verdict: Verdict, now: float) -> ChainRow:
+def _chain_row(chain: ChainStatus, now: float) -> ChainRow:
     missed = f"{chain.heights_missed}/{chain.heights_counted}" if chain.heights_missed else ""
     if (on_chain := chain.on_chain) is not None and on_chain.missed:
         missed = f"{on_chain.missed}/{on_chain.window}"
     return ChainRow(
         chain.chain_id,
-        verdict.tone,
-        _chain_state(chain, verdict),
+        chain.verdict.tone,
+        _chain_state(chain),
         str(chain.last_signed.height) if chain.last_signed else "nothing",
         _age(chain, now),
-        "?" if chain.served is None else str(chain.served),
+        str(len({node.id or node.address for node in chain.nodes if node.served_by})),
         missed,
     )
 

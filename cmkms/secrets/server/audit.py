@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import CmkmsError
 from cmkms.diagnosis.doctor import Finding
-from cmkms.monitoring.status import Tone
+from cmkms.monitoring.verdict import Tone
 from cmkms.secrets.access import Access, AccessReport, Grant, Published, merge_by_server
 from cmkms.secrets.client import NotFoundError
 from cmkms.secrets.config import Service, TokenRules, is_url

@@ -56,7 +56,7 @@ LOADING = {
 """The stages of loading a chain, in order."""
 RUNNING = {
     "reload": ("cmkms.config.load:read_values", "True"),
-    "status": ("cmkms.diagnosis.status.chain:ChainStatuses.status", f"key.chain_id == {OTHER!r}"),
+    "status": ("cmkms.diagnosis.status.chain:ChainStatuses.find", f"key.chain_id == {OTHER!r}"),
     "history": ("cmkms.monitoring.history:History.record_changes", "True"),
     "command": ("cmkms.replica.commands.membership:_progress", "True"),
     "request": ("cmkms.signing.signer:Signer.submit", f"pending.request.chain_id == {OTHER!r}"),

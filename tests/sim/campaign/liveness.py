@@ -114,7 +114,7 @@ class LivenessChecker:
                 for other in asked.of.open_key.availability._last_reports.values()
             )
             if asked.signed and not says and not asked.answer.replayed and not is_lonelier:
-                judge.condemn(f"{name} signs, and says that it cannot: {health.waiting_for}")
+                judge.condemn(f"{name} signs, and says that it cannot: {health.verdict.why}")
         elif asked is sentry.waiting and now > max(asked.tried_at, self._slow_at) + self._budget(asked, (asked.of,)):
             # The leader counts only directly connected peers, and two of three may not be able to decide an old vote.
             reported = situation(asked.of.open_key)

@@ -20,11 +20,13 @@ from cmkms.cluster.peers.session import Session
 from cmkms.common.reports import NodeSeen
 from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
-from cmkms.diagnosis.status.health import evaluate_chain
+from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.obstacles import ChainView
+from cmkms.diagnosis.verdict import conclude
 from cmkms.keys.stores.deferred_key import PROBE_SECONDS, DeferredKey
 from cmkms.keys.stores.store import PROBE
 from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.key.queries import is_left_out, situation
@@ -36,6 +38,7 @@ from tests.sim.cluster.keyring import LedgerKey, SimulatedKeyHome
 from tests.sim.cluster.shares import shares_of
 from tests.sim.cluster.tcp import certificate_of
 from tests.sim.guard.disk import Killed
+from tests.support.statuses import evaluate_chain
 from tests.support.votes import CHAIN, KEY
 
 RELEASED_SECONDS = 1.0
@@ -255,6 +258,12 @@ class Process:
     def health(self, **observed):
         """Evaluate the cluster, given what the nodes and the chain are supposed to show."""
         return evaluate_chain(ChainView(**asdict(situation(self.open_key)), **observed))
+
+    def chain_status(self):
+        """Return the chain's status with its verdict, from what this replica has observed itself."""
+        found = ChainStatuses(self.ports.recent, self.ports.environment).find(self.open_key, None)
+        replica = NodeStatus(self.host.name, "", 0.0, self.holds)
+        return conclude(replica, (), [found]).chains[0]
 
     @property
     def open_key(self):

@@ -13,10 +13,8 @@ from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.guard.status import with_custody
 from cmkms.core.votes.hrs import end_of
-from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.guards import GuardExported, GuardTaken, KeyExported, KeyTaken
-from cmkms.problems.signing import NotReady
 from cmkms.replica.control.errors import TooFewMembersError
 from cmkms.replica.control.requests import ExportKey, GetExportStatus, GetKeyHistory, ReclaimKey
 from cmkms.replica.home.guard_opening import open_guard
@@ -98,7 +96,7 @@ class TestExport:
         assert are_signed(cluster, 11, 12, 50, 51) == [False] * 4
         restart(cluster)
         assert are_signed(cluster, 52, 53) == [False] * 2
-        assert waiting_for(cluster.running[0].open_key) == NotReady(KeyExported())
+        assert waiting_for(cluster.running[0].open_key) == KeyExported()
         assert re.search("was exported .* run .cmkms cluster activate", cluster.ask(prevote(54)).answer.description)
 
     def test_each_export_and_reclaim_raises_the_counter_once(self, cluster):
@@ -154,7 +152,7 @@ class TestExport:
         assert are_signed(cluster, 11) == [True]
         for process in cluster.running:
             assert [part.guard for part in process.open_key.availability.participants] == [None, None, GuardExported()]
-            health = ChainStatuses(process.ports.recent, process.ports.environment).evaluate(process.open_key, None)
+            health = process.chain_status()
             assert (health.can_sign, health.spare) == (True, 0)
 
 
@@ -537,7 +535,7 @@ class TestTakeover:
         cluster.run(3)
         assert custodies(cluster) == {Custody(1, Holder.TAKEN)}
         key = cluster.process(FIRST).open_key
-        assert waiting_for(key) == NotReady(KeyTaken())
+        assert waiting_for(key) == KeyTaken()
         assert {part.guard for part in key.availability.participants} == {GuardTaken()}
         assert send(cluster, FIRST, GetKeyHistory(chain=CHAIN)).is_taken
         assert "another signer was detected" in plan(cluster, FIRST)["why"]

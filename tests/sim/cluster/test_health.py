@@ -116,7 +116,7 @@ def test_status_shows_starting_height_while_node_is_below_it(tmp_path):
     cluster.run(SOON)
     answer = cluster.ask(prevote(30)).answer
     reported = SignEvent(CHAIN, "prevote", 30, 0, 2, b"", "node", "refused", answer.because.value)
-    assert {process.health(refused=reported).waiting_for for process in cluster.running} == {
+    assert {process.health(refused=reported).verdict.why for process in cluster.running} == {
         "signing starts at height 45, as set by `--above`; the node is at 30"
     }
     assert {verdict.next for verdict in verdicts(cluster).values()} == {HRS(45, 0, Step.PROPOSE)}

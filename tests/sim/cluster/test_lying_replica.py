@@ -10,7 +10,6 @@ from cmkms.core.guard.status import NO_FILE_ID, GuardPhase
 from cmkms.core.membership.signed_statements import GuardProgress, signs
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import vote_sign_bytes
-from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.state_file import SignState
 from cmkms.replica.commands.membership import guard_problems
@@ -169,7 +168,7 @@ class TestReportedSignatures:
     @staticmethod
     def shown(process):
         """Return the last signature shown in `/status`."""
-        return ChainStatuses(process.ports.recent, process.ports.environment).status(process.open_key, None).last_signed
+        return process.chain_status().last_signed
 
     @pytest.mark.parametrize("what", ["another place", "another key", "other bytes", "no vote", "no chain of ours"])
     def test_invalid_signature_is_not_shown_and_hides_no_valid_one(self, cluster, what):

@@ -7,7 +7,6 @@ import pytest
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.replica.control.requests import ExportKey, GetKeyHistory, GetKeys, GetProgress
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
@@ -60,7 +59,7 @@ def read_everything(process):
                 getattr(part, name)
     process.network.handlers.hello()
     process.network.handlers.status()
-    ChainStatuses(process.ports.recent, process.ports.environment).status(key, None)
+    process.chain_status()
     for request in (GetKeys, GetKeyHistory, *([GetProgress] if key.is_active else [])):
         handle(replica, request(chain=CHAIN))
 

@@ -7,13 +7,11 @@ from cmkms.common.reports import ProofReason, SignEvent
 from cmkms.core.votes.hrs import HRS, Step, chain_and_hrs_of, end_of
 from cmkms.core.votes.signbytes import encode_sign_bytes, parse_sign_bytes
 from cmkms.core.votes.values import Timestamp
-from cmkms.diagnosis.rows import Outcome
-from cmkms.diagnosis.status.chain import ChainStatuses
-from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import replica_rows
-from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import unix
+from cmkms.monitoring.verdict import Outcome
 from cmkms.problems.signing import ConfirmationCanceled
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.cluster.shorthands import restart, stop_node
@@ -25,7 +23,7 @@ CONFIRM = f"cmkms chain allow-height {CHAIN}"
 
 
 def status(process):
-    return ChainStatuses(process.ports.recent, process.ports.environment).status(process.open_key, None)
+    return process.chain_status()
 
 
 def statuses(life):
@@ -250,7 +248,7 @@ def test_node_that_stopped_repeating_a_request_is_reported_until_a_vote_is_signe
         life.cluster.run(5)
         record(life, "gone")
     (chain,) = statuses(halted(life))
-    assert (Code.NODE_GAVE_UP in chain.warnings, chain.can_sign) == (has_given_up, True)
+    assert ("node-gave-up" in chain.warnings, chain.can_sign) == (has_given_up, True)
     record(life, "signed", 0.001)
     assert not statuses(life)[0].warnings
 
@@ -273,4 +271,4 @@ def test_node_that_was_restarted_as_advised_is_not_told_to_stop_again(tmp_path):
     do(life, "open", height=4)
     life.node.connect("node-0")
     (chain,) = statuses(halted(life))
-    assert (chain.code, chain.remedy) == (Code.NODE_GAVE_UP, None)
+    assert (chain.code, chain.remedy) == ("node-gave-up", None)

@@ -3,7 +3,6 @@
 import pytest
 
 from cmkms.common.reports import NodeSeen
-from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.restart import restart_risks
 from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.replica.key.queries import FIRST_BLOCK_SECONDS
@@ -30,7 +29,7 @@ def firewalled(monkeypatch):
 
 
 def risks_on(process):
-    status = ChainStatuses(process.ports.recent, process.ports.environment).status(process.open_key, None)
+    status = process.chain_status()
     return "; ".join(status.restart_risks)
 
 

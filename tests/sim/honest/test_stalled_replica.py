@@ -2,7 +2,6 @@
 
 import pytest
 
-from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.peers import own_stall
 from cmkms.monitoring.timeline import Period
 from cmkms.problems.host import DiskSlow, ReplicaPaused
@@ -17,7 +16,7 @@ def cluster(tmp_path):
 
 
 def status(process):
-    return ChainStatuses(process.ports.recent, process.ports.environment).status(process.open_key, None)
+    return process.chain_status()
 
 
 def stall(process):

@@ -70,7 +70,7 @@ class Observer:
         self.see_peer("b", guards=(PeerGuardStatus(NAME, "fused", 1, 60, 20, 0, 2),))
         self.see_peer("b", connected=False)
         self.see_peer("c", connected=False)
-        self.see_chain(can_sign=False, waiting_for="b and c")
+        self.see_chain(can_sign=False)
         self.see(leader_id="a", term=8)
         self.see(peers=STATUS.peers, chains=STATUS.chains)
         return self.saved()

@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from cmkms import __version__
 from cmkms.cluster.peers.messages import NodeInfo
 from cmkms.diagnosis.chain_watch import ChainWatch, validator_report
-from cmkms.diagnosis.status.chain import ChainStatuses, rpc_statuses
+from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.peers import peer_statuses
+from cmkms.diagnosis.verdict import conclude
 from cmkms.monitoring.status import NodeStatus
 from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
 from cmkms.nodes.rpc.schedule import TICK_SECONDS
@@ -57,10 +58,10 @@ class Daemon:
         process = self._process
         key = process.open_key
         others = process.replica.others
-        chain = self._statuses.status(key, validator_report(key, [key], self._retirement))
-        chain = replace(chain, rpc=rpc_statuses(key), connections=tuple(link.status() for link in self._links))
+        found = self._statuses.find(key, validator_report(key, [key], self._retirement))
+        chain = replace(found.chain, connections=tuple(link.status() for link in self._links))
         leader, term = others.leader()
-        return NodeStatus(
+        replica = NodeStatus(
             id=process.host.name,
             version=__version__,
             uptime_seconds=process.host.clock() - key.opened_at,
@@ -68,9 +69,9 @@ class Daemon:
             leader_id=leader,
             leader_addr="",
             term=term,
-            chains=(chain,),
             peers=peer_statuses(process.peer_links(), others),
         )
+        return conclude(replica, (), [replace(found, chain=chain)])
 
     def reset_connections(self):
         for link in self._links:

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import NamedTuple
 
-from cmkms.diagnosis.verdict import Verdict, verdicts
+from cmkms.diagnosis.verdict import Verdict
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.two_nodes.alerts import Pager
 from tests.sim.two_nodes.chain import Chain
@@ -95,7 +95,7 @@ class Validator:
     def _keep_scraping(self):
         now = self.events.now
         statuses = self.statuses()
-        found = [verdict for status in statuses for _, verdict in verdicts(status)]
+        found = [chain.verdict for status in statuses for chain in status.chains]
         pages = self._pager.scrape(now, statuses)
         self.scrapes.append(Scrape(now, self.chain.current.height, found, pages, self.chain.lacks_our_votes))
         self.events.later(_SCRAPE_SECONDS, self._keep_scraping)

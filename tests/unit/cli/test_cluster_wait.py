@@ -9,12 +9,13 @@ from msgspec.structs import replace
 
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.monitoring.status import PeerGuardStatus
+from cmkms.problems import Verbatim
 from cmkms.signing.pending_votes import hrs_and_sign_bytes
 from tests.support.operator import replace_in
-from tests.support.statuses import CHAIN, STATUS, peer
+from tests.support.statuses import CHAIN, STATUS, found, judged, peer
 from tests.support.votes import KEY, precommit
 
-UNABLE = replace(STATUS, chains=(replace(CHAIN, can_sign=False, waiting_for="c (never seen)"),))
+UNABLE = judged(found(obstacle=Verbatim("c (never seen)")))
 
 
 def wait(operator, served, *words):
@@ -45,25 +46,9 @@ def test_prints_what_it_is_waiting_for(operator, served):
     assert ran.err.splitlines() == [why, f"cmkms: timed out after 1.5 s: {why}"]
 
 
-def test_all_waits_for_first_block_after_a_guard_restart(operator, served):
-    served.status = replace(STATUS, chains=(replace(CHAIN, awaits_block=True),))
-    assert wait(operator, served).code == 0
-    assert "is waiting for the first block since it started" in wait(operator, served, "--all", "--timeout", "0.5").err
-
-
-@pytest.mark.parametrize(
-    ("fields", "code"),
-    [
-        ({"restart_risks": ("a risk",)}, 1),
-        ({"restart_risks": (), "spare": 0}, 0),
-        ({"spare": 0}, 1),
-        ({"spare": 0, "needed": 3}, 0),
-        ({"spare": None}, 0),
-    ],
-    ids=["risk", "no risk", "earlier release, no spare", "earlier release, all needed", "first release"],
-)
-def test_all_waits_until_every_chain_can_spare_a_replica(operator, served, fields, code):
-    second = replace(CHAIN, chain_id="testnet-2", **fields)
+@pytest.mark.parametrize(("risks", "code"), [(("a risk",), 1), ((), 0)], ids=["risk", "no risk"])
+def test_all_waits_until_every_chain_can_spare_a_replica(operator, served, risks, code):
+    second = replace(CHAIN, chain_id="testnet-2", restart_risks=risks)
     [guard] = peer("b").guards
     peers = tuple(peer(name, guards=(guard, replace(guard, chain_id="testnet-2"))) for name in "bc")
     served.status = replace(STATUS, chains=(CHAIN, second), peers=peers)
@@ -115,9 +100,9 @@ def test_accepts_state_file_of_chain_whose_id_ends_in_a_key_number(operator, ser
 
 
 INACTIVE_GUARD = PeerGuardStatus("new-1", "unborn", 0, 0, 0, 0, 0)
-INACTIVE = replace(
-    CHAIN, chain_id="new-1", guard=replace(CHAIN.guard, state="unborn"), can_sign=False, waiting_for="not activated"
-)
+[INACTIVE] = judged(
+    found(chain_id="new-1", guard=replace(CHAIN.guard, state="unborn"), obstacle=Verbatim("not activated"))
+).chains
 
 
 def with_inactive_chain(*chains, **third):

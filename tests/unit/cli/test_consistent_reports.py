@@ -4,35 +4,32 @@ import re
 from html import unescape
 
 import pytest
-from msgspec.structs import replace
 
 from cmkms import alive
-from cmkms.monitoring.chain_health import Code
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.problems.signing import NoValidator
+from cmkms.problems.signing import Electing, Jailed, NoValidator, RivalCluster, Tombstoned
 from tests.support.fake_replica import FakeReplica
 from tests.support.screens import unwrapped
-from tests.support.statuses import CHAIN, STATUS
+from tests.support.statuses import CHAIN, found, judged
 from tests.unit.cli.displays import page
 
-OTHER_SIGNER = "another signer uses this key"
-TOO_FEW = "2 of 3 replicas must sign together"
 TROUBLES = {
     "another signer, while all can sign": (
-        {"alarm": OTHER_SIGNER, "code": Code.ANOTHER_SIGNER},
+        {"danger": RivalCluster(("d",))},
         {"check": 3, "wait": 1, "doctor": 1, "/readyz": 503},
     ),
-    "too few replicas": (
-        {"can_sign": False, "waiting_for": TOO_FEW, "code": Code.TOO_FEW},
-        {"check": 1, "wait": 1, "doctor": 1, "/readyz": 503},
-    ),
-    "a key outside the validator set": ({"notice": str(NoValidator()), "code": Code.NO_VALIDATOR}, {"/readyz": 200}),
+    "no leader": ({"obstacle": Electing()}, {"check": 1, "wait": 1, "doctor": 1, "/readyz": 503}),
+    "a key outside the validator set": ({"notice": NoValidator()}, {"/readyz": 200}),
     "a jailed validator": (
-        {"notice": "this validator is jailed", "code": Code.JAILED, "on_chain": OnChain(is_jailed=True)},
+        {"notice": Jailed(), "on_chain": OnChain(is_jailed=True)},
         {"check": 1, "doctor": 1, "/readyz": 200},
     ),
     "a tombstoned validator whose other signer still runs": (
-        {"alarm": OTHER_SIGNER, "code": Code.ANOTHER_SIGNER, "on_chain": OnChain(is_jailed=True, is_tombstoned=True)},
+        {
+            "danger": RivalCluster(("d",)),
+            "notice": Tombstoned(),
+            "on_chain": OnChain(is_jailed=True, is_tombstoned=True),
+        },
         {"check": 3, "wait": 1, "doctor": 1, "/readyz": 503},
     ),
 }
@@ -46,10 +43,9 @@ COMMANDS = {
 
 @pytest.mark.parametrize(("changed", "codes"), TROUBLES.values(), ids=TROUBLES)
 def test_all_commands_and_pages_report_the_same_problem(ready, changed, codes):
-    [text] = [value for name, value in changed.items() if name in {"alarm", "waiting_for", "notice"}]
-    text = text.partition("(")[0]
+    text = next(iter(changed.values())).diagnosis
     with FakeReplica(home=ready.home) as served:
-        served.status = replace(STATUS, chains=(replace(CHAIN, connections=CHAIN.connections[:1], **changed),))
+        served.status = judged(found(connections=CHAIN.connections[:1], **changed))
         for name, words in COMMANDS.items():
             ran = ready.at_home(*words)
             assert (ran.code, text in unwrapped(ran.out) + ran.err) == (codes.get(name, 0), True), (name, ran)
@@ -59,10 +55,9 @@ def test_all_commands_and_pages_report_the_same_problem(ready, changed, codes):
 
 
 def test_jail_on_one_chain_leaves_the_other_signing(ready):
-    report = OnChain(is_jailed=True)
-    jailed = replace(CHAIN, chain_id="testnet-2", notice="this validator is jailed", code=Code.JAILED, on_chain=report)
+    jailed = found(chain_id="testnet-2", notice=Jailed(), on_chain=OnChain(is_jailed=True))
     with FakeReplica(home=ready.home) as served:
-        served.status = replace(STATUS, chains=(CHAIN, jailed))
+        served.status = judged(found(), jailed)
         shown = ready.at_home("status").out
         codes = [ready.at_home("status", "--check", *chain).code for chain in ((), ("testnet-1",), ("testnet-2",))]
     assert shown.startswith("CAN SIGN for 1 of 2 chains")

@@ -9,14 +9,15 @@ from msgspec.structs import replace
 
 from cmkms.config.home import Home
 from cmkms.core.guard.disk_operations import Disk
-from cmkms.monitoring.chain_health import ReplicaHealth
-from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
+from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus, ReplicaHealth
+from cmkms.problems import Verbatim
+from tests.support import statuses
 from tests.support.fake_replica import FakeReplica
 from tests.support.guard_homes import open_alone
 from tests.support.node_rpc import node as rpc_of_a_node
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
-from tests.support.statuses import STATUS, peer
+from tests.support.statuses import STATUS, judged, peer
 
 
 def findings(operator, *words):
@@ -93,7 +94,7 @@ def test_disabled_guard_of_standalone_replica_suggests_guard_replace(ready):
     guard.disable("EIO")
     guard.close()
     fused = replace(STATUS.chains[0].guard, state="fused", fuse=DisabledStatus("EIO", ""))
-    chain = replace(STATUS.chains[0], guard=fused, can_sign=False, waiting_for="this guard is disabled: EIO")
+    chain = judged(statuses.found(guard=fused, obstacle=Verbatim("this guard is disabled: EIO"))).chains[0]
     found = findings_while_running(ready, replace(STATUS, peers=(), chains=(chain,)))
     assert found[CHAIN][0] == "bad"
     assert f"cmkms guard replace --home {quote(str(ready.home))} {CHAIN} --above HEIGHT" in found[CHAIN][1]

@@ -1,16 +1,19 @@
 """In every state, `cmkms status` fits a standard terminal and gives one instruction. docs/STATUS.md shows them all."""
 
+import ast
 import re
 import shlex
+import trace
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from cmkms.diagnosis.facts import gather_facts
-from cmkms.diagnosis.rows import Outcome
-from cmkms.diagnosis.rules import RULES
-from cmkms.diagnosis.verdict import headline_row, matching_rows, summary, verdict_of
+from cmkms.diagnosis import outages, ranking
+from cmkms.diagnosis import verdict as verdicts
+from cmkms.diagnosis.summary import summary
 from cmkms.monitoring.miss_causes import MissCause
+from cmkms.monitoring.verdict import Outcome
 from cmkms.problems import Verbatim, host
 from cmkms.problems.manual import problem_types
 from tests.support.command_lines import named_in
@@ -35,7 +38,7 @@ def assert_fits(status):
     verdict = summary(status)
     lines = printed.splitlines()
     assert (len(lines) <= 24, max(map(len, lines)) <= 100) == (True, True), printed
-    assert lines[0] == verdict.headline
+    assert lines[0] == verdict.headline(verdict.outcome.words.upper())
     assert printed.count("What to do") == bool(verdict.advice), printed
     advice_without_node_ids = re.sub(r"\w{40}@", "", verdict.advice)
     assert advice_without_node_ids in unwrapped(screen(status))
@@ -52,13 +55,18 @@ def test_gallery_has_every_outcome_and_every_cause_of_a_miss():
     assert {chain.missing.cause for status in statuses for chain in status.chains if chain.missing} == {*MissCause}
 
 
-def test_gallery_has_a_state_for_every_row_of_the_diagnosis_table():
-    used = []
+def test_gallery_has_a_state_for_every_case_of_the_ranking():
+    tracer = trace.Trace(trace=False)
     for state in ALL_STATES.values():
-        [facts] = gather_facts(state(Cluster()).status())
-        used += [row for row, _ in matching_rows(facts)]
-        used.append(headline_row(facts, verdict_of(facts).code))
-    assert [row for row in RULES if row not in used] == []
+        tracer.runfunc(state(Cluster()).status)
+    reached = tracer.results().counts
+    cases = [
+        (module.__file__, node.lineno)
+        for module in (outages, ranking, verdicts)
+        for node in ast.walk(ast.parse(Path(module.__file__).read_text()))
+        if isinstance(node, ast.Return | ast.Yield)
+    ]
+    assert [case for case in cases if case not in reached] == []
 
 
 def test_gallery_shows_the_healthy_screen_only_once():

@@ -8,9 +8,9 @@ from urllib.request import urlopen
 import pytest
 from msgspec.structs import replace
 
-from cmkms.diagnosis.rows import Outcome
 from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.status import status_json
+from cmkms.monitoring.verdict import Outcome
 from tests.support.fake_replica import FakeReplica
 from tests.support.gallery import screen
 from tests.support.screens import unwrapped
@@ -31,16 +31,16 @@ def without_node_id(text):
     return re.sub(r"\w{40}@", "", text)
 
 
-def test_stopped_node_reaches_the_verdict_while_the_older_fields_look_healthy(operator, served):
+def test_fields_beside_the_verdict_repeat_it(operator, served):
     served.status = ALL_STATES["A stopped node"](Cluster()).status()
 
     [chain] = json_status(operator, served)["chains"]
 
     verdict = chain["verdict"]
-    assert (chain["can_sign"], chain["code"]) == (True, "")
-    assert (verdict["outcome"], verdict["code"]) == ("no-node", "no-relay")
+    assert (verdict["outcome"], verdict["code"], chain["code"], chain["cause"]) == ("no-node", *["no-relay"] * 3)
     assert "nothing is listening on that port" in verdict["reasons"][0]
     assert verdict["remedy"].startswith("Start the node and its relay.")
+    assert (chain["diagnosis"], chain["instruction"]) == (verdict["reasons"][0], verdict["remedy"])
 
 
 def test_healthy_chain_has_nothing_to_explain(operator, served):
@@ -48,7 +48,8 @@ def test_healthy_chain_has_nothing_to_explain(operator, served):
 
     [chain] = json_status(operator, served)["chains"]
 
-    assert chain["verdict"] == {"outcome": "can-sign", "code": "", "reasons": [], "remedy": ""}
+    assert chain["verdict"].items() >= {"outcome": "can-sign", "code": "", "remedy": ""}.items()
+    assert (chain["verdict"]["reasons"], chain["code"], chain["waiting_for"]) == ([], "", "")
 
 
 def test_command_route_screen_and_metric_agree_in_every_state(operator, served):
@@ -75,17 +76,17 @@ def test_each_chain_has_its_own_verdict_in_the_configured_order(operator, served
 
 
 @pytest.mark.parametrize("chains", [1, 0])
-def test_command_adds_only_the_verdicts_to_what_the_control_socket_reports(ready, chains):
+def test_command_prints_what_the_control_socket_reports(ready, chains):
     (ready.home / "data").mkdir(mode=0o700, exist_ok=True)
     with FakeReplica(ready.home) as replica:
         healthy = Cluster().status()
         replica.status = replace(healthy, chains=healthy.chains[:chains])
         body = json.loads(ready.at_home("status", "--json").out)
 
-    assert [chain.pop("verdict")["outcome"] for chain in body["chains"]] == ["can-sign"] * chains
+    assert [chain["verdict"]["outcome"] for chain in body["chains"]] == ["can-sign"] * chains
     assert body == json.loads(status_json(replica.status))
 
 
 def test_reference_lists_every_outcome():
     [row] = re.findall(r"(?m)^\| `outcome` \| The headline:(.*)", REFERENCE.read_text())
-    assert set(re.findall(r"`(.*?)`", row)) == {outcome.label for outcome in Outcome}
+    assert set(re.findall(r"`(.*?)`", row)) == {*Outcome}

@@ -6,15 +6,15 @@ import sys
 from contextlib import closing, contextmanager
 
 import pytest
-from msgspec.structs import replace
 
 from cmkms.config.home import Home
-from cmkms.diagnosis.verdict import summary
-from cmkms.monitoring.chain_health import Code
-from cmkms.monitoring.status import ProblemStatus
+from cmkms.diagnosis.summary import summary
+from cmkms.problems import Verbatim
+from cmkms.problems.host import Unreachable
+from cmkms.problems.signing import NodeTaken, TooFew
 from tests.support.ports import free_port
 from tests.support.screens import unwrapped
-from tests.support.statuses import CHAIN, STATUS
+from tests.support.statuses import found, judged
 from tests.support.timeouts import wait_until
 
 AT = "127.0.0.1"
@@ -78,15 +78,12 @@ def test_unavailable_control_socket_is_reported_and_retried(ready, monkeypatch):
 
 
 def test_only_danger_outranks_an_unreachable_peer_port():
-    trouble = "the other replicas cannot connect to a: raft_addr"
-    cannot = replace(CHAIN, can_sign=False, waiting_for="b is gone", code=Code.TOO_FEW)
-    danger = replace(CHAIN, code=Code.NODE_TAKEN, alarm="another signer")
-    for chain, first, code in (
-        (CHAIN, trouble, Code.THIS_MACHINE),
-        (cannot, trouble, Code.THIS_MACHINE),
-        (danger, "another signer", Code.NODE_TAKEN),
+    trouble = Unreachable("a", Verbatim("raft_addr"))
+    danger = NodeTaken("tcp://node")
+    for chain, first in (
+        (found(), trouble),
+        (found(obstacle=TooFew(2, 3, ())), trouble),
+        (found(danger=danger), danger),
     ):
-        shown = summary(
-            replace(STATUS, chains=(chain,), troubles=(trouble,), problems=(ProblemStatus(Code.THIS_MACHINE),))
-        )
-        assert (shown.reasons[0], shown.code, shown.tone == "good") == (first, code, False)
+        shown = summary(judged(chain, on_host=[trouble]))
+        assert (shown.reasons[0], shown.code, shown.tone == "good") == (first.diagnosis, first.code, False)

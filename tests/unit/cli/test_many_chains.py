@@ -7,27 +7,25 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.status_screen import print_status
-from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import replica_rows
-from cmkms.monitoring.chain_health import Code
-from cmkms.problems.signing import NoValidator
-from tests.support.statuses import CHAIN, STATUS, peer
+from cmkms.problems import Verbatim
+from cmkms.problems.signing import KeyFails, NoValidator
+from tests.support.statuses import STATUS, found, judged, peer
 from tests.unit.cli.displays import page, terminal
 
-GOOD = replace(CHAIN, served=1)
 TROUBLE = {
     "juno-1": {"served": 0},
-    "a-chain-with-a-name-of-some-length-1": {"notice": str(NoValidator()), "code": Code.NO_VALIDATOR},
-    "osmosis-1": {"can_sign": False, "waiting_for": "the HSM is gone", "code": Code.KEY_FAILS},
+    "a-chain-with-a-name-of-some-length-1": {"notice": NoValidator()},
+    "osmosis-1": {"obstacle": KeyFails(Verbatim("the HSM is gone"))},
 }
 
 
 def chains(trouble):
-    good = (replace(GOOD, chain_id=f"good-{number}") for number in range(30 - len(trouble)))
-    bad = (replace(GOOD, chain_id=name, **changed) for name, changed in trouble.items())
-    all_chains = (*good, *bad)
-    guards = tuple(replace(STATUS.peers[0].guards[0], chain_id=chain.chain_id) for chain in all_chains)
-    return replace(STATUS, chains=all_chains, peers=(peer("b", guards=guards), peer("c", guards=guards)))
+    changes = {f"good-{number}": {} for number in range(30 - len(trouble))} | trouble
+    guards = tuple(replace(STATUS.peers[0].guards[0], chain_id=name) for name in changes)
+    findings = (found(chain_id=name, **{"served": 1} | changed) for name, changed in changes.items())
+    return judged(*findings, peers=(peer("b", guards=guards), peer("c", guards=guards)))
 
 
 @pytest.fixture
@@ -62,7 +60,7 @@ def test_short_terminal_shows_fewer_chains(monkeypatch):
 def test_problem_shared_by_all_chains_is_shown_once():
     shown = io.StringIO()
     with redirect_stdout(shown):
-        print_status(chains({f"bad-{number}": {"can_sign": False, "waiting_for": "too few"} for number in range(30)}))
+        print_status(chains({f"bad-{number}": {"obstacle": Verbatim("too few")} for number in range(30)}))
     lines = shown.getvalue().splitlines()
     assert lines[:2] == ["CANNOT SIGN for 30 of 30 chains", "- too few"]
     assert sum("too few" in line for line in lines) == 1
@@ -70,9 +68,9 @@ def test_problem_shared_by_all_chains_is_shown_once():
 
 def test_similar_problems_are_merged():
     below = "signing starts at height {}, as you set with `--above`; the node is at {}"
-    few = {f"new-{number}": {"can_sign": False, "waiting_for": below.format(121, 90 + number)} for number in range(3)}
+    few = {f"new-{number}": {"obstacle": Verbatim(below.format(121, 90 + number))} for number in range(3)}
     assert len(summary(chains(few)).reasons) == 3
-    many = {f"new-{number}": {"can_sign": False, "waiting_for": below.format(number, 7)} for number in range(9)}
+    many = {f"new-{number}": {"obstacle": Verbatim(below.format(number, 7))} for number in range(9)}
     assert summary(chains(many)).reasons == (
         f"new-0: {below.format(0, 7)}. Similar problems on new-1, new-2, new-3 and 5 more",
     )
@@ -87,7 +85,7 @@ def test_guard_states_are_counted_per_replica():
 
 
 def test_chain_without_fault_tolerance_is_named():
-    shown = summary(chains({"juno-1": {"spare": 0, "code": Code.NO_SPARE}}))
+    shown = summary(chains({"juno-1": {"spare": 0}}))
     assert (shown.count, shown.extent) == (
         "for 30 of 30 chains",
         "but signing will stop if one more replica fails for juno-1",

@@ -5,20 +5,20 @@ from msgspec.structs import replace
 
 from cmkms.common.reports import NodeSeen, SignEvent, Stage, Stall
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.diagnosis.status.health import evaluate_chain
 from cmkms.diagnosis.status.obstacles import ChainView
-from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import replica_rows
-from cmkms.monitoring.chain_health import Code, ReplicaHealth
 from cmkms.monitoring.chain_status import Inclusion
 from cmkms.monitoring.health import Participant
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.status import PeerGuardStatus, ProblemStatus
+from cmkms.monitoring.status import PeerGuardStatus
 from cmkms.problems import Verbatim
+from cmkms.problems.guards import Offline
 from cmkms.problems.manual import remedy_for
+from cmkms.problems.signing import Jailed, RivalCluster, TooFew
 from tests.support.screens import unwrapped
-from tests.support.statuses import CHAIN, MISSING, STATUS, peer
+from tests.support.statuses import CHAIN, MISSED, MISSING, STATUS, evaluate_chain, found, judged, peer
 from tests.unit.cli.displays import page
 
 HEADLINE = "MISSING BLOCKS, 70 in a row, with 25 left until jail"
@@ -49,8 +49,8 @@ def test_check_fails_but_readiness_still_describes_the_signer(operator, served):
 
 
 def test_one_chain_that_misses_blocks_leads_the_headline_of_many(operator, served):
-    jailed = replace(CHAIN, chain_id="jailed-1", on_chain=OnChain(is_jailed=True))
-    served.status = replace(STATUS, chains=(replace(CHAIN, chain_id="good-1"), jailed, MISSING))
+    jailed = found(chain_id="jailed-1", on_chain=OnChain(is_jailed=True), notice=Jailed())
+    served.status = judged(found(chain_id="good-1"), jailed, MISSED)
     printed = status_of(operator, served).out
     assert printed.startswith("MISSING BLOCKS on 1 of 3 chains\n")
     assert "- testnet-1: missed 70 in a row, with 25 left until jail: the node never asked for the vote" in printed
@@ -59,24 +59,22 @@ def test_one_chain_that_misses_blocks_leads_the_headline_of_many(operator, serve
 
 
 def test_local_problem_does_not_displace_the_cause():
-    status = replace(STATUS, chains=(MISSING,), troubles=("the disk is full",), problems=(ProblemStatus("disk-full"),))
+    status = judged(MISSED, on_host=[Verbatim("the disk is full")])
     assert (summary(status).others[-1], summary(status).code) == ("the disk is full", "missed-node-silent")
 
 
 @pytest.mark.parametrize(
     ("changed", "verdict"),
-    [({"code": Code.ANOTHER_SIGNER}, "Danger"), ({"on_chain": OnChain(is_jailed=True)}, "Jailed")],
+    [({"danger": RivalCluster(("d",))}, "danger"), ({"on_chain": OnChain(is_jailed=True)}, "jailed")],
 )
 def test_worse_news_comes_first(changed, verdict):
-    assert summary(replace(STATUS, chains=(replace(MISSING, **changed),))).outcome == verdict
+    assert summary(judged(found(MISSING, **changed))).outcome == verdict
 
 
 def test_lost_quorum_is_remedied_with_the_command_for_the_missing_replica():
-    parts = (ReplicaHealth("a"), *(ReplicaHealth(name, guard="not connected", is_offline=True) for name in "bc"))
+    parts = (Participant("a"), *(Participant(name, Offline(), is_offline=True) for name in "bc"))
     missing = replace(MISSING.missing, cause=MissCause.NO_QUORUM)
-    status = replace(
-        STATUS, chains=(replace(MISSING, can_sign=False, code=Code.TOO_FEW, participants=parts, missing=missing),)
-    )
+    status = judged(found(MISSING, obstacle=TooFew(2, 3, ()), members=parts, missing=missing))
     assert summary(status).advice.startswith("Run `sudo systemctl start cmkms` on b and c")
 
 
@@ -90,8 +88,7 @@ def test_peers_text_stays_text_on_the_page(served):
 def test_vote_that_waits_for_a_sentry_is_not_blamed_on_the_quorum(guard):
     parts = tuple(Participant(name, guard) for name in "abc")
     stall = Stall(Stage.VERIFICATION, "rpc 1 is not responding")
-    health = evaluate_chain(ChainView(parts, 2, leader="b", is_able=False, stall=stall))
-    chain = replace(CHAIN, **{name: getattr(health, name) for name in health.__struct_fields__})
+    chain = evaluate_chain(ChainView(parts, 2, leader="b", is_able=False, stall=stall))
     unverified = (PeerGuardStatus("testnet-1", "armed", 1, 60, 20, 0, 2, may_have_lost_votes=True),)
     status = replace(STATUS, chains=(chain,), peers=(peer("b", guards=unverified),))
     assert summary(status).reasons[0].endswith("rpc 1 is not responding")
@@ -102,11 +99,12 @@ def test_vote_that_waits_for_a_sentry_is_not_blamed_on_the_quorum(guard):
 def test_node_that_ignores_every_replica_is_hung_if_the_chain_shows_no_signature():
     nodes = {"a": (NodeSeen("testnet-1", "tcp://node:26659", "waits", 15),)}
     view = ChainView((Participant("a"),), 1, nodes=nodes, newest_signed=0)
-    assert evaluate_chain(view).code == Code.NODE_TAKEN
-    assert evaluate_chain(replace(view, missing=MISSING.missing)).code == Code.NODE_HANGS
+    assert evaluate_chain(view).verdict.code == "node-taken"
+    hung = evaluate_chain(replace(view, missing=MISSING.missing))
+    assert (hung.verdict.code, hung.verdict.is_danger, hung.can_sign) == ("missed-node-silent", False, False)
 
 
-@pytest.mark.parametrize("others", [(), (replace(CHAIN, chain_id="good-1"),)], ids=["one chain", "two chains"])
+@pytest.mark.parametrize("others", [(), (found(chain_id="good-1"),)], ids=["one chain", "two chains"])
 @pytest.mark.parametrize(
     ("inclusion", "verdict", "tone", "code"),
     [
@@ -118,11 +116,11 @@ def test_node_that_ignores_every_replica_is_hung_if_the_chain_shows_no_signature
     ],
 )
 def test_only_a_vote_in_a_block_is_green(operator, served, others, inclusion, verdict, tone, code):
-    served.status = replace(STATUS, chains=(*others, replace(CHAIN, inclusion=inclusion)))
+    served.status = judged(*others, found(inclusion=inclusion))
     printed = status_of(operator, served).out.partition("\n\n")[0]
     assert (printed.startswith(verdict), inclusion.text[:8] in printed) == (True, True)
     assert f'id="verdict" class="{tone}"' in page(served, "/")[1]
-    assert (status_of(operator, served, "--check").code, page(served, "/readyz")[0]) == (code, 200)
+    assert status_of(operator, served, "--check").code == code
 
 
 def test_nodes_round_trip_and_height_are_shown_everywhere(operator, served):
@@ -138,25 +136,25 @@ def test_nodes_round_trip_and_height_are_shown_everywhere(operator, served):
     ("cause", "changed", "entry"),
     [
         (MissCause.VERIFICATION, {}, "verification-pending"),
-        (MissCause.VERIFICATION, {"rpc_problems": ("it is down",)}, "missed-verification"),
+        (MissCause.VERIFICATION, {"sentries": (Verbatim("it is down"),)}, "missed-verification"),
         (MissCause.NO_NODE, {"served": 0}, "no-node"),
         (MissCause.NO_NODE, {"served": 0, "nodes": (replace(CHAIN.nodes[0], is_relay=True),)}, "no-relay"),
     ],
 )
 def test_advice_names_a_sentry_or_a_relay_only_if_it_is_involved(cause, changed, entry):
-    status = replace(STATUS, chains=(replace(MISSING, missing=replace(MISSING.missing, cause=cause), **changed),))
+    status = judged(found(MISSING, missing=replace(MISSING.missing, cause=cause), **changed))
     assert summary(status).advice == remedy_for(entry)
 
 
 @pytest.mark.parametrize(
     ("report", "code"),
     [
-        (OnChain(height=30), Code.CHAIN_RESET),
-        (OnChain(height=4990), Code.NODE_BEHIND),
-        (OnChain(height=30, trouble="catching up", is_behind=True), Code.NODE_BEHIND),
+        (OnChain(height=30), "chain-reset"),
+        (OnChain(height=4990), "node-behind"),
+        (OnChain(height=30, trouble="catching up", is_behind=True), "node-behind"),
     ],
 )
 def test_reset_above_height_1_needs_a_current_sentry_far_below_the_watermark(report, code):
     refused = SignEvent("c-1", "prevote", 31, 0, 2, b"", "node", "refused", "regression")
     view = ChainView((Participant("a"),), 1, passed=HRS(5000, 0, Step.PRECOMMIT), refused=refused)
-    assert evaluate_chain(replace(view, standing=report, newest_signed=report.newest_signed)).code == code
+    assert evaluate_chain(replace(view, standing=report, newest_signed=report.newest_signed)).verdict.code == code

@@ -9,14 +9,17 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.replica_client import read_status
-from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import replica_rows
-from cmkms.monitoring.chain_health import ChainHealth, Code, ReplicaHealth
 from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
+from cmkms.monitoring.health import Participant
 from cmkms.monitoring.status import status_json
+from cmkms.problems import Verbatim
+from cmkms.problems.guards import Offline
+from cmkms.problems.signing import RivalCluster
 from tests.support.fake_replica import FakeReplica
 from tests.support.screens import unwrapped
-from tests.support.statuses import CHAIN, STATUS, peer
+from tests.support.statuses import CHAIN, STATUS, found, judged, peer
 from tests.unit.cli.displays import terminal
 
 
@@ -53,19 +56,19 @@ def answering(answer):
 
 
 def with_guard(**changed):
-    return replace(STATUS, chains=(replace(CHAIN, guard=replace(CHAIN.guard, **changed)),))
+    return judged(found(guard=replace(CHAIN.guard, **changed)))
 
 
 ASKS_ANOTHER = ConnectionStatus("tcp://10.0.0.20:26659", "refused", "", detail="the node asks for chain 'x-1'")
-OTHER_CHAIN = replace(STATUS, chains=(replace(CHAIN, connections=(ASKS_ANOTHER,)),))
-UNABLE = replace(CHAIN, can_sign=False, waiting_for="c (never seen)")
+OTHER_CHAIN = judged(found(connections=(ASKS_ANOTHER,)))
+UNABLE = found(obstacle=Verbatim("c (never seen)"))
 SHOWN = {
     "a maintenance": (
         replace(STATUS, maintenance="2023-11-14T22:13:20.000Z"),
         "\nmaintenance until 2023-11-14 22:13 UTC",
     ),
     "a removed replica": (
-        replace(STATUS, chains=(replace(CHAIN, roster=replace(CHAIN.roster, members=("b", "c"))),)),
+        judged(found(roster=replace(CHAIN.roster, members=("b", "c")))),
         "- a was removed from testnet-1 and no longer signs for it\nWhat to do: Stop this replica",
     ),
     "a node of another chain": (
@@ -73,7 +76,7 @@ SHOWN = {
         "so nothing is being signed\n- tcp://10.0.0.20:26659: the node asks for chain 'x-1'\n",
     ),
     "too few replicas": (
-        replace(STATUS, chains=(UNABLE,), lease=None, leader_id="", leader_addr=""),
+        judged(UNABLE, lease=None, leader_id="", leader_addr=""),
         "CANNOT SIGN\n- c (never seen)\n",
     ),
     "a disabled guard": (
@@ -90,10 +93,8 @@ SHOWN = {
 class TestOutput:
     def test_output_fits_80_columns(self, monkeypatch):
         lost = peer("c", connected=False, detail="no answer from 10.0.0.99:9430: the host is down, or a firewall is")
-        chain = replace(
-            CHAIN, spare=0, participants=(ReplicaHealth("a"), ReplicaHealth("b"), ReplicaHealth("c", "not connected"))
-        )
-        lines = terminal(monkeypatch, replace(STATUS, peers=(peer("b"), lost), chains=(chain,)), 100)
+        chain = found(spare=0, members=(Participant("a"), Participant("b"), Participant("c", Offline())))
+        lines = terminal(monkeypatch, judged(chain, peers=(peer("b"), lost)), 100)
         assert lines[:2] == ["CAN SIGN, but signing will stop if one more replica fails", "- c: not connected"]
         assert max(map(len, lines)) <= 80
 
@@ -102,7 +103,7 @@ class TestOutput:
         a, b, c = (replace(replica, page="") for replica in STATUS.replicas)
         at_b = replace(STATUS, id="b", is_leader=True, peers=(a, c), chains=(replace(CHAIN, connections=()),))
         reported = replace(c, connected=False, reported_by="b", detail="no answer")
-        for body in (at_b, replace(STATUS, peers=(b, reported))):
+        for body in (at_b, judged(peers=(b, reported))):
             assert [(row.id, row.is_leader, row.guard, row.node) for row in replica_rows(body)] == [
                 ("a", False, "ready at 20", "serves 1 node"),
                 ("b", True, "ready at 20", "standby"),
@@ -135,20 +136,12 @@ class TestOutput:
         assert "\\x1b[2J[bold]x[/bold]" in out
 
 
-def test_status_of_previous_release_is_parsed():
+def test_status_without_a_verdict_is_never_called_healthy():
+    """The previous release's control socket reports none."""
     body = json.loads(status_json(STATUS))
-    for chain in body["chains"]:
-        for new in (*ChainHealth.__struct_encode_fields__, "inclusion"):
-            if new not in {"can_sign", "waiting_for"}:
-                del chain[new]
-    reported = read_status(json.dumps(body), "here")
-    verdict = summary(reported)
-    assert (verdict.tone, verdict.headline, verdict.reasons) == (
-        "doubt",
-        "CAN SIGN, as far as this replica can tell",
-        (),
-    )
-    assert verdict.evidence == "inclusion is not checked by this replica's release"
+    del body["chains"][0]["verdict"]
+    verdict = summary(read_status(json.dumps(body), "here"))
+    assert (verdict.passes_check, "runs another release" in verdict.why) == (False, True)
 
 
 class TestCheck:
@@ -158,17 +151,17 @@ class TestCheck:
 
     def test_another_signer_is_listed_first_and_check_exits_3(self, operator, served):
         """A second signer with the same key can cause a double-sign, however healthy this cluster is."""
-        chain = replace(CHAIN, alarm="another signer uses this key", code=Code.ANOTHER_SIGNER, instruction="Stop it")
-        served.status = replace(STATUS, chains=(replace(CHAIN, chain_id="good-1"), chain))
+        danger = RivalCluster(("d",))
+        served.status = judged(found(chain_id="good-1"), found(danger=danger))
         assert ask(operator, served).out.splitlines()[:2] == [
             "DANGER on 1 of 2 chains, this validator may double-sign",
-            "- testnet-1: another signer uses this key",
+            f"- testnet-1: {danger.diagnosis}",
         ]
         ran = ask(operator, served, "--check")
-        assert (ran.code, ran.out, ran.err) == (3, "", "DANGER: testnet-1: another signer uses this key. Stop it\n")
+        assert (ran.code, ran.out, ran.err) == (3, "", f"DANGER: testnet-1: {danger}\n")
 
     def test_check_exits_1_with_reasons_if_it_cannot_sign(self, operator, served):
-        served.status = replace(STATUS, chains=(replace(CHAIN, chain_id="good-1"), UNABLE))
+        served.status = judged(found(chain_id="good-1"), UNABLE)
         ran = ask(operator, served, "--check")
         assert (ran.code, ran.out, ran.err) == (1, "", "cannot sign: testnet-1: c (never seen)\n")
         served.status = OTHER_CHAIN

@@ -1,34 +1,28 @@
 """The advice in a status is actionable: it gives a valid command and the host to run it on."""
 
 import pytest
-from msgspec.structs import replace
 
 from cmkms.cli.terminal import CommandPrefix, printable
-from cmkms.diagnosis.verdict import summary
-from cmkms.monitoring.chain_health import Code, ReplicaHealth
-from cmkms.monitoring.status import ProblemStatus
+from cmkms.diagnosis.summary import summary
+from cmkms.monitoring.health import Participant
 from cmkms.problems import Verbatim
-from cmkms.problems.guards import PeerGuardDisabled
+from cmkms.problems.guards import Offline, PeerGuardDisabled
 from cmkms.problems.host import ConfigUnreadable, RestartNeeded, SettingsNotApplied
 from tests.support.command_lines import named_in
-from tests.support.statuses import CHAIN, STATUS
+from tests.support.statuses import found, judged
 
 PARTS = {
-    "offline": (ReplicaHealth("c", guard="not connected", is_offline=True), "`sudo systemctl start cmkms` on c"),
-    "a new guard": (
-        ReplicaHealth("c", guard="disabled", remedy=PeerGuardDisabled("c", "a fault").remedy),
-        "`cmkms cluster renew-guard c` on c",
-    ),
-    "a key that fails": (ReplicaHealth("c", key="the token is gone"), "`cmkms key check` on c"),
-    "no node": (ReplicaHealth("c", node="it reaches no node"), "`cmkms doctor` on c"),
-    "this replica": (ReplicaHealth("a", key="the token is gone"), "`cmkms key check`"),
-    "nothing": (ReplicaHealth("c"), "add a replica"),
+    "offline": (Participant("c", Offline(), is_offline=True), "`sudo systemctl start cmkms` on c"),
+    "a new guard": (Participant("c", PeerGuardDisabled("c", "a fault")), "`cmkms cluster renew-guard c` on c"),
+    "a key that fails": (Participant("c", key=Verbatim("the token is gone")), "`cmkms key check` on c"),
+    "no node": (Participant("c", node=Verbatim("it reaches no node")), "`cmkms doctor` on c"),
+    "this replica": (Participant("a", key=Verbatim("the token is gone")), "`cmkms key check`"),
+    "nothing": (Participant("c"), "add a replica"),
 }
 
 
 def advised(**changed):
-    body = replace(STATUS, chains=(replace(CHAIN, **changed),))
-    return summary(body).advice
+    return summary(judged(found(**changed))).advice
 
 
 @pytest.mark.parametrize(
@@ -40,33 +34,27 @@ def advised(**changed):
     ],
 )
 def test_restart_is_advised_only_if_the_replica_would_start_again(problems, is_restart_advised):
-    shown = tuple(ProblemStatus(problem.code, problem.remedy, "", problem.instruction) for problem in problems)
-    body = replace(STATUS, troubles=tuple(map(str, problems)), problems=shown)
-    text = summary(body).advice
+    text = summary(judged(on_host=problems)).advice
     assert (named_in(text), "systemctl restart" in text) == (["config check"], is_restart_advised)
 
 
-@pytest.mark.parametrize("code", Code)
-def test_advice_does_not_depend_on_any_message(code):
+@pytest.mark.parametrize("finding", ["danger", "obstacle", "notice", "key_notice"])
+def test_advice_does_not_depend_on_any_message(finding):
     def worded(text):
-        return advised(
-            code=code, waiting_for=text, alarm=text, notice=text, participants=(ReplicaHealth("c", guard=text),)
-        )
+        return advised(**{finding: Verbatim(text)})
 
     assert worded("restart this replica, or run `cmkms cluster begin` on one replica") == worded("reworded")
 
 
-def test_status_from_earlier_release_without_remedies_advises_doctor():
-    assert named_in(advised(code=Code.NOT_READY, can_sign=False, waiting_for="who signs is being changed")) == [
-        "doctor"
-    ]
+def test_problem_without_a_remedy_advises_doctor():
+    assert named_in(advised(obstacle=Verbatim("an error"))) == ["doctor"]
 
 
 @pytest.mark.parametrize("lacks", PARTS)
 def test_advice_targets_the_affected_replica(lacks):
     part, expected = PARTS[lacks]
-    parts = (*(one for one in CHAIN.participants if one.replica != part.replica), part)
-    assert expected in advised(code=Code.NO_SPARE, spare=0, participants=parts)
+    parts = (*(one for one in found().members if one.replica != part.replica), part)
+    assert expected in advised(spare=0, members=parts)
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,8 @@ from msgspec import structs
 
 from cmkms.common.reports import NodeSeen, SignEvent
 from cmkms.core.votes.hrs import HRS, Step
-from cmkms.diagnosis.status.health import evaluate_chain
-from cmkms.diagnosis.status.obstacles import NIL_HEIGHTS, ChainView, find_obstacles
-from cmkms.monitoring.chain_health import Code
+from cmkms.diagnosis.status import obstacles
+from cmkms.diagnosis.status.obstacles import NIL_HEIGHTS, ChainView
 from cmkms.monitoring.health import Participant
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import Remedy
@@ -24,12 +23,17 @@ from cmkms.problems.signing import (
     NodePerhapsTaken,
     NodeTaken,
     NodeTooHigh,
-    NotReady,
     OldSignerSigns,
     StartsLater,
     TooFew,
     UnansweredWithoutReplica,
 )
+from tests.support.statuses import CHAIN, evaluate_chain
+
+
+def find_obstacles(view):
+    return obstacles.find_obstacles(CHAIN, view)
+
 
 A, B, C = parts = (Participant("a"), Participant("b"), Participant("c"))
 GONE = Participant("c", Offline(), is_offline=True)
@@ -71,18 +75,18 @@ SIGNED = [
 
 @pytest.mark.parametrize(("view", "spare", "prospects"), [row[1:] for row in SIGNED], ids=[row[0] for row in SIGNED])
 def test_can_sign_with_expected_fault_tolerance(view, spare, prospects):
-    verdict = evaluate_chain(view)
-    assert (verdict.can_sign, verdict.waiting_for, verdict.spare) == (True, "", spare)
-    assert verdict.prospects.startswith(prospects)
+    chain = evaluate_chain(view)
+    assert (chain.can_sign, chain.spare) == (True, spare)
+    assert chain.prospects.startswith(prospects)
 
 
 TOO_FEW = TooFew(2, 3, (AtReplica("b", Offline()), AtReplica("c", Offline())))
 UNSIGNED = [
-    ("it has yet to begin", ChainView(parts, 2, precondition=Inactive(), is_able=False), NotReady(Inactive())),
+    ("it has yet to begin", ChainView(parts, 2, precondition=Inactive(), is_able=False), Inactive()),
     (
         "it is alone, and has yet to begin",
         ChainView((A,), 1, precondition=Inactive(), why_no_leader=Electing()),
-        NotReady(Inactive()),
+        Inactive(),
     ),
     ("two are gone", ChainView(BOTH_GONE, 2, is_able=False), TOO_FEW),
     ("two are gone, nobody leads", ChainView(BOTH_GONE, 2, why_no_leader=Electing()), TOO_FEW),
@@ -119,8 +123,8 @@ NODES = [
 @pytest.mark.parametrize(("nodes", "can_sign", "alarm"), [row[1:] for row in NODES], ids=[row[0] for row in NODES])
 def test_node_that_accepts_no_replica_is_assumed_to_use_another_signer(nodes, can_sign, alarm):
     health = find_obstacles(ChainView(parts, 2, nodes=nodes))
-    assert (health.obstacle, health.alarm) == (None if can_sign else alarm, alarm)
-    assert not evaluate_chain(ChainView(parts, 2, nodes=nodes, precondition=Inactive())).alarm
+    assert (health.obstacle, health.danger) == (None if can_sign else alarm, alarm)
+    assert not find_obstacles(ChainView(parts, 2, nodes=nodes, precondition=Inactive())).danger
 
 
 def test_replica_that_reaches_no_node_adds_no_fault_tolerance():
@@ -128,8 +132,8 @@ def test_replica_that_reaches_no_node_adds_no_fault_tolerance():
     away = NodeSeen("c-1", "tcp://n", "away", 3)
     gone = NodeSeen("c-1", "tcp://n", "away", 60)
     assert evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (away,), "c": (away,)})).spare == 1
-    verdict = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone, WAITED), "c": (gone,)}))
-    assert (verdict.spare, sum(bool(part.node) for part in verdict.participants)) == (1, 1)
+    chain = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone, WAITED), "c": (gone,)}))
+    assert (chain.spare, sum(bool(part.node) for part in chain.participants)) == (1, 1)
     both = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,), "b": (gone,), "c": (gone,)}))
     assert (both.can_sign, both.spare) == (True, 0)
     assert both.participants[1].remedy == Remedy(("cmkms", "doctor"), "b")
@@ -139,32 +143,32 @@ def test_disconnected_replicas_are_not_mistaken_for_another_signer():
     """Otherwise every partition would page someone, and every restart would briefly raise the alarm."""
     waited = dict.fromkeys("ab", (WAITED,))
     cut_off = find_obstacles(ChainView(BOTH_GONE, 2, is_able=False, nodes=waited))
-    assert (cut_off.obstacle, cut_off.alarm) == (TOO_FEW, None)
+    assert (cut_off.obstacle, cut_off.danger) == (TOO_FEW, None)
     left = evaluate_chain(ChainView((A, B, structs.replace(GONE, just_disconnected=True)), 2, nodes=waited))
-    assert (left.can_sign, left.alarm) == (True, "")
-    assert find_obstacles(ChainView((A, B, GONE), 2, nodes=waited)).alarm == NodePerhapsTaken("tcp://n", ("c",))
+    assert (left.can_sign, left.verdict.is_danger) == (True, False)
+    assert find_obstacles(ChainView((A, B, GONE), 2, nodes=waited)).danger == NodePerhapsTaken("tcp://n", ("c",))
 
 
 @pytest.mark.parametrize(
     ("standing", "code", "text"),
     [
-        (OnChain(is_outside=True), Code.NO_VALIDATOR, "not in the chain's validator set"),
-        (OnChain(is_jailed=True, jailed_until="2026-12-26T11:00:03.000Z"), Code.JAILED, "2026-12-26 11:00:03 UTC"),
-        (OnChain(is_jailed=True, is_tombstoned=True), Code.TOMBSTONED, "can never rejoin"),
+        (OnChain(is_outside=True), "no-validator", "not in the chain's validator set"),
+        (OnChain(is_jailed=True, jailed_until="2026-12-26T11:00:03.000Z"), "jailed", "2026-12-26 11:00:03 UTC"),
+        (OnChain(is_jailed=True, is_tombstoned=True), "tombstoned", "can never rejoin"),
     ],
 )
 def test_validator_whose_votes_do_not_count_is_reported_although_the_replicas_can_sign(standing, code, text):
-    verdict = evaluate_chain(ChainView(parts, 2, standing=standing))
-    assert (verdict.can_sign, verdict.code) == (True, code)
-    assert text in verdict.notice
+    chain = evaluate_chain(ChainView(parts, 2, standing=standing))
+    assert (chain.can_sign, chain.verdict.code) == (True, code)
+    assert text in chain.notice
 
 
 @pytest.mark.parametrize(("signed", "is_warned"), [(20, True), (0, False), (None, False)])
 def test_inactive_cluster_warns_while_the_old_signer_signs(signed, is_warned):
-    verdict = evaluate_chain(
+    chain = evaluate_chain(
         ChainView(parts, 2, precondition=Inactive(), is_able=False, awaits_cut_over=True, newest_signed=signed)
     )
-    assert (verdict.code, verdict.notice) == (Code.NOT_READY, str(OldSignerSigns()) if is_warned else "")
+    assert (chain.verdict.code, chain.notice) == ("not-ready", str(OldSignerSigns()) if is_warned else "")
 
 
 def test_starting_height_is_shown_before_the_first_signature():
@@ -194,8 +198,8 @@ def test_reason_for_refusal_is_shown(passed, height, reason, why):
 def test_silent_node_without_new_on_chain_signatures_is_reported_as_hung():
     waited = dict.fromkeys("abc", (structs.replace(WAITED, seconds=300),))
     view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), nodes=waited)
-    assert find_obstacles(view).alarm == HAS_ANOTHER
-    assert evaluate_chain(structs.replace(view, newest_signed=20)).code == Code.NODE_HANGS
+    assert find_obstacles(view).danger == HAS_ANOTHER
+    assert evaluate_chain(structs.replace(view, newest_signed=20)).verdict.code == "node-hangs"
 
 
 def test_cannot_sign_if_requests_go_unanswered():
@@ -208,19 +212,20 @@ def test_cannot_sign_if_requests_go_unanswered():
 def test_unknown_on_chain_signature_indicates_another_signer():
     """A signature above the watermark is not enough, because it may be our own from before a restore."""
     view = ChainView(parts, 2, passed=HRS(20, 0, Step.PRECOMMIT), newest_signed=21)
-    assert not evaluate_chain(view).alarm
-    verdict = evaluate_chain(structs.replace(view, signed_elsewhere=21))
-    assert (verdict.can_sign, verdict.code, verdict.is_danger) == (True, Code.ANOTHER_SIGNER, True)
+    assert not find_obstacles(view).danger
+    chain = evaluate_chain(structs.replace(view, signed_elsewhere=21))
+    assert (chain.can_sign, chain.verdict.code, chain.verdict.is_danger) == (False, "another-signer", True)
 
 
 def test_node_that_votes_nil_is_reported():
     """The signer must sign nil votes, but operators tend to blame it for them."""
-    verdict = evaluate_chain(ChainView(parts, 2, nil_heights=NIL_HEIGHTS))
-    assert (verdict.can_sign, verdict.code) == (True, Code.NODE_VOTES_NIL)
+    chain = evaluate_chain(ChainView(parts, 2, nil_heights=NIL_HEIGHTS))
+    assert (chain.can_sign, chain.verdict.code) == (True, "node-votes-nil")
     assert not evaluate_chain(ChainView(parts, 2, nil_heights=NIL_HEIGHTS - 1)).notice
 
 
 @pytest.mark.parametrize(("view", "why"), [row[1:] for row in UNSIGNED], ids=[row[0] for row in UNSIGNED])
 def test_cannot_sign_with_expected_reason(view, why):
-    verdict = evaluate_chain(view)
-    assert (verdict.can_sign, verdict.code, verdict.waiting_for, verdict.spare) == (False, why.code, str(why), 0)
+    chain = evaluate_chain(view)
+    assert (chain.can_sign, chain.verdict.code, chain.spare) == (False, why.code, 0)
+    assert find_obstacles(view).obstacle == why

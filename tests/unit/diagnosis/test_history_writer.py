@@ -80,7 +80,8 @@ def test_proposals_lost_in_maintenance_warn_only_once_another_is_lost(sampler):
         lost = dict.fromkeys(heights, Block(Presence.SIGNED, 1, None, lost_turn=True))
         ports.recent.blocks[chain.chain_id].observe(lost, now=0.0, max_age=60.0)
         sampler.sample(1)
-        return "proposals-lost" in ChainStatuses(ports.recent, ports.environment).status(chain, None).warnings
+        found = ChainStatuses(ports.recent, ports.environment).find(chain, None)
+        return any(problem.code == "proposals-lost" for problem in found.warnings)
 
     sampler.history.announce(3600)
     assert not warns_after_losing(10, 14)

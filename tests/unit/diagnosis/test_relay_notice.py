@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.key_rotation import _check_relays
 from cmkms.core.errors import OperatorError
-from cmkms.diagnosis.verdict import summary
-from tests.support.statuses import CHAIN, STATUS
+from cmkms.diagnosis.summary import summary
+from tests.support.statuses import CHAIN, found, judged
 
 
 def behind_relay(quorum):
@@ -23,7 +23,7 @@ def test_relay_that_needs_at_most_a_majority_is_not_reported(quorum, capsys):
 def test_relay_that_needs_every_member_gets_a_warning(capsys):
     _check_relays(behind_relay(3))
     assert "unix:///run/n.sock needs 3 replicas" in capsys.readouterr().err
-    assert summary(replace(STATUS, chains=(behind_relay(3),))).explanation == str(behind_relay(3).relay_notice)
+    assert summary(judged(found(behind_relay(3)))).explanation == str(behind_relay(3).relay_notice)
 
 
 def test_relay_that_needs_more_than_all_members_prevents_rotation():

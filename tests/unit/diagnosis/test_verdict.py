@@ -5,12 +5,13 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from cmkms.diagnosis.checks import obstacles
 from cmkms.diagnosis.doctor.cluster import diagnose_cluster
-from cmkms.diagnosis.rows import Outcome
-from cmkms.diagnosis.verdict import obstacles, summary
+from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.chain_status import OwnGuardStatus
 from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.verdict import Outcome
 from cmkms.problems import Verbatim, guards, host, inclusion
 from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, RELAY, SPARE, Cluster
 
@@ -24,9 +25,8 @@ def test_readiness_and_metrics_render_the_verdict(state):
     status = ALL_STATES[state](Cluster()).status()
     verdict = summary(status)
     metrics = Metrics([]).expose(status_gauges(status)).decode()
-    assert obstacles(status) == ([] if status.chains[0].is_ready else [f"{CHAIN}: {verdict.explanation}"])
-    outcome = verdict.outcome.name.lower().replace("_", "-")
-    assert f'cmkms_verdict{{chain_id="{CHAIN}",code="{verdict.code}",outcome="{outcome}"}} 1.0' in metrics
+    assert obstacles(status) == ([] if status.chains[0].can_sign else [f"{CHAIN}: {verdict.explanation}"])
+    assert f'cmkms_verdict{{chain_id="{CHAIN}",code="{verdict.code}",outcome="{verdict.outcome}"}} 1.0' in metrics
     assert not (verdict.tone == "bad" and verdict.passes_check)
 
 
@@ -45,10 +45,7 @@ GIVEN_PROBLEMS = {"Lost proposals", "The chain waits for a refused vote", "Slow 
 
 @pytest.mark.parametrize("state", [state for state in ALL_STATES if state not in GIVEN_PROBLEMS])
 def test_remedy_about_one_of_two_nodes_says_which(state):
-    status = ALL_STATES[state](Cluster().node("away", SPARE)).status()
-    [chain] = status.chains
-    nodes = tuple(replace(node, id=node.address) for node in chain.nodes)
-    verdict = summary(replace(status, chains=(replace(chain, nodes=nodes),)))
+    verdict = summary(ALL_STATES[state](Cluster().node("away", SPARE).identified()).status())
     if re.search(r"\b(the|that) node\b", verdict.advice, re.IGNORECASE):
         assert RELAY in verdict.explanation or SPARE in verdict.explanation
 
@@ -81,7 +78,7 @@ def test_silent_spare_pages_unless_the_blocks_have_only_our_own_votes(change, is
             True,
         ),
         (lambda c: c.unconfirmed(inclusion.HaltUnproven(HEIGHT - 1, Verbatim("403"))), Outcome.UNCONFIRMED, False),
-        (lambda c: c.without_rpc(95), Outcome.NOT_SIGNING, True),
+        (lambda c: c.without_rpc(95), Outcome.NOT_SIGNING, False),
     ],
     ids=["voting", "no vote yet", "stalled", "no node", "sentry behind", "node at the sentry's height", "no rpc"],
 )
@@ -128,38 +125,13 @@ def test_command_that_changes_the_cluster_is_advised_on_one_replica():
     assert summary(cluster.status()).advice == "Run `cmkms shares renew` on kms-3."
 
 
-@pytest.mark.parametrize(
-    ("state", "codes"),
-    [
-        ("A stopped node", ["no-node", "no-relay"]),
-        ("An unreachable node host", ["no-node", "no-relay"]),
-        ("No node", ["missed-no-node", "no-relay"]),
-        ("A full disk", ["this-machine", "disk-full"]),
-        ("An exported key", ["not-ready", "key-exported"]),
-        ("This replica was removed", ["not-ready", "removed"]),
-        ("This replica is partitioned", ["too-few", "cut-off"]),
-        ("The node has lost its sentries", ["chain-unseen", "votes-stopped"]),
-        ("Unverified guards", ["missed-verification", "verification-pending"]),
-        ("A vote waits while the sentries work", ["not-ready", "verification-pending"]),
-        ("A hung node", ["missed-node-silent", "missed-node-silent"]),
-        ("Healthy", []),
-    ],
-)
-def test_doctor_keeps_both_released_codes_for_a_problem(state, codes):
-    findings = diagnose_cluster(ALL_STATES[state](Cluster()).status())
-    assert [finding.code for finding in findings if finding.code] == codes
+@pytest.mark.parametrize("state", ALL_STATES)
+def test_doctor_gives_a_problem_the_code_of_the_verdict(state):
+    status = ALL_STATES[state](Cluster()).status()
+    codes = {finding.code for finding in diagnose_cluster(status) if finding.about == "signing"}
+    assert codes - {""} == {status.chains[0].verdict.code} - {""}
 
 
 def test_long_block_warns_but_passes_the_check():
     verdict = verdict_in("A long block")
     assert (verdict.tone, verdict.passes_check, "sentries" in verdict.advice) == ("doubt", True, False)
-
-
-@pytest.mark.parametrize("state", ["A long block", "A halted chain"])
-def test_quiet_node_is_not_suspected_while_no_vote_is_due(state):
-    """After two minutes without a block, the sentry's report counts as out of date."""
-    status = (
-        ALL_STATES[state](Cluster()).node("served", seconds=200).view(quiet_seconds=200, newest_signed=None).status()
-    )
-    assert status.chains[0].code == "node-quiet"
-    assert summary(status) == verdict_in(state)

@@ -12,7 +12,8 @@ from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import LeaseStatus
 from cmkms.monitoring.timeline import CompletedRequest
-from tests.support.statuses import CHAIN, STATUS, peer
+from cmkms.problems import Verbatim
+from tests.support.statuses import CHAIN, STATUS, found, judged, peer
 
 
 def kept(path):
@@ -77,7 +78,7 @@ def test_jail_unjail_and_tombstone_are_each_recorded_once(tmp_path):
 
 def test_records_why_signing_stopped_and_when_it_resumed(tmp_path):
     history = History(tmp_path / "history")
-    unable = replace(STATUS, chains=(replace(CHAIN, can_sign=False, waiting_for="b (not connected)"),))
+    unable = judged(found(obstacle=Verbatim("b (not connected)")))
     for status in (STATUS, unable, unable, unable, STATUS):
         history.record_changes(status, {})
     assert [event.text for event in history.latest][::-1] == [
@@ -195,8 +196,8 @@ def test_same_event_on_many_chains_is_one_entry(tmp_path):
     history = History(tmp_path / "history", lambda: now)
     names = [f"chain-{number}" for number in range(30)]
     good = replace(STATUS, chains=tuple(replace(CHAIN, chain_id=name) for name in names))
-    lost = replace(good, chains=tuple(replace(chain, can_sign=False, waiting_for="b") for chain in good.chains))
-    begins = [replace(one, can_sign=False, waiting_for=f"`begin {one.chain_id}`") for one in good.chains]
+    lost = judged(*(found(chain, obstacle=Verbatim("b")) for chain in good.chains))
+    begins = judged(*(found(one, obstacle=Verbatim(f"`begin {one.chain_id}`")) for one in good.chains)).chains
     for status in (good, lost, lost, good):
         now += 1
         history.record_changes(status, {})

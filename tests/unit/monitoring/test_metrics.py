@@ -28,7 +28,12 @@ STATUS = replace(
     HEALTHY,
     chains=(
         replace(
-            MISSING, connections=(RELAYED,), on_chain=ON_CHAIN, held=MissCause.DISK, warnings={"spare-node": "down"}
+            MISSING,
+            nodes=(replace(CHAIN.nodes[0], fault="hung"),),
+            connections=(RELAYED,),
+            on_chain=ON_CHAIN,
+            held=MissCause.DISK,
+            warnings={"spare-node": "down"},
         ),
     ),
     peers=(peer("b"), peer("c", connected=False)),

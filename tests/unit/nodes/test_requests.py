@@ -202,3 +202,26 @@ class TestPipelined:
         await seat.trouble(ConnectionProblemKind.PROTOCOL)
         assert seat.signer.pending_vote_count == 0
         assert [event.result for event in seat.signs] == ["gone"]
+
+    async def test_backlog_from_a_relay_keeps_the_connection_open(self, seat, peer):
+        ping = delimited(encode_request(ProductPing("kms-0")))
+        await peer.write(ping)
+        await peer.answer()
+        seat.quorum.at_once = False
+        await peer.ask(SignVoteRequest(CHAIN, vote()))
+        await eventually(lambda: seat.signer.pending_vote_count == 1)
+        for _ in range(4):
+            await peer.write(ping * 50)
+        assert not await peer.has_answer(0.1)
+        assert seat.signer.pending_vote_count == 1
+
+    async def test_endless_backlog_from_a_relay_is_no_protocol_error(self, seat, peer, monkeypatch):
+        monkeypatch.setattr("cmkms.nodes.connection.MAX_RELAY_BACKLOG", 20)
+        ping = delimited(encode_request(ProductPing("kms-0")))
+        await peer.write(ping)
+        await peer.answer()
+        seat.quorum.at_once = False
+        await peer.ask(SignVoteRequest(CHAIN, vote()))
+        await peer.write(ping * 21)
+        assert await peer.gone()
+        await seat.trouble(ConnectionProblemKind.CLOSED)

@@ -48,8 +48,7 @@ from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import HRS, NEVER, Step
-from cmkms.diagnosis.restart import restart_obstacles
-from cmkms.diagnosis.verdict import obstacles, one_line_each, verdicts
+from cmkms.diagnosis.checks import lost_nodes, obstacles, restart_obstacles, stop_obstacles
 from cmkms.keys.file import load_key_file
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
@@ -265,6 +264,10 @@ def wait(
     every: Annotated[
         bool, flag("--all", "Also wait until the next replica may be restarted, and a node is connected.")
     ] = False,
+    without: Annotated[
+        str | None,
+        flag("--without NODE", "Also wait until the validator can do without the node at this address or host."),
+    ] = None,
     skip_inactive: Annotated[
         bool, flag("--skip-inactive", "Do not wait for chains that have not been activated on any replica.")
     ] = False,
@@ -283,16 +286,10 @@ def wait(
             status = status.restricted_to(set(status.chain_ids) - inactive)
             if not status.chains:
                 return status
+        reasons = obstacles(status) if without is None else stop_obstacles(status, without)
         if every:
-            unserved = [
-                (entry, verdict)
-                for entry, verdict in verdicts(status)
-                if entry.is_ready and status.has_lost_node(entry)
-            ]
-            reasons = restart_obstacles(status) + one_line_each(unserved)
-        else:
-            reasons = obstacles(status)
-        reasons = reasons + _describe_newer_states(home, status)
+            reasons = [*restart_obstacles(status), *lost_nodes(status)] or reasons
+        reasons += _describe_newer_states(home, status)
         if reasons:
             raise NotYetError("; ".join(reasons))
         return status

@@ -5,8 +5,8 @@ from collections import defaultdict
 import pytest
 from msgspec.structs import replace
 
-from cmkms.diagnosis.steady_periods import SteadyPeriods
-from cmkms.diagnosis.verdict import summary
+from cmkms.diagnosis.periods import Periods
+from cmkms.diagnosis.summary import summary
 from cmkms.monitoring.missed_blocks import MissedBlocks
 from cmkms.monitoring.times import unix
 from tests.support.states import ALL_STATES, CHAIN, NOW, Cluster
@@ -18,7 +18,7 @@ class Replica:
     def __init__(self):
         self.now = NOW
         self.blocks = defaultdict(lambda: MissedBlocks(lambda: self.now))
-        self._periods = SteadyPeriods(self.blocks, lambda: self.now)
+        self._periods = Periods(self.blocks, lambda: self.now)
 
     def observe(self, *statuses):
         """Observe a status every ten seconds, and return the last one."""
@@ -32,7 +32,7 @@ class Replica:
 def test_period_starts_over_after_any_other_headline(state):
     between = ALL_STATES[state](Cluster()).status()
     status = Replica().observe(HEALTHY, between, HEALTHY, HEALTHY)
-    began = 10 if summary(between).headline.startswith("CAN SIGN") else 30
+    began = 10 if summary(between).outcome == "can-sign" else 30
     assert unix(summary(status).since) == NOW + began
 
 

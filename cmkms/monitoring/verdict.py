@@ -1,0 +1,105 @@
+"""A chain's verdict: what is happening, why, and one thing to do.
+
+The replica reaches it once for each status (`diagnosis/verdict.py`). Every display, probe and exit status reads it.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, Literal
+
+from msgspec import Struct, field
+
+from cmkms.problems import Remedy, Verbatim
+
+Tone = Literal["good", "doubt", "bad"]
+"""A severity. "doubt" warns of lost redundancy or a suspicious setting, and "bad" means something is broken."""
+
+GENERIC_ADVICE: Final = "Follow any advice that comes with the problem, or run `cmkms doctor` for details."
+"""For a problem that has no remedy of its own, such as an error from outside the catalog."""
+
+
+class Outcome(StrEnum):
+    """What is happening, as scripts and metrics name it. Several chains are listed in this order."""
+
+    DANGER = "danger"
+    MISSING_BLOCKS = "missing-blocks"
+    NOT_SIGNING = "not-signing"
+    CANNOT_SIGN = "cannot-sign"
+    CUT_OFF = "cut-off"
+    NODE_GAVE_UP = "node-gave-up"
+    CONFIRMATION_NEEDED = "confirmation-needed"
+    NO_NODE = "no-node"
+    TOMBSTONED = "tombstoned"
+    JAILED = "jailed"
+    UNCONFIRMED = "unconfirmed"
+    CAN_SIGN = "can-sign"
+
+    @property
+    def words(self) -> str:
+        """The opening words of the headline, in lowercase."""
+        return _WORDS.get(self, self.replace("-", " "))
+
+
+_WORDS: Final = {
+    Outcome.CUT_OFF: "replica cut off",
+    Outcome.NO_NODE: "no node is connected",
+    Outcome.UNCONFIRMED: "votes unconfirmed",
+}
+
+
+class Verdict(Struct, frozen=True):
+    """The state of one chain.
+
+    Attributes:
+        code: The main problem's entry in `problems/manual.toml`, or empty if there is no problem.
+        reasons: The lines that describe the main problem.
+        advice: What to do about it.
+        command: The command that the advice names, if it comes with the problem.
+        others: Unrelated and less urgent problems.
+        extent: The rest of the headline, such as the fault tolerance or the number of missed blocks.
+        since: When this state began, as an RFC 3339 timestamp. Empty if unknown.
+        evidence: The block that justifies a green headline, or why there is none if that is not a problem.
+        is_danger: Whether another signer is, or may be, using the key. A tombstoned validator can still have one.
+        is_voting_unseen: Whether the node keeps getting votes signed at heights that no endpoint shows.
+    """
+
+    outcome: Outcome
+    code: str = ""
+    reasons: tuple[str, ...] = ()
+    advice: str = field(name="remedy", default="")
+    command: Remedy | None = None
+    others: tuple[str, ...] = ()
+    extent: str = ""
+    since: str = ""
+    tone: Tone = "bad"
+    evidence: str = ""
+    is_danger: bool = False
+    is_voting_unseen: bool = False
+
+    @property
+    def passes_check(self) -> bool:
+        """Whether votes are being signed, or none is due."""
+        return self.outcome is Outcome.CAN_SIGN or self.is_voting_unseen
+
+    @property
+    def why(self) -> str:
+        """The reasons on one line, which makes sense without the headline."""
+        context = {Outcome.NO_NODE: self.outcome.words, Outcome.MISSING_BLOCKS: f"missed {self.extent}"}
+        return ": ".join(filter(None, (context.get(self.outcome), "; ".join(self.reasons))))
+
+    @property
+    def explanation(self) -> str:
+        """`why`, followed by the advice unless that is generic."""
+        if self.advice in {"", GENERIC_ADVICE}:
+            return self.why
+        return f"{self.why}. {self.advice.removesuffix('.')}"
+
+
+NO_VERDICT: Final = Verdict(
+    Outcome.CANNOT_SIGN,
+    Verbatim.code,
+    ("unknown, because the replica runs another release of cmkms than this command",),
+    "Restart the replica, or query it with the release that it runs.",
+)
+"""Stands in for the verdict until the replica has reached one, which is before any status leaves it."""

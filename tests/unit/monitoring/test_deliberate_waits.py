@@ -1,0 +1,83 @@
+"""A request that cmkms holds on purpose does not count as slow, and one event gets one line in the history."""
+
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, SignEvent, Stage, Stall
+from cmkms.diagnosis.status.patterns import typical_timeline
+from cmkms.monitoring.history import History
+from cmkms.monitoring.metrics import Metrics
+from cmkms.monitoring.recent_activity import RecentActivity
+from cmkms.monitoring.timeline import CompletedRequest
+
+NIL = SignEvent("c-1", "prevote", 5, 0, 2, b"", "first", "signed", seconds=1.5)
+FOR_BLOCK = replace(NIL, block_hash=bytes(32))
+WITHOUT_EXTENSION = replace(FOR_BLOCK, kind="precommit", step=3, reason=EMPTY_EXTENSION)
+WITH_EXTENSION = replace(WITHOUT_EXTENSION, who="second", reason=FULL_EXTENSION, seconds=0.001)
+
+
+def activity(history, nodes=("first", "second")):
+    recent = RecentActivity("a", ["c-1"], history.request)
+    recent.directory = SimpleNamespace(nodes=lambda _: nodes)
+    return recent
+
+
+@pytest.fixture
+def history(tmp_path):
+    return History(tmp_path / "history")
+
+
+@pytest.mark.parametrize(
+    ("nodes", "earlier", "event", "is_deliberate"),
+    [
+        pytest.param(2, [], NIL, True, id="nil"),
+        pytest.param(2, [WITH_EXTENSION], WITHOUT_EXTENSION, True, id="empty extension"),
+        pytest.param(2, [], WITHOUT_EXTENSION, False, id="a chain without extensions"),
+        pytest.param(2, [], FOR_BLOCK, False, id="a vote for a block"),
+        pytest.param(2, [], replace(NIL, seconds=4.0), False, id="longer than any wait"),
+        pytest.param(1, [], NIL, False, id="one node"),
+    ],
+)
+def test_only_a_weaker_request_of_one_of_several_nodes_is_excused(history, nodes, earlier, event, is_deliberate):
+    recent = activity(history, ("first", "second")[:nodes])
+    for each in earlier:
+        recent.record_request(each)
+    assert recent.was_held_on_purpose(event) == is_deliberate
+    for height in range(5, 12):
+        recent.record_request(replace(event, height=height))
+    is_called_slow = sum(typical_timeline(recent.evidence("c-1")).values()) > 1
+    is_called_late = any(entry.text.startswith("Late") for entry in history.latest)
+    assert (is_called_slow, is_called_late) == (not is_deliberate, not is_deliberate)
+
+
+@pytest.mark.parametrize("stage", Stage)
+def test_wait_for_proof_or_for_a_membership_change_is_deliberate(history, stage):
+    recent = activity(history, ("first",))
+    recent.record_span("c-1", Stall(stage), 1.5)
+    assert recent.was_held_on_purpose(FOR_BLOCK) == (stage in {Stage.VERIFICATION, Stage.MEMBERSHIP})
+
+
+def test_held_request_is_counted_but_not_timed():
+    metrics = Metrics(["c-1"])
+    metrics.sign_request(NIL, was_held=True)
+    page = metrics.expose([]).decode()
+    assert 'cmkms_sign_requests_total{chain_id="c-1",result="signed",type="prevote"} 1.0' in page
+    assert 'cmkms_sign_duration_seconds_count{type="prevote"} 0.0' in page
+
+
+@pytest.mark.parametrize(
+    "reports",
+    [
+        pytest.param([{"result": "refused", "reason": "sealed", "height": height} for height in (5, 5, 6)], id="skip"),
+        pytest.param([{"result": "refused", "reason": "conflict"}] * 3, id="conflict"),
+        pytest.param([{"result": "refused", "reason": "regression", "height": n} for n in (3, 4, 4)], id="lagging"),
+        pytest.param([{"result": "gone", "reason": "outage"}] * 3, id="no signature"),
+        pytest.param([{"result": result} for result in ("replayed", "signed", "replayed")], id="late"),
+    ],
+)
+def test_request_that_three_replicas_report_gets_one_line(history, reports):
+    for replica, changed in zip("bac", reports, strict=True):
+        history.request(CompletedRequest(1000.0, replica, replace(FOR_BLOCK, detail=repr(replica), **changed), 1.5))
+    assert len(history.latest) == 1
