@@ -83,9 +83,9 @@ displacement_warning() {
         "(see docs/WITHOUT_ANSIBLE.md#running-beside-the-old-signer)."
 }
 
-# Both health checks use the new release, because the old one may lack the command or its options.
+# This uses the installed release, which is the one that the replica runs, both before the upgrade and after it.
 all_well() {
-    runuser -u cmkms -- "$program-$version/bin/cmkms" cluster wait --home "$home" --all --skip-inactive --timeout "$1"
+    runuser -u cmkms -- "$program/bin/cmkms" cluster wait --home "$home" --all --skip-inactive --timeout "$1"
 }
 
 servers_well() (

@@ -84,7 +84,7 @@ class RestartNeeded(Problem, frozen=True):
 class TurnedAway(Problem, frozen=True):
     code = "turned-away"
     message = "this host has been replaced or removed: it is being rejected by {peers}"
-    advice = "If that was intended, {disable}, so that it cannot restart"
+    advice = "If that was intended, {disable}, so that it cannot restart, and delete its key"
 
     peers: tuple[str, ...]
 
@@ -243,10 +243,14 @@ class DiskFull(Problem, frozen=True):
         "the disk that holds {path} is running out of {resource}, so the history may be incomplete and membership "
         "changes may fail"
     )
-    advice = "Free up space, but delete nothing in that directory"
+    advice = "{free_space}. Delete nothing in `data/`"
 
     path: PurePath
     resource: str
+
+    @property
+    def free_space(self) -> str:
+        return Action.FREE_SPACE.render()
 
 
 class WritesSlow(Problem, frozen=True):

@@ -32,7 +32,7 @@ class Entry(Struct, frozen=True, forbid_unknown_fields=True):
         code: The entry's stable name, which is also its anchor.
         symptoms: The visible symptoms, with message fragments in backticks.
         explanation: The meaning of the symptoms.
-        remedy: The general fix. A `Problem` may supply a more specific command. In the file, it can name actions.
+        remedy: The fix. If every `Problem` with this code has advice, the file has none, and the first one's is used.
         aliases: Other names for the entry, such as related alerts.
         keywords: Everyday words and phrases, in lowercase, for which this entry is the best answer.
         incident: The anchor of the section in `docs/INCIDENTS.md` that covers the entry, if any.
@@ -78,12 +78,23 @@ def sections(platform: Platform) -> tuple[Section, ...]:
 def _worded_for(platform: Platform, entry: Entry) -> Entry:
     """Fill in the actions that an entry's remedy names, in the syntax that the top of `manual.toml` describes."""
     parts = []
-    for literal, name, service, _ in Formatter().parse(entry.remedy):
+    for literal, name, service, _ in Formatter().parse(entry.remedy or _general_advice(entry.code) or ""):
         parts.append(literal)
         if name:
             text = Action[name.upper()].render(platform, service or "")
             parts.append(text[0].upper() + text[1:] if name[0].isupper() else text)
     return replace(entry, remedy="".join(parts))
+
+
+def _general_advice(code: str) -> str | None:
+    """Return the advice of the first problem with a code, as a remedy in the syntax of `manual.toml`."""
+    kind = next((kind for kind in problem_types() if kind.code == code), None)
+    if kind is None or not kind.advice:
+        return None
+    template = kind.advice.replace("{run}", f"`{kind.command}`").replace("{first}", kind.first)
+    # An action stays in its braces, and any other parameter becomes a placeholder such as HEIGHT.
+    text = re.sub(r"{(\w+)[^}]*}", lambda at: at[0] if at[1].upper() in Action.__members__ else at[1].upper(), template)
+    return re.sub(r"[a-zA-Z]", lambda letter: letter[0].upper(), text, count=1) + "."
 
 
 def entries() -> Iterator[Entry]:

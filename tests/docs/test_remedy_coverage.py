@@ -29,6 +29,12 @@ TESTED = {
         "peer-hangs-up": _TABLE_DRIVEN,
         "peer-identity-changed": "test_recreated_peer_is_accepted_once_its_old_identity_is_forgotten",
     },
+    "faults/cluster/test_watermark_reset.py": {
+        "chain-reset": "test_restarted_chain_is_signed_from_height_one_after_reset"
+    },
+    "faults/standalone/test_activation.py": {
+        "signed-by-another": "test_active_key_is_raised_to_state_of_another_signer"
+    },
     "faults/standalone/test_height_confirmation.py": {
         "confirmation-needed": "test_only_the_halted_one_of_two_chains_needs_a_confirmation",
     },

@@ -3,6 +3,7 @@
 import ast
 import re
 import runpy
+import tomllib
 
 import pytest
 import yaml
@@ -113,3 +114,17 @@ def test_every_quoted_message_exists_in_the_code():
 )
 def test_search_finds_entry_by_code_message_or_keyword(typed, row):
     assert row in search(typed)[0].quotes
+
+
+def test_each_remedy_is_written_once():
+    """These entries are the exception, because their problems' advice is for a special case or is computed."""
+    with (repository() / "cmkms/problems/manual.toml").open("rb") as file:
+        written = [entry for section in tomllib.load(file)["section"] for entry in section.get("entry", ())]
+    advised = {kind.code for kind in problem_types()} - {kind.code for kind in problem_types() if not kind.advice}
+    assert advised & {entry["code"] for entry in written if "remedy" in entry} == {
+        "no-node",
+        "missed-no-node",
+        "guard-rolled-back",
+        "other-consensus-key",
+    }
+    assert [row.code for row in ROWS if row.code in advised and not row.remedy] == []
