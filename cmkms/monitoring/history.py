@@ -73,7 +73,7 @@ _SERIES: Final = frozenset({"sealed", "regression"})
 """The reasons for a refusal that share one entry, whatever the vote."""
 _COPY_SECONDS: Final = 60.0
 """How far apart two replicas' reports of one request can be."""
-_MAX_RECORDED_REQUESTS: Final = 1000
+_MAX_REQUEST_ENTRIES: Final = 1000
 
 _MAX_MERGED: Final = 100
 """The number of a topic's recent entries that remain open for merging events from other chains."""
@@ -157,8 +157,8 @@ class History:
         """The number of consecutive checks at which the cluster could not sign, by chain."""
         self._last_regression: dict[tuple[Topic, str], float] = {}
         """When a lagging node was last refused, by topic and chain."""
-        self._recorded_requests: dict[object, CompletedRequest] = {}
-        """The latest requests that have an entry, by what the entry is about."""
+        self._request_entries: dict[object, _MergedEntry] = {}
+        """The latest entries about requests, by what they are about."""
         self._unwritten_topics: set[Topic] = set()
         self._writes = WriteBudget()
         self._announced = Maintenance()
@@ -197,8 +197,8 @@ class History:
 
     def _note_chain(
         self, topic: Topic, chain_id: str, kind: Kind, prefix: str, suffix: str = "", *, subject: str = ""
-    ) -> None:
-        """Add an entry about one chain, or merge the chain into a recent entry for the same event.
+    ) -> _MergedEntry:
+        """Add an entry about one chain, or merge the chain into a recent entry for the same event, and return it.
 
         The text is the `subject`, which defaults to the chain ID, between `prefix` and `suffix`.
         """
@@ -216,7 +216,7 @@ class History:
                 merged.suffix = mask_variable_parts(general_suffix)
             text = f"{prefix}{name_some([*merged.subjects.values()])}{merged.suffix}"
             if self._revise(merged.position, replace(merged.entry, text=text[:_MAX_CHARS])):
-                return
+                return merged
 
         entry = HistoryEntry(rfc3339(now), kind, (prefix + subject + suffix)[:_MAX_CHARS], topic=topic)
         position = self._add(entry)
@@ -224,6 +224,7 @@ class History:
         recent[event] = _MergedEntry(now, position, entry, {chain_id: subject}, general_suffix)
         if len(recent) > _MAX_MERGED:  # Peers can report any number of events.
             del recent[next(iter(recent))]
+        return recent[event]
 
     def _topic_of(self, member: str, if_local: Topic) -> Topic:
         """Return the topic for an event on `member`: `if_local` if that is this replica, or else that peer's own."""
@@ -394,26 +395,30 @@ class History:
         # A node retries unanswered requests, so record each vote only once. Blocked heights share a single entry.
         vote = None if event.reason == "sealed" else (event.kind, event.height, event.round)
         occurrences = self._repeat_filters[topic, chain_id].should_log((event.result, event.reason, vote), request.when)
-        if occurrences == 1 and not self._is_copy(request):
-            text = _describe_request(request)
-            self._note_chain(topic, chain_id, text.kind, text.prefix, text.suffix, subject=text.subject)
+        if occurrences == 1:
+            self._note_request(request, topic)
 
-    def _is_copy(self, request: CompletedRequest) -> bool:
-        """Return True if another replica's report of the same request has an entry, or else note that this one has.
+    def _note_request(self, request: CompletedRequest, topic: Topic) -> None:
+        """Give a request one entry, although a relay sends it to every replica, and a node repeats it at the next one.
 
-        A relay sends a slow request to every replica, and a node repeats it at the next one.
+        This replica's own report replaces a peer's, so that no peer can suppress it.
         """
         event = request.event
         result = "signed" if event.is_signed else event.result
-        subject = event.chain_id, result, event.reason, None if event.reason in _SERIES else event.hrs
-        first = self._recorded_requests.get(subject)
-        if first is not None and first.at != request.at and request.when - first.when < _COPY_SECONDS:
-            return True
-        self._recorded_requests.pop(subject, None)  # Reinserting it keeps the oldest request first.
-        self._recorded_requests[subject] = request
-        if len(self._recorded_requests) > _MAX_RECORDED_REQUESTS:
-            del self._recorded_requests[next(iter(self._recorded_requests))]
-        return False
+        about = event.chain_id, result, event.reason, None if event.reason in _SERIES else event.hrs
+        earlier = self._request_entries.get(about)
+        if earlier and earlier.entry.topic != topic and self._clock() - earlier.when < _COPY_SECONDS:
+            if topic != REQUESTS:
+                return
+            if len(earlier.subjects) == 1:  # Otherwise, it is about other chains too.
+                self._log.remove(earlier.position, earlier.entry.topic)
+        text = _describe_request(request)
+        self._request_entries.pop(about, None)  # Reinserting it keeps the oldest request first.
+        self._request_entries[about] = self._note_chain(
+            topic, event.chain_id, text.kind, text.prefix, text.suffix, subject=text.subject
+        )
+        if len(self._request_entries) > _MAX_REQUEST_ENTRIES:
+            del self._request_entries[next(iter(self._request_entries))]
 
     def missed(self, chain_id: str, miss: MissRun) -> None:
         """Add a missed block to the chain's latest entry if that is recent and has the same cause, or start one."""

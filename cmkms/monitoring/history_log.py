@@ -117,6 +117,9 @@ class HistoryLog:
             entries[position] = entry
         return is_kept
 
+    def remove(self, position: int, topic: Topic) -> None:
+        self._topics.get(topic, {}).pop(position, None)
+
     def prepend(self, earlier: Sequence[HistoryEntry]) -> None:
         """Insert entries before all others. Any excess is evicted when their topic gets a new entry."""
         kept = earlier[-MAX_ENTRIES:]

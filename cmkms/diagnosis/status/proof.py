@@ -27,7 +27,8 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     available = [member.replica for member in view.participants if not member.guard]
     if confirmation_needed := key.skipped_heights.forecast(available, view.needed):
         return confirmation_needed
-    if abandoned is None or not _could_sign_now(key, view, abandoned):
+    # A node that is stopped will ask again when it starts, so it is merely absent.
+    if abandoned is None or not view.served or not _could_sign_now(key, view, abandoned):
         return None
     event = abandoned.event
     confirmed = key.skipped_heights.confirmed

@@ -1,10 +1,8 @@
 """The command in docs/OPERATING.md with which a script checks that one of two nodes may be stopped."""
 
 import asyncio
-import json
 import re
 import shlex
-import shutil
 import subprocess
 from contextlib import AsyncExitStack
 
@@ -13,30 +11,26 @@ import pytest
 from cmkms.keys.file import write_key_file
 from judge.node import SimulatedNode
 from judge.signer_cluster import CmkmsCluster
-from judge.signer_process import CMKMS, environment
+from judge.signer_process import CMKMS, environment, run_cmkms
 from tests.support.markdown import fences, repository
 from tests.support.relay_process import Relay, accepted_by
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote
 from tests.support.standalone_replica import KEY
 
-pytestmark = [pytest.mark.skipif(not shutil.which("jq"), reason="needs jq"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
+FORK = "fork-2"
 
 
-def may_stop(address, status):
-    """Run the manual's check, with the shell command `status` in place of `cmkms status`."""
+def may_stop(address, home):
+    """Run the manual's check on the replica in this home."""
     blocks = fences((repository() / "docs/OPERATING.md").read_text())
-    [script] = (block.text for block in blocks if "is_voting" in block.text)
-    script = re.sub(r"(?m)^node=.*", f"node={address}", script)
-    script = script.replace("sudo -u cmkms cmkms status testnet-1", status)
-    return subprocess.run(["sh", "-c", script], capture_output=True, env=environment(), check=False).returncode == 0
+    [script] = (block.text for block in blocks if "--without" in block.text)
+    words = shlex.split(script.replace("10.0.0.20:9440", address).removeprefix("sudo -u cmkms cmkms"))
+    command = [*CMKMS, *words, "--home", home, "--timeout", "0"]
+    return subprocess.run(command, capture_output=True, env=environment(), check=False).returncode == 0
 
 
-def printing(*chains):
-    """Return a command that prints a status with these chains, and ignores the `--json` that follows it."""
-    return f"printf %s%.0s {shlex.quote(json.dumps({'chains': chains}))}"
-
-
-async def test_node_may_be_stopped_only_while_the_other_one_votes(tmp_path, oracle):
+async def test_node_with_a_prepared_fork_may_be_stopped_only_while_the_other_one_votes(tmp_path, oracle):
     async with AsyncExitStack() as stack:
         nodes = [SimulatedNode("tcp://127.0.0.1:0", CHAIN, name=name, witness=oracle) for name in ("first", "second")]
         for node in nodes:
@@ -51,9 +45,6 @@ async def test_node_may_be_stopped_only_while_the_other_one_votes(tmp_path, orac
             await asyncio.to_thread(relay.initialize, cluster.homes, key_file)
             stack.callback(relay.kill_9)
             relay.start()
-        for home in cluster.homes.values():  # The check fails on any warning, and these relays show no blocks.
-            config = home / "config.toml"
-            config.write_text(f"sign_without_proof = true\n{config.read_text()}")
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         for node, relay in zip(nodes, relays, strict=True):
@@ -62,25 +53,25 @@ async def test_node_may_be_stopped_only_while_the_other_one_votes(tmp_path, orac
         for node in nodes:
             await signed(node, vote(1))
 
-        status = shlex.join([*map(str, CMKMS), "status", CHAIN, "--home", str(cluster.homes["node-0"])])
+        for home in cluster.homes.values():
+            nodes_of_fork = (f"--validator-addr={address}" for address in (first, second))
+            await asyncio.to_thread(run_cmkms, "chain", "add", FORK, *nodes_of_fork, "--home", str(home))
+        home = cluster.homes["node-0"]
+        activate = ("cluster", "activate", FORK, "--never-signed", "--confirm", FORK, "--home", str(home))
+        await asyncio.to_thread(run_cmkms, *activate)
+
+        def cmkms(*words):
+            command = [*CMKMS, *words, "--home", home]
+            return subprocess.run(command, capture_output=True, text=True, env=environment(), check=False).stdout
 
         def report():
-            return json.loads(subprocess.check_output([*shlex.split(status), "--json"], env=environment()))
+            return cmkms("status")
 
-        await eventually(lambda: may_stop(first, status) and may_stop(second, status), report, READY)
-        assert not may_stop("tcp://10.0.0.99:9440", status)
-
-        [chain] = report()["chains"]
-        only_first_votes = [node | {"is_voting": node["address"] == first} for node in chain["nodes"]]
-        assert may_stop(second, printing(chain | {"nodes": only_first_votes}))
-        assert not may_stop(first, printing(chain | {"nodes": only_first_votes}))
-        assert not may_stop(first, printing(chain | {"warnings": {"spare-node": "a node is hung"}}))
+        await eventually(lambda: may_stop(first, home) and may_stop(second, home), report, READY)
+        assert not may_stop("tcp://10.0.0.99:9440", home)
+        assert re.search(rf"(?m)^{CHAIN} .* 2 *$", report()), "each node counts once, however many replicas serve it"
+        assert f"{FORK}: the nodes do not share" not in cmkms("doctor")
 
         relays[1].kill_9()
         await signed(nodes[0], vote(2))
-        await eventually(lambda: not may_stop(first, status), report, READY)
-
-
-@pytest.mark.parametrize("status", ["false", printing(), printing({})], ids=["no output", "no chain", "no fields"])
-def test_node_may_not_be_stopped_without_a_status(status):
-    assert not may_stop("tcp://10.0.0.20:9440", status)
+        await eventually(lambda: may_stop(second, home) and not may_stop(first, home), report, READY)

@@ -67,14 +67,14 @@ async def test_only_validator_needs_no_operator_although_identifying_its_node_is
         assert await keep_asking(node)
 
 
-async def test_commands_warn_before_the_first_vote_and_keep_their_exit_codes(replica, node, halted):
+async def test_checks_fail_before_the_first_vote_and_name_the_command(replica, node, halted):
     await stop_at_the_halt(replica, node, halted[0])
     await replica.start()
     await node.pub_key()
     await replica.wait_for_status(has_heard_sentry)
-    waited, status, doctor = [await replica.invoke(*words.split()) for words in ("cluster wait", "status", "doctor")]
-    assert [SUGGESTED in result.output for result in (waited, status, doctor)] == [True] * 3
-    assert (waited.exit_code, status.exit_code) == (0, 0)
+    commands = ("cluster wait --timeout 0", "status --check", "doctor", "status")
+    waited, *_, status = results = [await replica.invoke(*words.split()) for words in commands]
+    assert [(SUGGESTED in result.output, result.exit_code) for result in results] == [(True, 1)] * 3 + [(True, 0)]
     assert "can sign" not in waited.output
     assert "ready" not in status.output
 
@@ -128,7 +128,7 @@ async def test_confirmation_reports_the_signature_of_a_node_that_is_still_asking
     await stop_at_the_halt(replica, node, halted[0])
     await replica.start()
     asking = asyncio.create_task(keep_asking(node))
-    await replica.wait_for_status(lambda chain: not chain["can_sign"])
+    await replica.wait_for_status(lambda chain: chain["verdict"]["outcome"] == "cannot-sign")
     confirmed = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
     assert (await asking, "The prevote at height 9 is signed" in confirmed.stdout) == (True, True)
 
@@ -141,7 +141,7 @@ async def test_confirmation_says_that_a_node_that_gave_up_needs_a_restart(replic
     confirmed = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
     assert (confirmed.exit_code, "A restart of the node is needed" in confirmed.stdout) == (0, True)
     assert SUGGESTED in confirmed.stdout
-    assert (await replica.invoke("cluster", "wait")).exit_code == 0
+    assert (await replica.invoke("cluster", "wait", "--timeout", "0")).exit_code == 1
     assert await replica.gauges("cmkms_can_sign", "cmkms_signing_overdue") == [0, 1]
     assert await signs(node, vote(HEIGHT))
     assert await replica.gauges("cmkms_can_sign") == [1]

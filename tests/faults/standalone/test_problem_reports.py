@@ -1,7 +1,6 @@
 """How a replica reports node problems (no connection, wrong chain, height too far ahead) and maintenance."""
 
 import asyncio
-import json
 from itertools import count
 
 import pytest
@@ -133,15 +132,14 @@ async def test_skipped_height_can_be_confirmed_but_its_refusal_does_not_suggest_
     await node.sign_vote(vote(5))
 
 
-async def test_lost_relay_ends_the_steady_period_and_keeps_doctors_code(replica, node, relay):
+async def test_lost_relay_ends_the_steady_period(replica, node, relay):
     await replica.start(never_signed=True)
     await node.sign_vote(vote(1))
     before = await replica.chain_status()
 
     relay.kill_9()
     await replica.wait_for_status(lambda chain: not chain["steady_since"])
-    findings = json.loads((await replica.invoke("doctor", "--json")).stdout)
-    assert next(finding["code"] for finding in findings if finding["about"] == "signing") == "no-node"
+    assert (await replica.chain_status())["verdict"]["outcome"] == "no-node"
 
     relay.start()
     await replica.wait_for_status(lambda chain: chain["steady_since"] > before["steady_since"] > "")

@@ -44,7 +44,7 @@ class TestBeforeActivation:
         assert f"cmkms cluster activate {CHAIN}" in line["waiting_for"]
         status = await replica.chain_status()
         assert status["guard"]["state"] == "unborn"
-        assert status["waiting_for"] == line["waiting_for"]
+        assert f"cmkms cluster activate {CHAIN}" in status["waiting_for"]
 
 
 async def test_temporary_files_of_a_killed_process_are_removed(replica, monkeypatch):

@@ -32,7 +32,7 @@ def statuses(life):
 
 def commands(life):
     """Return the commands that the replicas suggest, where None means that one suggests none."""
-    return {one.remedy and " ".join(one.remedy.command) for one in statuses(life)}
+    return {one.verdict.command and " ".join(one.verdict.command.command) for one in statuses(life)}
 
 
 def halted(life):
@@ -49,7 +49,7 @@ def shown(chain):
 @pytest.mark.parametrize("trouble", ["", "silent", "behind"])
 def test_confirmation_is_suggested_before_the_node_returns_and_then_lets_it_vote(tmp_path, size, threshold, trouble):
     life = halted(rebooted(tmp_path, size, threshold, trouble))
-    assert (commands(life), {one.can_sign for one in statuses(life)}) == ({f"{CONFIRM} 4"}, {True})
+    assert (commands(life), {one.can_sign for one in statuses(life)}) == ({f"{CONFIRM} 4"}, {False})
     assert shown(statuses(life)[0]) == (Outcome.CONFIRMATION_NEEDED, "unverified at 3")
     do(life, "open", height=4)
     assert (commands(life), shown(statuses(life)[0])) == ({None}, (Outcome.NO_NODE, "ready at 3"))
@@ -136,7 +136,7 @@ def suggestions(life, blocks):
     for _ in range(blocks):
         life.node.ask(prevote(life.chain.height))
         life.cluster.run(0.9)
-        found.append((commands(life), {one.cause for one in statuses(life) if not one.can_sign}))
+        found.append((commands(life), {one.verdict.code for one in statuses(life) if not one.can_sign}))
         life.chain.go_on()
         assert life.cluster.run(1, until=lambda: life.node.asked[-1].answer is not None)
     return found
@@ -232,7 +232,7 @@ def test_replaced_guard_that_the_others_vouch_for_needs_no_confirmation(tmp_path
     life = signing(tmp_path)
     renew_guard(life.cluster, "node-1")
     change(life.cluster, "node-0")
-    assert {(one.remedy, one.proof) for one in statuses(halted(life))} == {(None, None)}
+    assert {(one.verdict.command, one.proof) for one in statuses(halted(life))} == {(None, None)}
 
 
 def record(life, result, seconds=5.0, reason=""):
@@ -248,7 +248,7 @@ def test_node_that_stopped_repeating_a_request_is_reported_until_a_vote_is_signe
         life.cluster.run(5)
         record(life, "gone")
     (chain,) = statuses(halted(life))
-    assert ("node-gave-up" in chain.warnings, chain.can_sign) == (has_given_up, True)
+    assert ("node-gave-up" in chain.warnings, chain.can_sign) == (has_given_up, not has_given_up)
     record(life, "signed", 0.001)
     assert not statuses(life)[0].warnings
 
@@ -260,7 +260,7 @@ def test_confirmation_after_a_refusal_says_at_once_how_to_restart_the_node(tmp_p
     do(life, "open", height=4)
     (chain,) = statuses(life)
     assert (shown(chain)[0], chain.inclusion.is_overdue) == (Outcome.NODE_GAVE_UP, True)
-    assert chain.remedy.render() == f"stop the node, then run `{CONFIRM} 4`"
+    assert chain.verdict.command.render() == f"stop the node, then run `{CONFIRM} 4`"
 
 
 def test_node_that_was_restarted_as_advised_is_not_told_to_stop_again(tmp_path):
@@ -271,4 +271,14 @@ def test_node_that_was_restarted_as_advised_is_not_told_to_stop_again(tmp_path):
     do(life, "open", height=4)
     life.node.connect("node-0")
     (chain,) = statuses(halted(life))
-    assert (chain.code, chain.remedy) == ("node-gave-up", None)
+    assert (chain.verdict.code, chain.verdict.command) == ("node-gave-up", None)
+
+
+def test_node_that_was_stopped_during_an_outage_is_merely_absent(tmp_path):
+    life = signing(tmp_path, 1)
+    for _ in range(2):
+        life.cluster.run(5)
+        record(life, "gone")
+    stop_node(life.cluster)
+    (chain,) = statuses(halted(life))
+    assert (chain.verdict.outcome, chain.can_sign) == (Outcome.NO_NODE, True)

@@ -8,9 +8,11 @@ from msgspec.structs import replace
 from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, SignEvent, Stage, Stall
 from cmkms.diagnosis.status.patterns import typical_timeline
 from cmkms.monitoring.history import History
+from cmkms.monitoring.history_log import REQUESTS
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.timeline import CompletedRequest
+from tests.support.statuses import STATUS
 
 NIL = SignEvent("c-1", "prevote", 5, 0, 2, b"", "first", "signed", seconds=1.5)
 FOR_BLOCK = replace(NIL, block_hash=bytes(32))
@@ -77,7 +79,9 @@ def test_held_request_is_counted_but_not_timed():
         pytest.param([{"result": result} for result in ("replayed", "signed", "replayed")], id="late"),
     ],
 )
-def test_request_that_three_replicas_report_gets_one_line(history, reports):
-    for replica, changed in zip("bac", reports, strict=True):
+@pytest.mark.parametrize("order", ["abc", "bac", "bca"])
+def test_request_that_three_replicas_report_gets_one_line(history, reports, order):
+    history.record_changes(STATUS, {})  # This is replica a.
+    for replica, changed in zip(order, reports, strict=True):
         history.request(CompletedRequest(1000.0, replica, replace(FOR_BLOCK, detail=repr(replica), **changed), 1.5))
-    assert len(history.latest) == 1
+    assert [entry.topic for entry in history.latest] == [REQUESTS]
