@@ -151,7 +151,7 @@ def _next_step(home: str | None, chain_id: ChainId, status_before: ChainStatus |
         if (last := chain.last_signed) is not None and chain.signed_at != status_before.signed_at:
             return f"The {last.kind} at height {last.height} is signed."
         has_no_node = chain.served == 0
-        if has_no_node and (was_idle or chain.can_sign or NodeGaveUp.code in chain.warnings):
+        if has_no_node and (was_idle or chain.can_sign):
             return "Start the node now. If it restarts again before it has voted, repeat this command."
         if problem := chain.warnings.get(NodeGaveUp.code):
             return f"A restart of the node is needed: {problem}."

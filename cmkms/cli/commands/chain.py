@@ -240,7 +240,9 @@ def list_chains(home: HomeDir = None, output: Output = OutputFormat.TEXT) -> Non
 
 
 def _describe_state(chain: ChainStatus) -> str:
-    if chain.jail or not chain.can_sign:
+    if chain.jail:
+        return chain.notice
+    if not chain.can_sign:
         return chain.verdict.explanation
     if chain.is_on_standby:
         return f"can sign; {chain.inclusion.text}"

@@ -104,7 +104,8 @@ def _show(
 
 def print_can_sign(snapshot: NodeStatus) -> None:
     """Print that the replicas are up, and list any remaining problems on standard error."""
-    typer.echo(f"can sign: {can_sign_sentence(snapshot)}")
+    ready = snapshot.restricted_to({chain.chain_id for chain in snapshot.chains if chain.can_sign})
+    typer.echo(f"can sign: {can_sign_sentence(ready)}")
     troubled = [chain for chain in worst_first(snapshot) if chain.verdict.why and not _awaits_first_node(chain)]
     for warning in (*one_line_each(troubled), *summary(snapshot).others):
         typer.echo(printable(f"warning: {warning}"), err=True)

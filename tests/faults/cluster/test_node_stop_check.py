@@ -57,7 +57,7 @@ async def test_node_with_a_prepared_fork_may_be_stopped_only_while_the_other_one
             nodes_of_fork = (f"--validator-addr={address}" for address in (first, second))
             await asyncio.to_thread(run_cmkms, "chain", "add", FORK, *nodes_of_fork, "--home", str(home))
         home = cluster.homes["node-0"]
-        activate = ("cluster", "activate", FORK, "--never-signed", "--confirm", FORK, "--home", str(home))
+        activate = ("cluster", "activate", FORK, "--never-signed", "--yes", "--home", str(home))
         await asyncio.to_thread(run_cmkms, *activate)
 
         def cmkms(*words):
