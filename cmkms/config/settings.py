@@ -34,6 +34,7 @@ class Setting(Struct, frozen=True):
 
     Attributes:
         meaning: The description for the sample file and the reference.
+        example: A value for the sample file and for advice. A key or a fingerprint must be a placeholder.
         default: The default as text, or None if there is none.
         hint: The `--help` text. A setting without a hint has no flag and no variables other than those in `environ`.
         formerly: An earlier name that still works as a key, flag and variable.
@@ -295,7 +296,7 @@ KEY_STORES: Final[Mapping[str, tuple[Setting, ...]]] = {
     "pkcs11": (
         Setting("module", "The path of the device's PKCS#11 library.", "/usr/lib/softhsm/libsofthsm2.so"),
         Setting("token", "The token label.", "cmkms"),
-        Setting("serial", "The token's serial number, if several tokens have the same label.", "fbdeb4c504f96eed"),
+        Setting("serial", "The token's serial number, if several tokens have the same label.", "your-serial-number"),
         Setting("pin", "The user PIN, or its source.", "credential:pin", secret=True),
     ),
     "aws-kms": (
@@ -341,7 +342,7 @@ RECOVERY: Final = Setting(
     "recovery",
     "The public half of an offline recovery key (`cmkms shares recovery-key`). The private half and any one home "
     "are enough to rebuild the consensus key.",
-    "5f0c4d1e5a0f7d6c0b9a8f7e6d5c4b3a291807f6e5d4c3b2a190807060504030",
+    "PUBLIC_KEY",
 )
 SEALED_BY: Final = Setting(
     "sealed_by",
@@ -401,7 +402,7 @@ PUB_KEY: Final = Setting(
     "pub_key",
     "The validator's public key in base64, as printed by `cmkms key show`. The relay forwards only signatures by "
     "this key or by a successor from a key rotation.",
-    "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
+    "KEY",
     metavar="KEY",
     hint="Validator's public key, as printed by `cmkms key show`.",
 )
@@ -409,9 +410,9 @@ REPLICA: Final = Setting(
     "replica",
     "Each replica's fingerprint (the part after the `#` in `cmkms identity show`), optionally as "
     "`ID#FINGERPRINT`. The relay rejects all other signers.",
-    "kms-0#d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a",
+    "ID#FINGERPRINT",
     kind=Kind.LIST,
-    metavar="[ID#]FINGERPRINT",
+    metavar="ID#FINGERPRINT",
     hint="Fingerprint of a replica, from `cmkms identity show`. Repeat for each replica.",
 )
 IDENTITY: Final = Setting(

@@ -211,9 +211,12 @@ class Reader:
     def _report_missing(self, setting: Setting) -> None:
         if self.partial:
             return
-        line = f"{setting.key} = {show_toml(setting, (setting.example,))}"
-        flag_advice = f", or pass {setting.flag} {setting.example}" if setting.flag else ""
-        self.problems.append(f"{setting.key} is missing; add {line} to {self.where}{flag_advice}")
+        # An example that is pasted would name someone else's chain or host, so the advice itself has a placeholder.
+        placeholder = setting.metavar or "VALUE"
+        line = f"{setting.key} = {show_toml(setting, (placeholder,))}"
+        flag_advice = f", or pass {setting.flag} {placeholder}" if setting.flag else ""
+        example = "" if setting.example == placeholder else f" (such as {setting.example})"
+        self.problems.append(f"{setting.key} is missing; add {line} to {self.where}{flag_advice}{example}")
 
     def record(self, setting: Setting, texts: tuple[str, ...], source: str) -> None:
         """Add a setting to the effective values, with any secrets redacted."""

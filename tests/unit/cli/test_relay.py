@@ -5,6 +5,7 @@ import shlex
 
 import pytest
 
+from cmkms.config.settings import PUB_KEY, RECOVERY, REPLICA
 from cmkms.config.value_sources import RelayFlags
 from cmkms.core.errors import ConfigError
 from cmkms.nodes.relay.config import load_relay_config
@@ -79,3 +80,8 @@ def test_id_shown_before_setup_is_the_id_of_the_saved_relay(operator, tmp_path):
     saved = operator.run("relay", "--save", "--home", str(tmp_path / "relay"), *words, f"--replica={PINS[0]}")
     assert re.fullmatch(r"[0-9a-f]{40}\n", shown.out)
     assert f"tcp://{shown.out.strip()}@" in saved.out
+
+
+@pytest.mark.parametrize("setting", [PUB_KEY, REPLICA, RECOVERY], ids=lambda setting: setting.key)
+def test_example_of_a_key_is_only_a_placeholder(setting):
+    assert re.fullmatch("[A-Z_#]+", setting.example)

@@ -147,10 +147,10 @@ class TestMissingValues:
                 "or pass each with --peer, using the same list on every replica. For a standalone replica, set peer "
                 '= ["host-7=127.0.0.1:9430"] in config.toml, or pass --peer host-7=127.0.0.1:9430'
             ),
-            'chain_id is missing; add chain_id = "testnet-1" to config.toml, or pass --chain-id testnet-1',
+            'chain_id is missing; add chain_id = "CHAIN" to config.toml, or pass --chain-id CHAIN (such as testnet-1)',
             (
-                'validator_addr is missing; add validator_addr = ["tcp://10.0.0.20:9440"] to config.toml, '
-                "or pass --validator-addr tcp://10.0.0.20:9440"
+                'validator_addr is missing; add validator_addr = ["ADDR"] to config.toml, '
+                "or pass --validator-addr ADDR (such as tcp://10.0.0.20:9440)"
             ),
         ]
 
