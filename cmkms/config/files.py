@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import codecs
+import fcntl
+import os
+import signal
 from contextlib import suppress
 from pathlib import Path
 
-from cmkms.core.files import read_bounded
+from cmkms.core.files import OPEN_FOR_READING, read_bounded
 
 
 def is_missing(path: Path) -> bool:
@@ -25,6 +28,24 @@ def file_version(path: Path) -> object:
     except OSError as error:
         return error.errno
     return status.st_mtime_ns, status.st_size, status.st_ino, status.st_nlink
+
+
+def is_open_for_writing(path: Path) -> bool:
+    """Return True if a process is known to have the file open for writing. Only the file's owner can find that out."""
+    try:
+        descriptor = os.open(path, OPEN_FOR_READING)
+    except OSError:
+        return False
+    try:
+        # Linux refuses a read lease while there is a writer. One that arrives during our lease would kill us with
+        # SIGIO, so we ask for a signal that is ignored by default.
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    finally:
+        os.close(descriptor)  # This ends the lease.
+    return False
 
 
 def read_text_file(path: Path, max_bytes: int) -> str:

@@ -1,8 +1,8 @@
 """Plan a config reload by comparing a running replica with a new `config.toml`.
 
 `ServedChains.apply` executes the plan. A working component stays in service until its replacement is ready: a chain
-keeps its settings until the new settings have loaded, and a chain that is missing from the file is served until an
-operator removes it.
+keeps its settings until the new settings have loaded, and a chain that is missing from the file is served until it is
+clear that the file is not just half-written.
 """
 
 from __future__ import annotations
@@ -77,13 +77,18 @@ class ReloadPlan(Struct, frozen=True):
         return replace(self.config, chains=tuple(settings[key_id] for key_id in (*still_served, *new)))
 
 
-def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
-    """Compare a running replica with a freshly read configuration. Has no side effects."""
+def plan_reload(old: Running, new: NodeConfig, *, is_settled: bool = False) -> ReloadPlan:
+    """Compare a running replica with a freshly read configuration. Has no side effects.
+
+    `is_settled` says that whoever wrote the file has finished, so that a chain that it lacks was deleted on purpose.
+    """
     # A served key that is missing from the file is closed only if it has ended, or an operator has removed it.
     listed = {key.id for key in new.chains}
     served = old.served
     missing = [key_id for key_id in served if key_id not in listed]
-    drop = frozenset(key_id for key_id in missing if old.may_drop(key_id))
+    is_complete = is_settled and not new.faulty
+    deleted = {key_id for key_id in missing if is_complete and _is_deleted(served[key_id], new)}
+    drop = frozenset(key_id for key_id in missing if key_id in deleted or old.may_drop(key_id))
     unlisted = tuple(key_id for key_id in missing if key_id not in drop)
     chains_to_serve = (*(served[key_id] for key_id in unlisted), *new.chains)
 
@@ -100,3 +105,8 @@ def plan_reload(old: Running, new: NodeConfig) -> ReloadPlan:
     # Any difference other than in the chains and key stores needs a restart.
     needs_restart = with_chains(new, old.config) != old.config
     return ReloadPlan(old, config, load, drop, unlisted, needs_restart)
+
+
+def _is_deleted(missing: ChainConfig, config: NodeConfig) -> bool:
+    """Return True if a missing key was deleted from `config.toml`, which lists a rotated key only through its chain."""
+    return not missing.is_rotated or missing.chain_id not in config.chain_ids

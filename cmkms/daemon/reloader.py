@@ -3,6 +3,9 @@
 The file is polled for changes. SIGHUP does not trigger a reload: it stops the replica, unless the signal is ignored, as
 it is under `nohup`. An invalid file leaves the running configuration unchanged. A reload never restarts the replica,
 because the same edit may reach all hosts at once.
+
+A file that is cut off between two chains is valid, and looks as if the later ones had been deleted. A missing chain is
+therefore stopped only once the file has settled: nobody has it open for writing, and it has not changed for a while.
 """
 
 from __future__ import annotations
@@ -10,9 +13,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from pathlib import Path
 from typing import Final
 
-from cmkms.config.files import file_version
+from cmkms.config.files import file_version, is_open_for_writing
 from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import KeyId
@@ -30,6 +34,8 @@ from cmkms.replica.replica import Replica
 
 CONFIG_SECONDS: Final = 2.0
 """How often `config.toml` is polled for changes. Commands that edit it trigger a reload immediately."""
+SETTLE_SECONDS: Final = 10.0
+"""How long the file must remain unchanged before a chain that it lacks is stopped."""
 _LOADING_SECONDS: Final = 0.1
 """How often to poll while a key is loading in the background."""
 
@@ -73,6 +79,7 @@ class Reloader:
         file = self._config.at_start.home.config_file
         repeats = RepeatFilter()
         last_version: object = None
+        changed_at = time.monotonic()
         while True:
             is_requested = await self._wait_for_request()
             if self._config.has_new_peers:
@@ -80,7 +87,10 @@ class Reloader:
                 await self._chains.apply_peer_list()
             version = await asyncio.to_thread(file_version, file)
             is_new = version != last_version or is_requested
-            if not is_new and not self._has_keys_to_open():
+            if version != last_version:
+                changed_at = time.monotonic()
+            is_stop_due = bool(self._chains.unlisted) and time.monotonic() - changed_at >= SETTLE_SECONDS
+            if not is_new and not is_stop_due and not self._has_keys_to_open():
                 continue
             last_version = version
             try:
@@ -91,7 +101,8 @@ class Reloader:
                     self._log.error("config.toml is invalid; the previous settings remain in effect", reason=str(error))
                 continue
             self._read_error = None
-            await self._reload(config, is_new=is_new)
+            is_settled = is_stop_due and await asyncio.to_thread(_is_untouched, file, version)
+            await self._reload(config, is_new=is_new, is_settled=is_settled)
 
     async def _wait_for_request(self) -> bool:
         """Wait until a reload is requested or it is time to poll again. Return True in the first case."""
@@ -118,10 +129,10 @@ class Reloader:
                 return True
         return False
 
-    async def _reload(self, config: NodeConfig, *, is_new: bool) -> None:
-        """Apply `config`. `is_new` is False if this only retries or collects keys, with the file unchanged."""
+    async def _reload(self, config: NodeConfig, *, is_new: bool, is_settled: bool) -> None:
+        """Apply `config`. `is_new` is False if the file is unchanged, and `is_settled` is as in `plan_reload`."""
         running = self._chains.running(self._config.removed_chains, self._keys_with_old_stores)
-        plan = plan_reload(running, config)
+        plan = plan_reload(running, config, is_settled=is_settled)
         before = self._settings_and_keys()
         self._config.removed_chains.clear()
         if not plan.needs_restart:
@@ -135,6 +146,8 @@ class Reloader:
             self._keys_with_old_stores = {key_id: consensus_key for key_id, (_, consensus_key) in before.items()}
         loads = await self._load(plan, retry_all=is_new)
         await self._chains.apply(plan, loads)
+        for key_id in sorted(plan.drop - running.ended):
+            self._log.warning("no longer signing for a chain that was removed; its guard is kept", chain=key_id)
         # A key that was loaded again is a new object, and has the new settings.
         self._keys_with_old_stores = {
             key_id: open_key.consensus_key
@@ -157,3 +170,8 @@ class Reloader:
     def _is_due(self, key_id: KeyId) -> bool:
         # The loader would abandon a pending load that is not requested again.
         return key_id in self._loader.pending or not self._errors.is_backing_off(key_id)
+
+
+def _is_untouched(file: Path, version: object) -> bool:
+    """Return True if nobody is writing a file that has just been read, and it did not change during the read."""
+    return not is_open_for_writing(file) and file_version(file) == version

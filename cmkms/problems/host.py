@@ -112,8 +112,8 @@ class SettingsNotApplied(Problem, frozen=True):
 
 class ChainUnlisted(Problem, frozen=True):
     code = "config-not-applied"
-    message = "{chain}: this chain is no longer in config.toml, but will be served until this replica restarts"
-    advice = "Add it back, or run {run} to stop signing for it"
+    message = "{chain}: this chain is no longer in config.toml, and will stop unless that file is invalid or changes"
+    advice = "Add it back, or run {run} to stop signing for it now"
     command = "cmkms chain remove {chain}"
 
     chain: str

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from cmkms.daemon.reloader import CONFIG_SECONDS, SETTLE_SECONDS
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
 from cmkms.replica.control.client import call
@@ -135,6 +136,23 @@ async def test_chain_deleted_from_the_file_can_be_removed_as_advised_and_added_a
 
     await replica.cmkms("chain", "add", OTHER, "--validator-addr", other.address, "--key", str(replica.key_file(CHAIN)))
     assert await signs(other, vote(2))
+
+
+@pytest.mark.slow
+async def test_deleted_chain_stops_once_the_file_is_closed_and_keeps_its_guard(replica, node, other, linked_config):
+    good = linked_config.read_text()
+    with linked_config.open("w") as writer:
+        writer.write(REFUSED["cut off before a chain"](good, ""))
+        writer.flush()
+        await asyncio.sleep(SETTLE_SECONDS + 2 * CONFIG_SECONDS + 1)
+        assert await signs(other, vote(7))
+    await replica.logged("no longer signing for a chain that was removed")
+    assert OTHER not in await replica.cmkms("chain", "list")
+    assert await signs(node, vote(1))
+
+    linked_config.write_text(good)
+    assert await signs(other, vote(8))
+    assert not await signs(other, vote(6))
 
 
 async def test_command_that_edits_the_config_keeps_its_symlink(replica, linked_config):

@@ -55,6 +55,19 @@ def test_chain_that_is_missing_from_the_file_is_still_served():
     assert (plan.drop, plan.unlisted, plan.in_effect([]).chains) == (set(), ("a-1",), (A, B))
 
 
+def test_chain_that_is_missing_from_a_settled_file_is_dropped_with_all_its_keys():
+    plan = plan_reload(running(A, ROTATED_A, B), config(B), is_settled=True)
+    assert (plan.drop, plan.unlisted, plan.in_effect([]).chains) == ({"a-1", "a-1#2"}, (), (B,))
+
+
+def test_settled_file_with_an_error_drops_nothing():
+    assert not plan_reload(running(A, B, C), config(A, faulty={"b-1": "a mistake"}), is_settled=True).drop
+
+
+def test_settled_file_does_not_drop_a_rotated_key_of_a_listed_chain():
+    assert not plan_reload(running(A, ROTATED_A), config(A), is_settled=True).drop
+
+
 def test_removing_a_chain_drops_all_its_keys():
     plan = plan_reload(running(A, ROTATED_A, B, removed={"a-1"}), config(B))
     assert (plan.drop, plan.unlisted, plan.in_effect([]).chains) == ({"a-1", "a-1#2"}, (), (B,))
