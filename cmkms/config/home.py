@@ -148,6 +148,10 @@ class Home(Struct, frozen=True):
         # The suffix is required because ".." is a valid replica ID.
         return self.priv_dir / "peers" / f"{member}.pin"
 
+    def known_relay_file(self, host_port: str) -> Path:
+        """Return the file that pins the ID of the relay at an address on first use."""
+        return self.priv_dir / "relays" / f"{quote(host_port, safe=':')}.id"
+
 
 def _file_name(id_: KeyId | ChainId) -> str:
     """Encode a chain ID as a single path component, since IDs such as `..` and `a/b` are valid."""

@@ -55,6 +55,7 @@ from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.request_log import RequestLog
 from cmkms.monitoring.retry import wait_until
 from cmkms.monitoring.unhandled import end_jobs, log_unraisable, loop_exception_handler
+from cmkms.nodes.known_relays import KnownRelays
 from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.control.server import ControlServer
 from cmkms.replica.home.guard_recovery import set_guard_aside
@@ -173,7 +174,7 @@ class _Daemon:
         metrics = Metrics(config.chain_ids)
         load_errors = LoadErrors(log)
         recent = RecentActivity(config.id, config.chain_ids, history.request, boottime)
-        links = SharedLinks(live.at_start.id, keys.identity, faults, live.chains_at)
+        links = SharedLinks(live.at_start.id, keys.identity, faults, live.chains_at, KnownRelays(config.home, log))
         services = NodeServices(keys.identity, RequestLog(Log(), metrics), recent, log, faults, links)
         nodes = NodeConnections(config, history)
         key_writer = RotatedKeyWriter(live, load_errors, log, history, faults)

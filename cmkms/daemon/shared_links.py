@@ -19,6 +19,7 @@ from cmkms.daemon.faults import Faults
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.nodes.connection import ConnectionObserver
+from cmkms.nodes.known_relays import KnownRelays
 from cmkms.nodes.link import NodeLink
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SignerEndpoint
 
@@ -60,11 +61,13 @@ class SharedLinks:
         identity: Identity,
         faults: Faults,
         chains_at: Callable[[ValidatorAddress], Sequence[ChainId]],
+        known_relays: KnownRelays,
     ) -> None:
         self._replica_id = replica_id
         self._identity = identity
         self._faults = faults
         self._chains_at = chains_at
+        self._known_relays = known_relays
         self._links: dict[NodeLink, _SharedLink] = {}
         self._down_addresses: set[str] = set()
 
@@ -105,5 +108,13 @@ class SharedLinks:
         first = in_listed_order[0] if in_listed_order else next(iter(users.by_chain.values()))
         report = self._faults.reporter(first.chain_id)
         return ConnectionContext(
-            first.chain_id, users, self._identity.seed, first.noise, report, users.keys, listed, self._replica_id
+            first.chain_id,
+            users,
+            self._identity.seed,
+            first.noise,
+            report,
+            users.keys,
+            listed,
+            self._replica_id,
+            self._known_relays,
         )

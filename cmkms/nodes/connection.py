@@ -181,6 +181,8 @@ class NodeConnection(asyncio.Protocol):
             self._start_handshake_timer()
         try:
             for event in self._session.receive(data):
+                if self._close_reason is not None:  # A rejected peer may have sent more than its handshake.
+                    break
                 self._handle_event(event)
         except WrongNodeError as error:
             self._end(_wrong_id(error.remote_id, self.address))

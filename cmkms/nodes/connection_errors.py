@@ -45,10 +45,11 @@ class ConnectionProblem(Struct, frozen=True):
     kind: ConnectionProblemKind
     diagnosis: str
     hint: str = ""
+    cause: Problem | None = None
 
     @classmethod
     def of(cls, kind: ConnectionProblemKind, problem: Problem) -> ConnectionProblem:
-        return cls(kind, problem.diagnosis, str(problem).removeprefix(problem.diagnosis))
+        return cls(kind, problem.diagnosis, str(problem).removeprefix(problem.diagnosis), problem)
 
     @property
     def detail(self) -> str:

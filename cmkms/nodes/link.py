@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from cmkms.common.dns import PROMPT_SECONDS, ResolveError, host_named
 from cmkms.common.reports import LinkReport, ListedNode, NodeSeen, NodeState
 from cmkms.common.tcp import connect, connect_unix, dial, given_to_loop
+from cmkms.config.files import is_missing
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_status import ConnectionStatus
@@ -27,7 +28,7 @@ from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Connector, Moment, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_os_error
 from cmkms.nodes.stale_socket import remove_if_stale, watch_for_exit
-from cmkms.problems.network import RelayRejects
+from cmkms.problems.network import RelayChanged, RelayRejects
 
 REDIAL_SECONDS: Final = (0.1, 0.4)
 """The range of the random redial delay, so that replicas that lose a node do not all reconnect at once."""
@@ -156,8 +157,20 @@ class NodeLink:
         return None if self._has_usable_connection else RelayRejects(self.caller.relay_entry)
 
     @property
+    def changed_relay(self) -> RelayChanged | None:
+        """This replica's rejection of an unknown ID, if any.
+
+        It remains until the old ID is forgotten or a connection is served. Waiting in a backlog proves nothing, because
+        the backlog may be the stranger's.
+        """
+        cause = self._problem.cause if self._problem else None
+        if not isinstance(cause, RelayChanged) or self.is_served or is_missing(cause.file):
+            return None
+        return cause
+
+    @property
     def _has_usable_connection(self) -> bool:
-        return self.connection is not None and _is_usable(self.connection)
+        return self.connection is not None and _is_usable(self.connection) and self.changed_relay is None
 
     def is_served_at(self, address: ValidatorAddress) -> bool:
         """Return True if the open connection is the one that dialing `address` would give."""

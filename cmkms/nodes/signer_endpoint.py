@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.config.model import ValidatorAddress
+from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.core.guard.roster import Roster
@@ -23,6 +23,7 @@ from cmkms.monitoring.unhandled import begin_job
 from cmkms.nodes.connection import Connector, NodeConnection
 from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind
 from cmkms.nodes.key_choice import KeyChoice, KeyStanding, named_key
+from cmkms.nodes.known_relays import KnownRelays
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.reply import ERROR_CODE, describe_wrong_chain, encode_answer, sign_event
 from cmkms.nodes.rpc_observer import unpack
@@ -132,6 +133,7 @@ class ConnectionContext(Connector, frozen=True):
     listed: Callable[[], Collection[ChainId]]
     """Returns the chains that are configured for that address."""
     replica_id: str
+    known_relays: KnownRelays
 
     @property
     def relay_entry(self) -> str:
@@ -163,6 +165,16 @@ class SignerEndpoint(NodeConnection):
 
     def is_waiting_for(self, signer: Signer) -> bool:
         return isinstance(self._pending, PendingRequest) and self._current_key.signer is signer
+
+    def _check_remote_id(self, remote_id: str) -> None:
+        super()._check_remote_id(remote_id)
+        if objection := self._context.known_relays.objection(self.address, remote_id):
+            self._end(ConnectionProblem.of(ConnectionProblemKind.WRONG_ID, objection))
+
+    def _set_connected(self) -> None:
+        if self.relay and self.address.scheme is Scheme.TCP:
+            self._context.known_relays.remember(self.address, self.remote_id)
+        super()._set_connected()
 
     def _serve(self, request: Request) -> None:
         """Select the chain and the key for a node's request, and then answer it or pass it to that key's signer."""

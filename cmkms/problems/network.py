@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from cmkms.problems.problem import Hinted, Problem
+from pathlib import Path
+
+from cmkms.problems.problem import EVERY_REPLICA, Hinted, Problem
 
 
 class ListensOnLoopback(Problem, frozen=True):
@@ -155,6 +157,18 @@ class RejectedAt(Problem, frozen=True):
 
     address: str
     cause: Problem
+
+
+class RelayChanged(Problem, frozen=True):
+    code = "relay-changed"
+    message = "{address} is not served, because it responds with the ID {found}, not with the relay's ID in {file}"
+    advice = "If you have replaced or removed that relay, run {run} on every replica"
+    command = "cmkms identity forget {address}"
+    run_on = EVERY_REPLICA
+
+    address: str
+    found: str
+    file: Path
 
 
 class OldMembership(Problem, frozen=True):

@@ -1,9 +1,10 @@
-"""`cmkms identity`: print this replica's fingerprint, or forget a peer's trust-on-first-use fingerprint."""
+"""`cmkms identity`: print this replica's fingerprint, or forget a peer or relay that was trusted on first use."""
 
 from __future__ import annotations
 
 import os
 from contextlib import suppress
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -13,10 +14,11 @@ from cmkms.cli.options import HomeDir, Output, OutputFormat, argument, flag, par
 from cmkms.cli.replica_client import home_at
 from cmkms.cli.terminal import print_json
 from cmkms.config.load import find_own_entry, load_unfinished
-from cmkms.config.syntax import parse_replica_id
+from cmkms.config.syntax import parse_replica_id, parse_validator_addr
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.keys.identity import load_identity
+from cmkms.nodes.known_relays import known_relay_file
 
 app = typer.Typer()
 
@@ -60,17 +62,28 @@ def show(
 
 @app.command()
 def forget(
-    member: Annotated[str, argument("ID", "ID of the replica whose home was recreated.")], home: HomeDir = None
+    known: Annotated[
+        str, argument("ID|ADDR", "ID of the replica whose home was recreated, or a relay's tcp://HOST:PORT.")
+    ],
+    home: HomeDir = None,
 ) -> None:
-    """Forget a peer's fingerprint after its home was recreated.
+    """Forget a peer's fingerprint or a relay's ID, after it was replaced.
 
-    If a `peer` entry has no fingerprint, cmkms trusts the first one it sees. This command clears that fingerprint, so
-    the next host that presents the same ID and the consensus key is accepted. Run it on each of the other replicas; no
-    restart is needed.
+    If an entry in `peer` has no fingerprint, or one in `validator_addr` has no ID, cmkms trusts the first one it sees.
+    This command clears it. The replica then accepts the next peer that presents the same ID and the consensus key, or
+    whatever responds next at the relay's address. Run it on every replica that knew the old one; no restart is needed.
     """
-    path = home_at(home).known_peer_file(parse_given("ID", member, parse_replica_id))
+    if "://" in known:
+        address = parse_given("ADDR", known, parse_validator_addr)
+        _remove(known_relay_file(home_at(home), address), f"relay ID for {address}")
+        typer.echo(f"Forgot the relay's ID. The next relay or node at {address.endpoint} is accepted.")
+    else:
+        _remove(home_at(home).known_peer_file(parse_given("ID", known, parse_replica_id)), f"fingerprint for {known}")
+        typer.echo(f"Forgot {known}'s fingerprint. The next replica with this ID and the consensus key is accepted.")
+
+
+def _remove(path: Path, description: str) -> None:
     try:
         path.unlink()
     except FileNotFoundError:
-        raise OperatorError(f"this replica has no saved fingerprint for {member} ({path} does not exist)") from None
-    typer.echo(f"Forgot {member}'s fingerprint. The next replica with this ID and the consensus key will be accepted.")
+        raise OperatorError(f"this replica has no saved {description} ({path} does not exist)") from None

@@ -2,8 +2,12 @@
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
+from cmkms.config.home import Home
 from cmkms.nodes.key_choice import KeyStanding
+from cmkms.nodes.known_relays import KnownRelays
 from cmkms.nodes.link import NodeLink
 from cmkms.nodes.signer_endpoint import ChainKeys, ConnectionContext, SigningContext
 from cmkms.signing.raw_bytes import RawBytes
@@ -38,8 +42,13 @@ class LinkHarness(SignerHarness):
         self.roster = None
         self.listed = [CHAIN]
         self.log = Log()
+        self._folder = TemporaryDirectory()
+        self.home = Home(Path(self._folder.name))
+        self.home.priv_dir.mkdir()
+        self.known_relays = KnownRelays(self.home, self.log)
 
     def close(self):
+        self._folder.cleanup()
         if self.bugs:
             raise self.bugs[0]
 
@@ -57,7 +66,15 @@ class LinkHarness(SignerHarness):
         )
         keys = self.keys or ChainKeys(self.log, signing)
         return ConnectionContext(
-            CHAIN, self, IDENTITY_SEED, None, self.bugs.append, {CHAIN: keys}, lambda: self.listed, "kms-0"
+            CHAIN,
+            self,
+            IDENTITY_SEED,
+            None,
+            self.bugs.append,
+            {CHAIN: keys},
+            lambda: self.listed,
+            "kms-0",
+            self.known_relays,
         )
 
     @asynccontextmanager

@@ -27,6 +27,7 @@ from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.request_log import RequestLog
+from cmkms.nodes.known_relays import KnownRelays
 from cmkms.replica.assembly import Assembly
 from cmkms.replica.home.guard_status import guard_status
 from judge.wire import PingRequest
@@ -59,7 +60,9 @@ class ServedReplica(IsolatedReplica):
         identity = Identity.from_seed(bytes(32))
         log = self.log
         ports = self.ports
-        self.links = links = SharedLinks(live.at_start.id, identity, faults, live.chains_at)
+        self.links = links = SharedLinks(
+            live.at_start.id, identity, faults, live.chains_at, KnownRelays(config.home, log)
+        )
         services = NodeServices(identity, RequestLog(log, Metrics([CHAIN])), ports.recent, log, faults, links)
         assembly = Assembly(self.replica, None)
         self._served = ServedChains(live, assembly, ports, ports.nodes, LoadErrors(log), services, None)

@@ -13,6 +13,7 @@ from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.request_log import RequestLog
+from cmkms.nodes.known_relays import KnownRelays
 from tests.support.votes import CHAIN
 from tests.unit.replica.homes import activated_home
 from tests.unit.replica.isolated_replica import IDS
@@ -40,7 +41,9 @@ def chain_nodes(lone):
     log = lone.log
     identity = Identity.from_seed(bytes(32))
     faults = Faults(log, pytest.fail)
-    shared = SharedLinks("a", identity, faults, lambda _address: (CHAIN,))
+    shared = SharedLinks(
+        "a", identity, faults, lambda _address: (CHAIN,), KnownRelays(lone.replica.keys[CHAIN].files.home, log)
+    )
     services = NodeServices(identity, RequestLog(log, Metrics([CHAIN])), lone.ports.recent, log, faults, shared)
     nodes = ChainNodes(CHAIN, lone.replica.key_rotation, services)
     nodes.use([lone.replica.keys[CHAIN]])
