@@ -198,7 +198,8 @@ class StatusReporter:
             keys=key_statuses(keys),
         )
         rejections = (RejectedAt(str(link.address), link.rejection) for link in nodes.links if link.rejection)
-        from_relays = filter(None, (nodes.old_membership, *rejections))
+        changed_relays = (link.changed_relay for link in nodes.links)
+        from_relays = filter(None, (nodes.old_membership, *rejections, *changed_relays))
         found = replace(found, chain=chain, warnings=(*from_relays, *found.warnings))
         return found if running_sibling is None else on_standby(found, key, running_sibling)
 

@@ -21,7 +21,7 @@ from cmkms.problems.guards import KeyTaken, SentriesSilent
 from cmkms.problems.host import DiskSlow, NoiseIdentityMissing, ReplicaPaused, TurnedAway, Unreachable
 from cmkms.problems.inclusion import ChainUnseen, NodeQuiet, VotesStopped
 from cmkms.problems.manual import remedy_for
-from cmkms.problems.network import OldMembership, RelayRejects, ReplicasTooFar
+from cmkms.problems.network import OldMembership, RelayChanged, RelayRejects, ReplicasTooFar
 from cmkms.problems.signing import (
     ConfirmationNeeded,
     CutOff,
@@ -167,6 +167,8 @@ def node_turned_away(case: Case) -> Concern | None:
         return Concern(OTHER_CHAIN, case.chain.foreign_nodes)
     if rejections := case.warned(RelayRejects.code):
         return Concern.of(rejections[0]).because([problem.diagnosis for problem in rejections])
+    if changes := case.warned(RelayChanged.code):
+        return Concern.of(changes[0]).because([problem.diagnosis for problem in changes])
     return None
 
 

@@ -88,6 +88,14 @@ class NodeDirectory:
         """Return the known IDs by address. A node that is down keeps its ID for as long as a replica dials it."""
         return self._nodes(chain_id).ids
 
+    def ids_by_replica(self, chain_id: ChainId, me: str) -> dict[tuple[str, str], str]:
+        """Return the ID that each replica has found at each node, keyed by replica and by our address for the node."""
+        found = {(me, node.address): node.node_id for node in self._own.get(chain_id, ())}
+        for member in self._reporting:
+            for node in self._peers[member].get(chain_id, ())[:_MAX_LISTED]:
+                found[member, self.address_of(chain_id, member, node.address)] = node.node_id
+        return found
+
     def _nodes(self, chain_id: ChainId) -> _Merged:
         if chain_id not in self._merged:
             self._merged[chain_id] = self._merge(chain_id)

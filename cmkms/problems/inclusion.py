@@ -205,6 +205,18 @@ class SameRelayId(Problem, frozen=True):
     addresses: tuple[str, ...]
 
 
+class SeveralRelays(Problem, frozen=True):
+    code = "several-relays"
+    message = (
+        "{address} leads to more than one relay ({ids:and}), so cmkms takes their nodes for one, and they do not share "
+        "Tendermint's lock"
+    )
+    advice = "Give each relay its own address, and list each one with its ID in validator_addr"
+
+    address: str
+    ids: tuple[str, ...]
+
+
 class LockNotKept(Problem, frozen=True):
     code = "lock-not-kept"
     advice = "Run only one node"

@@ -50,6 +50,7 @@ TESTED = {
         "key-exported": "test_exported_key_signs_once_it_is_activated_again",
         "no-home": "test_missing_home_is_created_by_init",
         "not-ready": "test_new_replica_signs_once_it_is_activated",
+        "relay-changed": "test_relay_with_a_new_identity_is_served_once_the_old_one_is_forgotten",
         "rotation-waits": "test_rotation_that_waits_for_an_endpoint_is_finished_by_rotating_again",
         "wrong-node-id": "test_wrong_relay_id_is_corrected_with_the_line_that_the_relay_prints",
     },

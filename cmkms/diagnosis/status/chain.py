@@ -20,7 +20,7 @@ from cmkms.diagnosis.status.patterns import do_others_miss_too, persistent_refus
 from cmkms.diagnosis.status.peers import explain_absence
 from cmkms.diagnosis.status.proof import canceled_confirmation, operator_task, proof_evidence
 from cmkms.diagnosis.status.restart import restart_risks
-from cmkms.diagnosis.status.spare_nodes import relay_problems, spare_node_problems, with_faults
+from cmkms.diagnosis.status.spare_nodes import relay_problems, shared_addresses, spare_node_problems, with_faults
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     Inclusion,
@@ -102,7 +102,8 @@ class ChainStatuses:
             restart_risks=restart_risks(key, nodes),
             lock_notice=text_of(lock_notice),
         )
-        warnings = (*faults, *relay_problems(view.nodes, nodes), *self._warnings(key, view, slow_votes))
+        shared = shared_addresses(nodes, recent.directory.ids_by_replica(key.chain_id, key.files.member_id))
+        warnings = (*faults, *relay_problems(view.nodes, nodes), *shared, *self._warnings(key, view, slow_votes))
         return replace(
             found, chain=chain, task=task, warnings=warnings, sentries=rpc_problems(key), key_notice=key_notice(key)
         )

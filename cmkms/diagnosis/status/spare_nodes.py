@@ -17,6 +17,7 @@ from cmkms.problems import Problem
 from cmkms.problems.inclusion import (
     NodeUnreached,
     SameRelayId,
+    SeveralRelays,
     SpareNodeDown,
     SpareNodeFails,
     SpareNodeFarAhead,
@@ -100,6 +101,14 @@ def relay_problems(seen: Seen, nodes: Sequence[ValidatorNode]) -> Iterator[Probl
             left_out = tuple(replica for replica in others if _is_left_out(replica, views[node.address]))
             if left_out:
                 yield NodeUnreached(node.address, left_out)
+
+
+def shared_addresses(nodes: Sequence[ValidatorNode], ids: Mapping[tuple[str, str], str]) -> Iterator[Problem]:
+    """Yield the addresses at which replicas are serving different relays. `ids` is keyed by replica and address."""
+    for node in nodes:
+        served_ids = {node_id for replica in node.served_by if (node_id := ids.get((replica, node.address)))}
+        if len(served_ids) > 1:
+            yield SeveralRelays(node.address, tuple(sorted(served_ids)))
 
 
 def _is_left_out(replica: str, views: Mapping[str, NodeSeen]) -> bool:

@@ -95,6 +95,23 @@ async def test_wrong_relay_id_is_corrected_with_the_line_that_the_relay_prints(r
     assert await signs(node, vote(1))
 
 
+@pytest.mark.slow
+async def test_relay_with_a_new_identity_is_served_once_the_old_one_is_forgotten(replica, node, relay):
+    address = re.sub(r"\w{40}@", "", relay.address)
+    replica.chains = {CHAIN: [address]}
+    replica.configure()
+    await replica.start(never_signed=True)
+    await replica.logged("saved the relay's ID")
+    relay.kill_9()
+    (relay.home / "identity_key.json").unlink()
+    relay.start()
+    await status_shows(replica, f"cmkms identity forget {address}")
+
+    await replica.cmkms("identity", "forget", address)
+    await status_shows(replica, "identity forget", is_shown=False)
+    assert await signs(node, vote(1))
+
+
 @pytest.fixture
 async def rotating(replica):
     """A running replica with a sentry and a pending key."""

@@ -2,10 +2,11 @@
 
 import pytest
 
-from cmkms.common.reports import LinkReport, NodeSeen, SignEvent
+from cmkms.common.reports import LinkReport, ListedNode, NodeSeen, SignEvent
 from cmkms.diagnosis.status.nodes import last_votes, lock_problem, node_statuses, without_lost_races
-from cmkms.diagnosis.status.spare_nodes import relay_problems, spare_node_problems
+from cmkms.diagnosis.status.spare_nodes import relay_problems, shared_addresses, spare_node_problems
 from cmkms.monitoring.chain_status import ValidatorNode
+from cmkms.monitoring.node_directory import NodeDirectory
 from cmkms.monitoring.node_votes import Absence, Weakness
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.problems.inclusion import (
@@ -14,6 +15,7 @@ from cmkms.problems.inclusion import (
     PowerTooHigh,
     PowerUnknown,
     SameRelayId,
+    SeveralRelays,
     SpareNodeDown,
     SpareNodeFarAhead,
     SpareNodeIdle,
@@ -119,6 +121,18 @@ def test_node_without_a_relay_is_served_by_one_replica_only():
 
 def test_two_addresses_with_one_id_are_reported():
     assert relay_warnings((FIRST,), spare_id="X") == [SameRelayId(("first", "spare"))]
+
+
+@pytest.mark.parametrize(
+    ("peer_id", "served_by", "expected"),
+    [("Y", ("a", "b"), [SeveralRelays("first", ("X", "Y"))]), ("X", ("a", "b"), []), ("Y", ("a",), [])],
+    ids=["two relays", "one relay", "the peer last saw the relay's former ID"],
+)
+def test_two_relays_at_one_address_are_reported(peer_id, served_by, expected):
+    directory = NodeDirectory()
+    directory.set_own("c-1", [ListedNode("c-1", "first", "X")])
+    directory.receive("b", [ListedNode("c-1", "first", peer_id)])
+    assert [*shared_addresses([ValidatorNode("first", served_by)], directory.ids_by_replica("c-1", "a"))] == expected
 
 
 @pytest.mark.parametrize(("winner", "kept"), [("served", 1), ("away", 2)])
