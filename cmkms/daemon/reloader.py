@@ -147,7 +147,7 @@ class Reloader:
         loads = await self._load(plan, retry_all=is_new)
         await self._chains.apply(plan, loads)
         for key_id in sorted(plan.drop - running.ended):
-            self._log.warning("no longer signing for a chain that was removed; its guard is kept", chain=key_id)
+            self._log.info("no longer signing for a chain that was removed; its guard is kept", chain=key_id)
         # A key that was loaded again is a new object, and has the new settings.
         self._keys_with_old_stores = {
             key_id: open_key.consensus_key

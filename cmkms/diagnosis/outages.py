@@ -143,7 +143,9 @@ def _last_miss(case: Case) -> Concern | None:
         return _wait_for_sentries(case, concern)
     if case.miss_cause is not MissCause.NO_NODE:
         return concern
-    if not case.has_node and not any(link.state == "waiting" for link in case.chain.connections):
+    is_accepted = any(link.state == "waiting" for link in case.chain.connections)
+    is_back = case.has_node or (is_accepted and not case.warned(RelayChanged.code))  # A stranger accepts too.
+    if not is_back:
         return None  # The node is still away, and `_absent_node` says why.
     if case.lacking:
         return concern.also(absences(case.lacking)).repaired_at(case.lacking, case.replica.id)

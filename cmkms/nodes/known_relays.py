@@ -20,6 +20,7 @@ from cmkms.monitoring.logs import Log
 from cmkms.problems.network import RelayChanged
 
 _MAX_FILE_BYTES: Final = 4096
+_UNREADABLE: Final = "unreadable"
 
 
 def known_relay_file(home: Home, address: ValidatorAddress) -> Path:
@@ -60,7 +61,7 @@ class KnownRelays:
             self._log.info("saved the relay's ID", relay=str(address), id=relay_id)
 
     def _known_id(self, path: Path) -> str | None:
-        """Return the stored ID, or None if there is none. An unreadable file yields an ID that matches no peer."""
+        """Return the stored ID, or None if there is none. An unreadable file yields one that matches no peer."""
         if path in self._unsaved:
             return self._unsaved[path]
         try:
@@ -68,4 +69,4 @@ class KnownRelays:
         except FileNotFoundError:
             return None
         except CmkmsError:
-            return ""
+            return _UNREADABLE

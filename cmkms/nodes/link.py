@@ -12,6 +12,7 @@ import socket
 from collections.abc import Awaitable, Mapping
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -164,7 +165,7 @@ class NodeLink:
         the backlog may be the stranger's.
         """
         cause = self._problem.cause if self._problem else None
-        if not isinstance(cause, RelayChanged) or self.is_served or is_missing(cause.file):
+        if not isinstance(cause, RelayChanged) or self.is_served or is_missing(Path(cause.file)):
             return None
         return cause
 

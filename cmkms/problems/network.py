@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+from pathlib import PurePath
 
 from cmkms.problems.problem import EVERY_REPLICA, Hinted, Problem
 
@@ -168,7 +168,7 @@ class RelayChanged(Problem, frozen=True):
 
     address: str
     found: str
-    file: Path
+    file: PurePath
 
 
 class OldMembership(Problem, frozen=True):

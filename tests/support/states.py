@@ -337,6 +337,14 @@ def _rejected_by_relay(cluster):
     )
 
 
+def _changed_relay(cluster):
+    address = "tcp://10.0.0.20:9440"
+    problem = network.RelayChanged(address, "5e" * 20, HOME / "priv/relays/10.0.0.20:9440.id")
+    return cluster.warn(problem).chain(
+        connections=(ConnectionStatus(address, "dialling", "", str(problem), reason="wrong_id"),),
+    )
+
+
 def _old_membership(cluster):
     return cluster.warn(network.OldMembership(1, 2))
 
@@ -518,6 +526,7 @@ STATES = {
         "A stopped node, and a state file to apply": lambda c: _state_unknown(c).node("away").stall(),
         "Both nodes stopped": lambda c: c.node("away").node("away", SPARE).stall(),
         "A relay that lists no replica": lambda c: _rejected_by_relay(c).node("away").stall(),
+        "Another ID at the relay's address": lambda c: _changed_relay(c).node("away").stall(),
         "No identity for a `noise://` node": lambda c: (
             c.dial(NOISE).stall().local(host.NoiseIdentityMissing(CHAIN, HOME / "priv/node_key.json"))
         ),

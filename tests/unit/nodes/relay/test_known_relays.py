@@ -3,13 +3,13 @@
 import pytest
 
 from cmkms.config.syntax import parse_validator_addr
+from cmkms.keys.identity import Identity
 from cmkms.nodes.connection_errors import ConnectionProblemKind
 from cmkms.nodes.known_relays import KnownRelays, known_relay_file
 from tests.support.node_peers import Listener
 from tests.support.timeouts import eventually
-from tests.unit.nodes.link_harness import LinkHarness
+from tests.unit.nodes.link_harness import IDENTITY_SEED, LinkHarness
 from tests.unit.nodes.relay.running_relays import IDENTITY, Relays
-from tests.unit.nodes.relay.test_replica_list import NEW_ENTRY
 from tests.unit.replica.served_replica import use_signer
 
 FORMER_ID = "ab" * 20
@@ -27,8 +27,7 @@ def harness():
 async def address(tmp_path):
     """The address, without an ID, of a running relay that lists the harness."""
     async with Relays(tmp_path) as relays:
-        name, _, fingerprint = NEW_ENTRY.partition("#")
-        relays.first.use_replicas({bytes.fromhex(fingerprint): name})
+        relays.first.use_replicas({Identity.from_seed(IDENTITY_SEED).public_key: "kms-0"})
         yield parse_validator_addr(f"tcp://{relays.config.listen}")
 
 
