@@ -66,11 +66,12 @@ def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
             f"{path} has neither an address nor a public key, so it may be the node's P2P key (node_key.json); the "
             "validator's key is in priv_validator_key.json"
         )
-    if "pub_key" in document:
+    # CometBFT derives both fields from the private key, so a tool may have left them empty.
+    if document.get("pub_key") is not None:
         stated_pub_key = decode_entry(document["pub_key"], "pub_key", _PUBLIC_KEY_CHECKS, path)
         if stated_pub_key != key.pub_key:
             raise SecretFileError(_describe_mismatch(path, "pub_key", stated_pub_key.hex(), key.pub_key.hex()))
-    if "address" in document:
+    if document.get("address") not in (None, ""):
         _check_address(document["address"], key, path)
     return key
 

@@ -427,6 +427,10 @@ class KeyStores:
         """Return the store that holds a passphrase and its name there, or `(None, "")` for any other source."""
         store, _, name = source.partition(":")
         store = KEY_STORE_ALIASES.get(store, store)
+        if store == "encrypted-file":
+            # This is a path like any other, and the file serves all of the replica's chains.
+            name = name and str(self._home / name)
+            owner = Owner(owner.replica, KeyId(""))
         if store in KEY_STORES and name:
             opened = self._open(store, owner)
             if isinstance(opened, TextStore):

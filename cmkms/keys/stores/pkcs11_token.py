@@ -80,7 +80,7 @@ class Token:
 
     def __init__(self, table: StoreTable) -> None:
         self._table = table
-        self._module_path = table.require("module")
+        self._module_path = str(table.home / table.require("module"))
         if not Path(self._module_path).is_file():
             raise ConfigError(
                 f"[pkcs11] module: {self._module_path} is not a file; expected the path of the device vendor's "
