@@ -6,7 +6,7 @@ cannot conflict.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
@@ -40,11 +40,17 @@ class HardFork:
 
     @classmethod
     def find(cls, config: NodeConfig, new: KeyId, nodes: Collection[ValidatorAddress]) -> HardFork | None:
-        """Return the fork that adding a chain with these nodes amounts to, or None if no other chain has them."""
-        chains = [chain for node in nodes for chain in config.chains_at(node) if chain != chain_of(new)]
-        if not chains:
+        """Return the fork that adding a chain with these nodes amounts to, or None if no other chain has them.
+
+        Raises `OperatorError` if the nodes belong to several chains, unless those are earlier forks of one another.
+        """
+        chains = dict.fromkeys(chain for node in nodes for chain in config.chains_at(node) if chain != chain_of(new))
+        candidates = [stored_key_in_use(config, chain) for chain in chains]
+        if not candidates:
             return None
-        return cls(config, old=stored_key_in_use(config, chains[-1]), new=new)
+        if len(candidates) > 1:
+            _require_one_validator(config, candidates, new)
+        return cls(config, old=candidates[-1], new=new)
 
     @property
     def settings(self) -> dict[str, str | list[str]]:
@@ -141,6 +147,19 @@ class HardFork:
 
     def _owner(self, key_id: KeyId) -> Owner:
         return Owner(self._config.id, key_id)
+
+
+def _require_one_validator(config: NodeConfig, candidates: Sequence[ChainConfig], new: KeyId) -> None:
+    """Raise `OperatorError` unless these chains have the same key and a node in common, so that any will do."""
+    ambiguity = f"cannot tell which of {', '.join(key.chain_id for key in candidates)} is forking into {new}"
+    first, *others = candidates
+    if not set(first.validator_addrs).intersection(*(key.validator_addrs for key in others)):
+        raise OperatorError(f"{ambiguity}; pass only that chain's addresses as --validator-addr. Nothing was changed")
+    if len({public_key_of(config, key) for key in candidates}) > 1:
+        raise OperatorError(
+            f"{ambiguity}, and their keys differ; first remove the one that has ended with `cmkms chain remove CHAIN`. "
+            "Nothing was changed"
+        )
 
 
 def redundant_share_files(config: NodeConfig, chain: ChainId) -> list[Path]:

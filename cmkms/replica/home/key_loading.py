@@ -271,9 +271,11 @@ def _explain_missing_file(config: NodeConfig, key_config: ChainConfig) -> str:
     if stray_markers:
         stray_markers -= {config.home.shares_marker(key.id) for key in config.chains}
     if stray_markers:
-        former_id = min(stray_markers).stem
+        stray_ids = sorted(marker.stem for marker in stray_markers)
+        former_id = stray_ids[0] if len(stray_ids) == 1 else "OLD"  # The others' shares are of unrelated keys.
         return (
-            f"this replica has no key for chain {key_config.id}, but has key shares for {former_id}; if that is the "
+            f"this replica has no key for chain {key_config.id}, but has key shares for {' and '.join(stray_ids)}; "
+            f"if {'that' if len(stray_ids) == 1 else 'one of them'} is the "
             f"chain's former ID, stop this replica and run `cmkms shares rename {quote(former_id)} "
             f"{quote(key_config.id)}`"
         )

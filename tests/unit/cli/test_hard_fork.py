@@ -101,3 +101,21 @@ def test_fork_is_prepared_again_after_a_rotation(ready):
 
 def test_removing_the_only_chain_names_the_procedure(ready):
     assert "`cmkms chain add CHAIN --validator-addr ADDR" in ready.refused("chain", "remove", CHAIN, "--yes")
+
+
+@pytest.mark.parametrize("has_own_key", [True, False], ids=["another key", "the same key"])
+def test_addresses_of_unrelated_chains_are_refused(ready, has_own_key):
+    other_node = "--validator-addr", "tcp://127.0.0.1:26660"
+    key = ["--generate-key"] if has_own_key else ["--key", str(ready.key_file)]
+    assert ready.at_home("chain", "add", "other-1", *other_node, *key).code == 0
+    assert f"cannot tell which of {CHAIN}, other-1" in add(ready, *other_node).refused
+    assert not Home(ready.home).chain_key_file(FORK).exists()
+
+
+def test_second_fork_is_refused_only_if_the_earlier_chains_have_different_keys(ready):
+    assert add(ready).code == 0
+    assert add(ready, chain="testnet-3").code == 0
+    key_file = Home(ready.home).chain_key_file(FORK)
+    key_file.unlink()
+    write_key_file(key_file, generate_key())
+    assert "their keys differ" in add(ready, chain="testnet-4").refused
