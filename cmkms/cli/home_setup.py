@@ -18,7 +18,9 @@ from typing import Final
 import typer
 from msgspec import Struct, field
 from msgspec.structs import replace
+from nacl.public import PrivateKey
 
+from cmkms.cli.key_backup import write_recovery_key
 from cmkms.cli.options import parse_given
 from cmkms.cli.terminal import print_steps
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
@@ -101,6 +103,10 @@ class HomeSet(Struct, frozen=True):
         return self.out / replica.id
 
     @property
+    def recovery_key_file(self) -> Path:
+        return self.out / "recovery.key"
+
+    @property
     def key(self) -> WholeKey | None:
         """The first chain's key."""
         return self.chains[0].key
@@ -145,27 +151,29 @@ def _parse_replica(text: str) -> Peer:
     return replica
 
 
-def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
+def make_homes(plan: HomeSet, new_recovery_key: PrivateKey | None = None) -> tuple[Peer, ...]:
     """Create all the homes, writing config.toml last, and return the peer list with fingerprints.
+
+    `new_recovery_key` is the private half of the plan's recovery key, if it has yet to be saved.
 
     Raises:
         OperatorError: If any of the homes already exists. Nothing is created in that case.
         DiskError: If a write fails.
     """
     homes = {replica: Home(plan.path(replica)) for replica in plan.replicas}
-    if existing := [str(home.path) for home in homes.values() if os.path.lexists(home.path)]:
+    new_paths = [home.path for home in homes.values()]
+    if new_recovery_key is not None:
+        new_paths.append(plan.recovery_key_file)
+    if existing := [str(path) for path in new_paths if os.path.lexists(path)]:
         raise OperatorError(
             f"already exists: {', '.join(existing)}. Nothing was changed. To create another cluster, choose a "
             "different --out; to add a chain to these replicas, run `cmkms chain add` on each"
         )
-    shares = plan.shares
-    if plan.threshold and plan.key is not None and not shares:
-        if reason := KEY_TYPES[plan.key.type_name].why_not_in_shares:
-            raise OperatorError(f"{reason}. Nothing was written; omit --shares")
-        secret = ED25519.decode_scalar(plan.key.scalar())
-        shares = split_key(ED25519, secret, plan.threshold, [replica.id for replica in plan.replicas])
+    shares = _first_shares(plan)
     make_private_dir(plan.out, parents=True)
-    with _explain_unfinished([home.path for home in homes.values()]):
+    with _explain_unfinished(new_paths):
+        if new_recovery_key is not None:
+            write_recovery_key(plan.recovery_key_file, new_recovery_key)
         members = [replace(replica, pin=make_home(home).public_key.hex()) for replica, home in homes.items()]
         if plan.threshold:
             _write_shares(plan, homes, shares)
@@ -177,6 +185,16 @@ def make_homes(plan: HomeSet) -> tuple[Peer, ...]:
         for replica, home in homes.items():
             create_durably(home.config_file, _config_of(plan, replica, home, members).encode())
     return tuple(members)
+
+
+def _first_shares(plan: HomeSet) -> Mapping[str, Epoch]:
+    """Return each replica's share, or none if the key stays whole or has yet to be generated."""
+    if not plan.threshold or plan.key is None or plan.shares:
+        return plan.shares
+    if reason := KEY_TYPES[plan.key.type_name].why_not_in_shares:
+        raise OperatorError(f"{reason}. Nothing was written; omit --shares")
+    secret = ED25519.decode_scalar(plan.key.scalar())
+    return split_key(ED25519, secret, plan.threshold, [replica.id for replica in plan.replicas])
 
 
 def _write_whole_keys(plan: HomeSet, home: Home) -> None:

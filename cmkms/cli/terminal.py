@@ -105,10 +105,15 @@ def print_steps(steps: Iterable[str]) -> None:
         typer.echo(f"  {number}. " + step.replace("\n", "\n     "))
 
 
+def ask(question: str, flag: str) -> bool:
+    """Prompt for yes or no. `flag` is the option that answers yes in a script."""
+    with _prompting(flag):
+        return typer.confirm(question, err=True)
+
+
 def confirm(question: str, *, yes: bool) -> None:
-    with _prompting("--yes"):
-        if yes or typer.confirm(question, err=True):
-            return
+    if yes or ask(question, "--yes"):
+        return
     typer.echo("nothing was changed")
     raise typer.Exit(EXIT_FAILED)
 

@@ -113,6 +113,10 @@ class Home(Struct, frozen=True):
         """Return the file that holds the last signature issued for a key, with its sign-bytes."""
         return self.chain_dir(key_id) / "last_released.json"
 
+    def erasure_order_file(self, key_id: KeyId) -> Path:
+        """Return the file that lists the copies of a split key to erase once its shares have signed."""
+        return self.chain_dir(key_id) / "erase.json"
+
     def disabled_file(self, key_id: KeyId) -> Path:
         """Return the file that marks a key's guard as disabled and records why."""
         return self.chain_dir(key_id) / "fuse.json"

@@ -20,7 +20,7 @@ from cmkms.daemon.load_errors import LoadErrors
 from cmkms.daemon.node_connections import NodeConnections
 from cmkms.daemon.reload_plan import ReloadPlan, Running
 from cmkms.diagnosis.chain_watch import ChainWatch
-from cmkms.keys.consensus import ConsensusKey, is_async, key_problem
+from cmkms.keys.consensus import ConsensusKey, KeyInShares, is_async, key_problem
 from cmkms.monitoring.missed_blocks import MissRun
 from cmkms.monitoring.timeline import STALL_SECONDS, Period
 from cmkms.monitoring.unhandled import end_jobs
@@ -28,6 +28,7 @@ from cmkms.nodes.rpc.schedule import TICK_SECONDS
 from cmkms.replica.assembly import Assembly, authorities_of, build_sharing, peer_list
 from cmkms.replica.home.guard_opening import key_objection
 from cmkms.replica.home.key_loading import LoadedKey, noise_identity, with_peer_list
+from cmkms.replica.home.split_key_files import erase_if_due
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.ports import Ports
 from cmkms.replica.rotation.validator_keys import ValidatorKeys
@@ -134,10 +135,25 @@ class ServedChains:
 
     async def _save_signatures(self) -> None:
         """Save a few keys' last signatures, starting with the keys that have waited longest for their turn."""
-        outdated = [key.saved_signature for key in self._replica.keys.values() if key.saved_signature.is_outdated]
-        outdated.sort(key=lambda file: file.attempted_at)
-        for file in outdated[:_SAVED_AT_ONCE]:
-            await asyncio.to_thread(file.save)
+        outdated = [key for key in self._replica.keys.values() if key.saved_signature.is_outdated]
+        outdated.sort(key=lambda key: key.saved_signature.attempted_at)
+        for key in outdated[:_SAVED_AT_ONCE]:
+            await asyncio.to_thread(key.saved_signature.save)
+            await self._erase_whole_key(key)
+
+    async def _erase_whole_key(self, key: OpenKey) -> None:
+        """Erase the files that a split has left behind, if the key's latest signature shows that its shares work."""
+        last = key.signatures.last
+        if last is None or not isinstance(key.consensus_key, KeyInShares):
+            return
+        log = self._services.log
+        try:
+            erased = await asyncio.to_thread(erase_if_due, self._config.current, key.key_id, last.hrs.height)
+        except CmkmsError as error:
+            log.warning("cannot erase the whole key", chain=key.key_id, reason=str(error))
+            return
+        for path in erased:
+            log.info("erased the whole key, now that its shares have signed", chain=key.key_id, file=str(path))
 
     async def keep_watching(self) -> None:
         """Keep the on-chain statistics and the missed blocks up to date, until canceled."""

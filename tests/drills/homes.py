@@ -8,6 +8,7 @@ from tests.drills.keys import PASSPHRASE, Key, custody_of, generate_key
 from tests.drills.layout import Custody
 from tests.drills.outcomes import require, until
 from tests.drills.terminal import together
+from tests.support.recovery_key import RECOVERY
 
 KEY_FILE = "priv/priv_validator_key.json"
 
@@ -80,7 +81,16 @@ async def create_homes(site, key, *, imported=None):
         await run(machine, "init", "--standalone", *flags, *chain_flags(site))
         machine.install_secret(KEY_FILE, key.offline_copy.read_text())
     await together(_read_fingerprint(site, machine) for machine in machines)
+    for machine in machines:
+        _set_recovery_key(site, machine)
     site.machines = machines
+
+
+def _set_recovery_key(site, machine):
+    """Give a new home the site's recovery key, which a split and a rotation to shares need as a backup."""
+    if site.program.options("shares recovery-key"):
+        machine.configure("shares", "recovery", RECOVERY)
+        machine.edit_config(r'^recovery = ".*"', f'recovery = "{RECOVERY}"')  # `cluster init` may have created one.
 
 
 async def _read_fingerprint(site, machine):
@@ -110,6 +120,7 @@ async def _initialise(site, machine, sponsor):
     machine.home.parent.mkdir(exist_ok=True)
     await site.terminal.run(machine, "init", "--id", machine.name, f"--peer={machine.peer}", *flags)
     await _read_fingerprint(site, machine)
+    _set_recovery_key(site, machine)
     if site.layout.in_signing_store:
         (site.aws_kms if site.layout.in_aws_kms else site.vault).admit(machine)
         machine.edit_config(r"\A", f'key = "{await place_of(site, sponsor, key)}"\n')
@@ -155,7 +166,8 @@ async def move_key(site, machines, place, chain_option=None):
             machine.install_secret("priv/passphrase", PASSPHRASE)
             machine.configure("encrypted-file", "passphrase", "file:priv/passphrase")
         option = site.chain_option if chain_option is None else chain_option
-        await site.terminal.run(machine, "key", "move", "--to", place, *option)
+        consent = {"--backed-up"} & site.program.options("key move")
+        await site.terminal.run(machine, "key", "move", "--to", place, *option, *consent)
 
 
 async def shown_keys(site, machine):

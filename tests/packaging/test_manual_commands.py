@@ -17,6 +17,7 @@ from tests.support.command_tree import find_command
 from tests.support.machines import machines, on, why_none
 from tests.support.markdown import Fence, command_lines, documents, fences, repository
 from tests.support.packaging.machine import Machine, why_not_here
+from tests.support.recovery_key import RECOVERY
 from tests.support.replica_processes import signed, vote
 from tests.support.sentry_rpc import sentry
 
@@ -160,6 +161,7 @@ def test_rotation_to_shares_warns_first_and_asks_for_no_key_file(site):
         for host, network in zip(hosts, networks[:3], strict=True):
             with on(network):
                 url = stack.enter_context(sentry([], validator=KEY.address))
+            shell(host, f"""printf '[shares]\\nrecovery = "{RECOVERY}"\\n' >>{HOME}/config.toml""")
             shell(host, f"""sed -i '1i rpc = "{url}"' {HOME}/config.toml; systemctl restart cmkms""")
             shell(host, f"{CMKMS} cluster wait")
         first, resumed = (shell(hosts[0], printed("KEYS", "cmkms key rotate")) for _ in range(2))

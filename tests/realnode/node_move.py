@@ -6,11 +6,12 @@ import re
 import httpx
 
 from cmkms.diagnosis.views.tables import without_node_ids
-from judge.signer_cluster import CmkmsCluster
+from judge.signer_cluster import CmkmsCluster, HomeSetup
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.manual import Section, with_addresses, with_validator_addr
 from tests.realnode.sdk import BLOCKS_SECONDS, CHAIN_ID, SdkNode, connect, create_genesis
 from tests.support.binaries import MINID, binary_or_skip
+from tests.support.recovery_key import set_recovery_key
 from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
 
@@ -49,6 +50,8 @@ class Move:
             config = home / "config.toml"
             dialing = with_validator_addr(config.read_text(), f'validator_addr = "{self.old_relay.address}"')
             config.write_text(f'rpc = "{self.other.rpc}"\n{dialing}')
+        if home_setup is HomeSetup.SHARES:
+            set_recovery_key(self.cluster.homes.values())
         self.cluster.start_all()
         self.cluster.wait_ready(READY_SECONDS)
         for node in nodes:

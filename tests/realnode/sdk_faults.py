@@ -83,7 +83,9 @@ class Site:
         self.kms = kms
         for member, home in self.cluster.homes.items():
             (home / "config.toml").write_text(f"{(home / 'config.toml').read_text()}\n{kms.table}")
-            self.cluster.replica(member).command("key", "move", "--to", "aws-kms:alias/validator", "--home", str(home))
+            self.cluster.replica(member).command(
+                "key", "move", "--to", "aws-kms:alias/validator", "--backed-up", "--home", str(home)
+            )
 
     def slow_down_other_validator(self):
         """Make each block take longer than `timeout_commit`, as on a real network. Call this before `start`."""

@@ -18,6 +18,7 @@ from judge.signer_process import environment, run_cmkms
 from tests.realnode.chain import READY_SECONDS
 from tests.realnode.sdk import BLOCKS_SECONDS, CHAIN_ID, Record, SdkChain
 from tests.support.binaries import MINID, Unavailable
+from tests.support.recovery_key import set_recovery_key
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(600)]
@@ -40,6 +41,8 @@ class Validator:
         for home in cluster.homes.values():
             config = home / "config.toml"
             config.write_text(f'rpc = "{chain.other.rpc}"\n{config.read_text()}')
+        if home_setup is HomeSetup.SHARES:
+            set_recovery_key(cluster.homes.values())
         self.key = json.loads(self.run("key", "show", "--output", "json").stdout)
         self.address = self.key["address"]
 

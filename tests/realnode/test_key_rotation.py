@@ -21,6 +21,7 @@ from tests.realnode.commits import Flag
 from tests.realnode.networks import AT_THE_USUAL_PACE, four_validators
 from tests.realnode.node import Transport
 from tests.support.binaries import COMETBFT_0_38, COMETBFT_0_40
+from tests.support.recovery_key import set_recovery_key
 from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
 from tests.support.web_server import web
@@ -153,6 +154,7 @@ def test_rotation_misses_no_precommit(make_node, ended, killed, figure):
 def test_rotation_to_shares_carries_over_to_the_next_key(make_node, ended, figure):
     # Shares are dealt only to replicas whose fingerprints are in the peer list.
     chain = RotationHarness(make_node, ended, home_setup=HomeSetup.CLUSTER_INIT)
+    set_recovery_key(chain.cluster.homes.values())
     chain.start()
     changes = []
     for options in (("--shares",), ()):

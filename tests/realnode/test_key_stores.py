@@ -55,7 +55,7 @@ pin = "{SECRET}"
                 for home in homes(cluster):
                     put_back(home, key)
             for member, home in zip(cluster.members, homes(cluster), strict=True):
-                cluster.replica(member).command("key", "move", "--to", place, "--home", str(home))
+                cluster.replica(member).command("key", "move", "--to", place, "--backed-up", "--home", str(home))
             chain.restart_replicas()
             chain.grow(3)
         assert not [

@@ -12,6 +12,7 @@ from typing import Annotated, Final
 
 import typer
 
+from cmkms.cli.bare_keys import read_key_file
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.hard_fork import HardFork, redundant_share_files
 from cmkms.cli.height_confirmation import allow_height
@@ -84,6 +85,7 @@ def add(
     key_id = key_named(parse_given("CHAIN", chain, parse_chain_id))
     check_new_ids(key_id)
     addresses = [parse_given("--validator-addr", addr, parse_validator_addr) for addr in validator_addr]
+    urls = [parse_given("--rpc", url, parse_rpc) for url in rpc or ()]
     old_content = _read_config(replica_home)
     config = saved_config(home)
     fork = HardFork.find(config, key_id, addresses) if config else None
@@ -93,10 +95,10 @@ def add(
         reference = fork.key.written(replica_home.path)
         whole_key = None
     else:
-        reference, whole_key = _choose_key(replica_home, key_id, key, new_key=new_key)
+        reference, whole_key = _choose_key(replica_home, key_id, key, urls, new_key=new_key)
 
     # Validate the new settings before anything is written.
-    content, lines = with_chain(old_content, _chain_table(chain, addresses, reference, rpc, fork))
+    content, lines = with_chain(old_content, _chain_table(chain, addresses, reference, urls, fork))
     new_config = load_running_config(Flags(home=str(replica_home.path)), os.environ, content)
     if error := new_config.faulty.get(key_id):  # Errors in other chains' settings predate this change.
         raise OperatorError(error)
@@ -111,20 +113,19 @@ def add(
     how_to_apply = _how_to_apply(on_host=". The replica will load it without a restart")
     manual_steps = f"Run this command on every replica, and add the following to config.toml{how_to_apply}"
     _write_config(replica_home, content, f"{manual_steps}:\n\n{lines}")
-    if rpc and len(rpc) > 1:
+    if len(urls) > 1:
         typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload_and_report(home, chain, should_serve=True)
 
 
 def _chain_table(
-    chain: str, addresses: list[ValidatorAddress], key: str, rpc: list[str] | None, fork: HardFork | None
+    chain: str, addresses: list[ValidatorAddress], key: str, urls: list[str], fork: HardFork | None
 ) -> dict[str, str | list[str]]:
     """Return the settings for a new chain's table in config.toml. `key` is the reference to its key."""
     values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": key}
     if fork:
         values |= fork.settings
-    if rpc:
-        urls = [parse_given("--rpc", url, parse_rpc) for url in rpc]
+    if urls:
         values["rpc"] = urls[0] if len(urls) == 1 else urls
     return values
 
@@ -249,7 +250,9 @@ def _describe_state(chain: ChainStatus) -> str:
     return "can sign"
 
 
-def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) -> tuple[str, WholeKey | None]:
+def _choose_key(
+    home: Home, key_id: KeyId, key: str | None, rpcs: list[str], *, new_key: bool
+) -> tuple[str, WholeKey | None]:
     """Return the `key` setting for config.toml, and the key to write to the home directory, if any."""
     key_file = home.chain_key_file(key_id)
     reference = str(key_file.relative_to(home.path))
@@ -270,7 +273,7 @@ def _choose_key(home: Home, key_id: KeyId, key: str | None, *, new_key: bool) ->
         return key, None  # It is a reference to a key store.
     if is_missing(file):
         raise OperatorError(f"--key {key}: no such file")
-    whole_key = load_key_file(file)
+    whole_key = read_key_file(file, rpcs)
     if is_missing(key_file):
         return reference, whole_key
     if load_key_file(key_file).pub_key != whole_key.pub_key:

@@ -28,7 +28,7 @@ from cmkms.cli.home_setup import (
     parse_replicas,
     print_setup_steps,
 )
-from cmkms.cli.migration.keys import key_files, prefer_named_key, read_key, read_shares
+from cmkms.cli.migration.keys import key_files, prefer_named_key, read_key, read_shares, with_key_type
 from cmkms.cli.migration.signers import ForeignChain, ForeignDevice
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.migration.states import ambiguous_states, describe_ambiguity, last_signature_of
@@ -144,9 +144,11 @@ def import_(
     selected_ids = [chain_id for chain_id in ids if flags.chain_id in {None, chain_id}]
     # A source without a chain ID, such as a plain key file, applies to every chain.
     _reject_ambiguous_key_file([chain for chain in sources if chain.id in {None, *selected_ids}])
-    chains = [
-        _read_chain(chain_id, [chain for chain in sources if chain.id in {None, chain_id}]) for chain_id in selected_ids
-    ]
+    rpcs = _values_by_chain("--rpc", flags.rpc, selected_ids)
+    chains: list[_ImportedChain] = []
+    for chain_id in selected_ids:
+        chain_sources = [chain for chain in sources if chain.id in {None, chain_id}]
+        chains.append(_read_chain(chain_id, with_key_type(chain_sources, rpcs[chain_id])))
     given_nodes = _values_by_chain("--validator-addr", flags.validator_addr, selected_ids)
     chains = [replace(chain, nodes=given_nodes[chain.id] or chain.nodes) for chain in chains]
     if len(chains) > 1:

@@ -1,6 +1,6 @@
 """`cmkms key`: generate, show, check and move consensus keys.
 
-These commands never print or overwrite a private key.
+These commands never print a private key, or replace one with another.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.key_retirement import delete_retired
 from cmkms.cli.commands.key_rotation import rotate
+from cmkms.cli.key_backup import BackedUp
 from cmkms.cli.migration.export import EXPORT_NOTE
 from cmkms.cli.options import HomeDir, MaybeChain, OnlyChain, Output, OutputFormat, flag, parse_given
 from cmkms.cli.terminal import print_json, printable
@@ -44,12 +45,12 @@ from cmkms.keys.consensus import ConsensusKey, KeyInShares
 from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.file import generate_key, genesis_pub_key, sdk_pub_key
 from cmkms.keys.key_stores import KeyStores, Owner
-from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
+from cmkms.keys.types import ED25519, KEY_TYPES, KeyType, WholeKey
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.privval.noise import peer_id
 from cmkms.problems.actions import Action, is_mounted_read_only
 from cmkms.replica.home.guard_opening import inspect_guard
-from cmkms.replica.home.key_deletion import delete_key, is_key_file_in_use, spare_copies
+from cmkms.replica.home.key_deletion import erase, is_key_file_in_use, spare_copies
 from cmkms.replica.home.key_lifecycle import key_states, stored_heights, stored_key_in_use
 from cmkms.replica.home.key_loading import check_size_limit, load_all_keys
 from cmkms.replica.rotation.files import place_beside
@@ -74,11 +75,11 @@ KeyTypeName = Annotated[
 ]
 
 
-def make_key(key_type: str) -> WholeKey:
-    """Generate a key of the named type, raising OperatorError if the type is unknown."""
-    if key_type not in KEY_TYPES:
-        raise OperatorError(f"--type {key_type!r}: expected {' or '.join(KEY_TYPES)}")
-    return generate_key(KEY_TYPES[key_type])
+def key_type_named(name: str) -> KeyType:
+    """Return the type that `--type` names, raising OperatorError if it is unknown."""
+    if name not in KEY_TYPES:
+        raise OperatorError(f"--type {name!r}: expected {' or '.join(KEY_TYPES)}")
+    return KEY_TYPES[name]
 
 
 @app.command()
@@ -87,7 +88,7 @@ def generate(chain_id: OnlyChain = None, home: HomeDir = None, key_type: KeyType
 
     An existing key is never overwritten.
     """
-    key = make_key(key_type)
+    key = generate_key(key_type_named(key_type))
     config = load_unfinished(Flags(home=home), os.environ)
     key_config = _keys_named(config, chain_id)[0]
     stores, owner = _stores_for(config, key_config, chain_id)
@@ -202,7 +203,7 @@ def check(home: HomeDir = None) -> None:
         unused_paths_and_chains += [(str(path), name) for path in spare_copies(config, loaded.key.pub_key)]
     # Chains can share a key, but each copy can be deleted only once.
     faults += [
-        f"{path} is an unused copy of the key for {', '.join(names)}; delete it with: rm {quote(path)}"
+        f"{path} is an unused copy of the key for {', '.join(names)}; delete it with: shred -u {quote(path)}"
         for path, names in group_by_text(unused_paths_and_chains).items()
     ]
     if faults:
@@ -217,12 +218,15 @@ def move(
     ],
     chain_id: OnlyChain = None,
     home: HomeDir = None,
+    backed_up: BackedUp = False,
 ) -> None:
     """Move the key to an HSM, a key store or an encrypted file.
 
-    The command writes the key to the destination, reads it back, updates config.toml and deletes the copy in the home
+    The command writes the key to the destination, reads it back, updates config.toml and erases the copy in the home
     directory. If it is interrupted, the key still exists in at least one place, and you can run it again to resume.
     During a rotation, the chain's other keys move to the same store.
+
+    An HSM, Vault Transit and AWS KMS never return a key, so the copy stays unless you pass --backed-up.
     """
     harden_process()
     config = load_unfinished(Flags(home=home), os.environ)
@@ -237,15 +241,22 @@ def move(
         whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
         in_use = stored_key_in_use(config, keys[0].chain_id)
         main_key = in_use if in_use in whole else whole[0]  # It goes to the target itself, and the others beside it.
+        may_erase = backed_up or not target.is_in_signing_store
         # The reader may close the pipe after the first line, so print nothing until every key has been moved.
         lines: list[str] = []
         for key in whole:
-            lines += _move(config, key, chain_id, target, next_to_target=key != main_key)
+            lines += _move(config, key, chain_id, target, next_to_target=key != main_key, may_erase=may_erase)
     typer.echo("\n".join(lines))
 
 
 def _move(
-    config: NodeConfig, key_config: ChainConfig, chain_id: str | None, target: KeyReference, *, next_to_target: bool
+    config: NodeConfig,
+    key_config: ChainConfig,
+    chain_id: str | None,
+    target: KeyReference,
+    *,
+    next_to_target: bool,
+    may_erase: bool,
 ) -> list[str]:
     """Move one key to `target`, or next to it as a rotation would, and return the lines to print."""
     _refuse_shares(config.home, key_config.id)
@@ -280,20 +291,30 @@ def _move(
 
     # Reload the configuration, in which the old copy is no longer in use.
     config = load_unfinished(Flags(home=str(home_dir)), os.environ)
-    deleted = delete_key(config, key.pub_key, only_spare_copies=True, confirm=lambda _files: None)
+    copies = spare_copies(config, key.pub_key)
 
     lines = [
         f"{target.place} now holds the key for validator {key.address}, verified by reading it back.",
         f"Updated {file}. A running replica keeps using the key that it has in memory.",
-        *(f"Deleted {path}. Its data remains on the disk until it is overwritten." for path in deleted),
+        *_dispose_of(copies, may_erase=may_erase),
     ]
     if target.is_in_signing_store and isinstance(key, WholeKey):
         lines.append("The key cannot be exported from this store, so keep an offline backup of it.")
         lines.append("Anyone whom the store allows to sign bypasses the guards, so allow only the replicas.")
-    if _is_left_behind(config, source, target):
+    if source.path not in copies and _is_left_behind(config, source, target):
         removal = f"{unmount}." if is_source_mounted else "Delete it once nothing else uses it."
         lines.append(f"{source.place} still holds the key. {removal}")
     return lines
+
+
+def _dispose_of(copies: Sequence[Path], *, may_erase: bool) -> list[str]:
+    """Erase a moved key's unused copies if that is allowed, and return the lines to print."""
+    if not may_erase:
+        advice = "Once you have an offline backup, run this command again with --backed-up to erase it."
+        return [f"{path} still holds the key. {advice}" for path in copies]
+    for path in copies:
+        erase(path)
+    return [f"Deleted {path}." for path in copies]
 
 
 def _is_left_behind(config: NodeConfig, source: KeyReference, target: KeyReference) -> bool:

@@ -13,10 +13,11 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.deadline import Deadline, NotYetError, WaitAbortedError
+from cmkms.cli.key_backup import wait_until_recoverable
 from cmkms.cli.migration.export import EXPORT_WARNING
-from cmkms.cli.open_chains import require_unambiguous
+from cmkms.cli.open_chains import require_unambiguous, saved_config
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, Yes, flag
-from cmkms.cli.replica_client import ReplicaClient, ask_status
+from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
 from cmkms.cli.terminal import confirm, print_json, printable
 from cmkms.common.reports import KeyState
 from cmkms.config.ids import chain_named
@@ -51,9 +52,7 @@ Before you send the transaction:
 - Keep the old key on every host. It signs until the chain switches keys, two blocks after the transaction.
 """
 _BACK_UP_KEY: Final = "Back up the new key, as you did the old one."
-_BACK_UP_SHARES: Final = (
-    "The new key exists only as shares, so set up a recovery key if you have none (see docs/KEYS.md)."
-)
+_BACK_UP_SHARES: Final = "Check that you still have the recovery key, which is the new key's only backup."
 
 
 def rotate(
@@ -87,6 +86,7 @@ def rotate(
     generates_shares = plan.in_shares and not is_resumed
     if generates_shares:
         replica.call(CheckApprovals())
+        _require_recovery_key(home)
     _check_chain(plan)
     _check_relays(ask_status(home).only(chain_of(plan.key_id)).chains[0])
     if generates_shares:
@@ -94,16 +94,27 @@ def rotate(
     confirm_further_key(plan, yes=yes)
 
     pub_key = _wait_until_ready(replica, plan, deadline, shares=shares)
+    # A resumed rotation may have been started with other flags, so the plan does not say how its key is stored.
+    in_shares = any(key.in_shares for key in replica.served_keys() if key.id == plan.key_id)
+    if in_shares:
+        wait_until_recoverable(home_at(home), ReplicaClient(home, plan.key_id), deadline)
     address = address_of(pub_key)
     registered = sdk_pub_key(pub_key)
     if output is OutputFormat.JSON:
         print_json({"name": plan.key_id, "address": address, "pub_key": registered})
         return
     typer.echo(printable(f"The new key for {chain_of(plan.key_id)} is ready on all replicas: validator {address}\n"))
-    # A resumed rotation may have been started with other flags, so the plan does not say how its key is stored.
-    in_shares = any(key.in_shares for key in replica.served_keys() if key.id == plan.key_id)
     typer.echo(_TRANSACTION_CHECKLIST.format(backup=_BACK_UP_SHARES if in_shares else _BACK_UP_KEY))
     typer.echo(f"simd tx staking rotate-cons-pub-key '{json.dumps(registered)}' --from OPERATOR")
+
+
+def _require_recovery_key(home: str | None) -> None:
+    config = saved_config(home)
+    if config is not None and not config.recovery_key:
+        raise OperatorError(
+            "a key that is generated as shares has no backup without a recovery key. Create one with `cmkms shares "
+            "recovery-key` (see docs/KEYS.md#recovery-key), and run this command again. Nothing was changed"
+        )
 
 
 def _check_chain(plan: RotationPlan) -> None:

@@ -19,6 +19,7 @@ from cmkms.cli.chain_keys import select_keys
 from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.change_and_reset import show_plan
 from cmkms.cli.deadline import Deadline, NotYetError, WaitAbortedError
+from cmkms.cli.key_backup import public_half, write_recovery_key
 from cmkms.cli.migration.export import EXPORT_NOTE, key_for_tmkms
 from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import HomeDir, OnlyChain, Output, OutputFormat, Timeout, argument, flag, parse_given
@@ -383,8 +384,8 @@ def recovery_key(out: Annotated[Path, flag("--out FILE", "File for the private k
     With the recovery key, any one replica's home is enough to rebuild the consensus key.
     """
     key = PrivateKey.generate()
-    create_durably(out, key.encode().hex().encode() + b"\n")
-    public = key.public_key.encode().hex()
+    write_recovery_key(out, key)
+    public = public_half(key)
     typer.echo(
         f"Together, {out} and any replica's home are enough to rebuild the consensus key. Store them separately."
     )
@@ -448,6 +449,8 @@ def _newest_sufficient_set(shares: Sequence[Epoch]) -> list[Epoch]:
     """Return the distinct shares of the newest share set that meets its threshold, or raise OperatorError."""
     if not shares:
         raise OperatorError("these homes contain no key shares")
+    if len({share.group_key for share in shares}) > 1:
+        raise OperatorError("these homes contain shares of different keys; pass the homes of only one validator")
     share_sets: dict[tuple[int, bytes], dict[int, Epoch]] = {}
     for share in shares:
         by_index = share_sets.setdefault((share.number, share.id), {})

@@ -6,6 +6,7 @@ Horcrux uses Shamir shares of the secret scalar, so they yield the key but not t
 from __future__ import annotations
 
 from base64 import b64decode
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from cmkms.cli.bare_keys import find_type
 from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.signers import ForeignChain
 from cmkms.cli.migration.sources import explain_denied, parse_document, read_text
@@ -20,7 +22,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import parse_key
-from cmkms.keys.types import KEY_TYPES, KeyType, WholeKey, address_of
+from cmkms.keys.types import KEY_TYPES, KeyType, WholeKey, address_of, type_of
 from cmkms.signing.shares.group import ED25519, Scalar
 from cmkms.signing.shares.shamir import interpolate
 
@@ -69,10 +71,28 @@ def key_files(sources: list[ForeignChain]) -> list[Path]:
     return [path for chain in sources for path in chain.files.keys]
 
 
-def public_key_of(path: Path, key_type: str) -> bytes | None:
-    """Return the public key of a key or share file, or None if the file is unreadable."""
+def with_key_type(sources: list[ForeignChain], rpcs: Sequence[str]) -> list[ForeignChain]:
+    """Give the key files that the operator has named the type that a configuration states, or else the chain shows."""
+    stated = {chain.key_type for chain in sources if chain.key_type}
+
+    typed: list[ForeignChain] = []
+    for chain in sources:
+        key_type = chain.key_type
+        if chain.is_key_file and len(stated) == 1:
+            (key_type,) = stated
+        elif chain.is_key_file:
+            key_type = find_type(read_text(chain.home).encode(), chain.home, rpcs).name
+        typed.append(replace(chain, key_type=key_type))
+    return typed
+
+
+def public_key_of(path: Path, chain: ForeignChain, expected: bytes) -> bytes | None:
+    """Return the public key of one of a chain's key or share files, or None if the file is unreadable.
+
+    A bare key of unknown type is read as the same type as `expected`, the public key that it will be compared with.
+    """
     with suppress(OperatorError, OSError):
-        return _read_key_or_share(path, KEY_TYPES[key_type]).pub_key
+        return _read_key_or_share(path, KEY_TYPES.get(chain.key_type, type_of(expected))).pub_key
     return None
 
 
@@ -81,7 +101,7 @@ def narrow_to(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
     if len(chain.files.keys) <= 1:
         return chain
     for path in chain.files.keys:
-        if public_key_of(path, chain.key_type) == pub_key:
+        if public_key_of(path, chain, pub_key) == pub_key:
             return replace(chain, files=chain.files.with_key(path))
     return chain
 
@@ -100,7 +120,7 @@ def prefer_named_key(sources: list[ForeignChain]) -> list[ForeignChain]:
 
 def _overridden(chain: ForeignChain, pub_key: bytes) -> ForeignChain:
     """Return the chain without its devices, and without its key files unless they all contain `pub_key`."""
-    keys = {path: public_key_of(path, chain.key_type) for path in chain.files.keys}
+    keys = {path: public_key_of(path, chain, pub_key) for path in chain.files.keys}
     if set(keys.values()) == {pub_key}:
         return replace(chain, devices=())
     other_keys = [f"{path} (validator {address_of(key)})" for path, key in keys.items() if key is not None]
@@ -133,7 +153,11 @@ def _combine_shares(shares: list[Share]) -> Ed25519ScalarKey | None:
 
 
 def _read_all(sources: list[ForeignChain]) -> list[WholeKey | Share]:
-    return [_read_key_or_share(path, KEY_TYPES[chain.key_type]) for chain in sources for path in chain.files.keys]
+    return [
+        _read_key_or_share(path, KEY_TYPES[chain.key_type or "ed25519"])
+        for chain in sources
+        for path in chain.files.keys
+    ]
 
 
 def _read_key_or_share(path: Path, default_type: KeyType) -> WholeKey | Share:

@@ -38,6 +38,8 @@ _PROVIDER_ADVICE: Final = {
 _YUBIHSM: Final = {"module": "/usr/lib/x86_64-linux-gnu/pkcs11/yubihsm_pkcs11.so", "token": "YubiHSM"}
 """The PKCS#11 module path in Yubico's packages, and the token label that it reports for every device."""
 
+_TMKMS_KEY_TYPES: Final = {"consensus": "ed25519", "account": "secp256k1"}
+
 _PIN_FILE: Final = "priv/pin"
 
 _USUAL_REPLICAS: Final = 3
@@ -88,7 +90,7 @@ class ForeignChain(Struct, frozen=True):
     Attributes:
         home: The configuration file, or a standalone key or state file.
         id: The chain ID, or None for a key or state without a configuration.
-        key_type: The type to assume for key files that do not specify one.
+        key_type: The type of a bare key, or empty if the configuration does not state it.
         homes_needed: The number of homes that must be read to determine the last signed height reliably.
         left_out: Settings that have no cmkms equivalent.
         has_extension_setting: Whether the configuration enables or disables vote extension signing.
@@ -100,7 +102,7 @@ class ForeignChain(Struct, frozen=True):
     home: Path
     id: str | None = None
     files: Files = Files()
-    key_type: str = "ed25519"
+    key_type: str = ""
     no_key_reason: str = "no key was found; add a key file to the paths"
     homes_needed: int = 1
     nodes: tuple[str, ...] = ()
@@ -206,7 +208,7 @@ def _read_tmkms(path: Path, document: Document) -> list[ForeignChain]:
                 name,
                 # If there is also a key in a device that we cannot read, the file may be the wrong key.
                 locate(path.parent, [] if other_provider else keys, state),
-                key_type="ed25519" if kind == "consensus" else "secp256k1",
+                key_type=_TMKMS_KEY_TYPES[kind] if has_consensus_key or keys else "",
                 no_key_reason=f"its key is in {other_provider}" if other_provider else _NO_KEY,
                 nodes=tuple(node["addr"] if "://" in node["addr"] else f"tcp://{node['addr']}" for node in nodes),
                 left_out=tuple(left_out),

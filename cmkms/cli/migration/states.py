@@ -65,7 +65,7 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
             f"use --never-signed; {_OTHERWISE}"
         )
     _require_enough_homes(sources)
-    keys = {path: public_key_of(path, chain.key_type) for chain in sources for path in chain.files.keys}
+    keys = {path: public_key_of(path, chain, pub_key) for chain in sources for path in chain.files.keys}
     _require_our_key(keys, pub_key)
 
     state, where = last_signature_of(sources, key_id, partial(signed_by, pub_key))

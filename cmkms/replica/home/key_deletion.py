@@ -1,7 +1,7 @@
 """Delete a consensus key from a home directory, unless a chain still signs with it.
 
 Several chains can share one key, as a provider and its consumers do under Interchain Security. Every command that
-deletes a key must therefore call `delete_key`, and every message that suggests deleting a copy must get its path from
+deletes a key must therefore call `delete_key`, and whatever erases a copy, or suggests doing so, must get its path from
 `spare_copies`. Before it deletes the last copy, a command must also ask the chains (`key_necessity.py`).
 """
 
@@ -17,14 +17,14 @@ from cmkms.config.home import Home, read_secret
 from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import NodeConfig
 from cmkms.config.rotated_keys import read_rotated_keys
-from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
-from cmkms.core.files import remove_durably
+from cmkms.core.errors import CmkmsError, ConfigError, DiskError, OperatorError
+from cmkms.core.files import PRIVATE_FILE_MODE, remove_durably, why_denied
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.file import parse_key
 from cmkms.keys.key_stores import KeyStores, Owner
-from cmkms.keys.types import address_of
+from cmkms.keys.types import address_of, type_of
 from cmkms.replica.home.key_loading import public_key_of
-from cmkms.signing.shares.store import overwrite, share_files
+from cmkms.signing.shares.store import fill_with_zeros, overwrite, share_files
 
 
 class KeyInUseError(OperatorError):
@@ -35,7 +35,6 @@ def delete_key(
     config: NodeConfig,
     pub_key: bytes,
     *,
-    only_spare_copies: bool = False,
     discarded: KeyId | None = None,
     served: Collection[str] = (),
     confirm: Callable[[Sequence[Path]], None],
@@ -45,7 +44,6 @@ def delete_key(
     Args:
         config: The current configuration, including all chains.
         pub_key: The public key of the key to delete.
-        only_spare_copies: Keep the key in use, and delete only the copies that no chain reads.
         discarded: The ID under which the key is still configured although it is discarded. `confirm` must unload it.
         served: The chains that the running replica signs for with this key, even if no longer in `config.toml`.
         confirm: Called with the files before any is deleted. It can raise to cancel.
@@ -53,31 +51,42 @@ def delete_key(
     Raises:
         KeyInUseError: If a chain signs with the key, or that cannot be ruled out. Nothing is deleted.
     """
-    if only_spare_copies:
-        # Unlink rather than overwrite, which would also destroy any hard link that the operator keeps as a backup.
-        files = spare_copies(config, pub_key)
-        delete_file = remove_durably
-    else:
-        if users := sorted({*served, *_chains_using(config, pub_key, discarded)}):
-            raise KeyInUseError(
-                f"key {address_of(pub_key)} was not deleted because it still signs for {', '.join(users)}; keep it "
-                "and its backups until you have rotated that chain's key too, or removed the chain"
-            )
-        # A retired or discarded key may also have left key shares behind.
-        entries = read_rotated_keys(config.home)
-        key_ids = [key_id for key_id, entry in entries.items() if entry.pub_key == pub_key.hex() or key_id == discarded]
-        shares = [file for key_id in key_ids for file in share_files(config.home, key_id)]
-        files = [*_copies_of(pub_key, config.home), *shares]
-        delete_file = overwrite
+    if users := sorted({*served, *_chains_using(config, pub_key, discarded)}):
+        raise KeyInUseError(
+            f"key {address_of(pub_key)} was not deleted because it still signs for {', '.join(users)}; keep it "
+            "and its backups until you have rotated that chain's key too, or removed the chain"
+        )
+    # A retired or discarded key may also have left key shares behind.
+    entries = read_rotated_keys(config.home)
+    key_ids = [key_id for key_id, entry in entries.items() if entry.pub_key == pub_key.hex() or key_id == discarded]
+    shares = [file for key_id in key_ids for file in share_files(config.home, key_id)]
+    files = [*copies_of(pub_key, config.home), *shares]
     confirm(files)
     for file in files:
-        delete_file(file)
+        overwrite(file)
     return files
+
+
+def erase(path: Path) -> None:
+    """Delete a copy of a key that is still in use, and overwrite its blocks. Raises `DiskError` on failure.
+
+    A file that has another name, as a hard link or a bind mount, may be the operator's backup and must stay intact. We
+    therefore overwrite it only after the removal has succeeded and has left it without a name.
+    """
+    try:
+        if not os.access(path, os.W_OK):
+            path.chmod(PRIVATE_FILE_MODE)  # A key file may have mode 0400.
+        with path.open("r+b") as file:
+            remove_durably(path)
+            if os.fstat(file.fileno()).st_nlink == 0:
+                fill_with_zeros(file)
+    except OSError as error:
+        raise DiskError(f"{path} could not be erased{why_denied(error, path)}") from error
 
 
 def spare_copies(config: NodeConfig, pub_key: bytes) -> list[Path]:
     """Return the home's copies of a key that no configured chain reads."""
-    return [path for path in _copies_of(pub_key, config.home) if not is_key_file_in_use(config, path)]
+    return [path for path in copies_of(pub_key, config.home) if not is_key_file_in_use(config, path)]
 
 
 def is_key_file_in_use(config: NodeConfig, path: Path) -> bool:
@@ -107,7 +116,7 @@ def _chains_using(config: NodeConfig, pub_key: bytes, discarded: KeyId | None) -
     return users
 
 
-def _copies_of(pub_key: bytes, home: Home) -> list[Path]:
+def copies_of(pub_key: bytes, home: Home) -> list[Path]:
     """Return the files in the home that contain this key, whether encrypted or not.
 
     The identity file is always excluded, even if it holds the same key, because the guard depends on it.
@@ -124,7 +133,7 @@ def _contains_key(path: Path, pub_key: bytes) -> bool:
     with suppress(CmkmsError):
         content = read_secret(path, MAX_SEALED_BYTES)
         with suppress(CmkmsError):
-            return parse_key(content, path).pub_key == pub_key
+            return parse_key(content, path, type_of(pub_key)).pub_key == pub_key
         # It is not a plain key file. An encrypted one names its public key in the clear.
         return sealed_for(content, path).get("cluster") == pub_key.hex()
     return False

@@ -10,7 +10,7 @@ import json
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -194,7 +194,14 @@ class ShareStore:
         """Re-encrypt all shares with another passphrase. This is safe to repeat after an interruption."""
         self._sealer = sealer
         for epoch in self.epochs:
-            write_durably(self._paths[epoch.id], sealer.seal(encode_epoch(epoch), epoch.group_key))
+            path = self._paths[epoch.id]
+            try:
+                # Replacing the file would leave the unencrypted share in its old blocks.
+                with path.open("r+b") as replaced:
+                    write_durably(path, sealer.seal(encode_epoch(epoch), epoch.group_key))
+                    fill_with_zeros(replaced)
+            except OSError as error:
+                raise DiskError(f"cannot wipe {path}: {error.strerror}") from error
 
     def take_from(self, other: ShareStore) -> None:
         """Move everything from another key ID's store into this one. This is safe to repeat after an interruption."""
@@ -271,14 +278,24 @@ def share_files(home: Home, key_id: KeyId) -> list[Path]:
     return sorted(path for pattern in ("share-*", ".share-*", f"{_SEALED}*") for path in directory.glob(pattern))
 
 
+def count_recovery_copies(home: Home, key_id: KeyId, number: int) -> int:
+    """Return how many peers' shares of an epoch this home stores for the recovery key."""
+    return len([*home.chain_dir(key_id).glob(f"{_SEALED}{number}-*")])
+
+
+def fill_with_zeros(file: BinaryIO) -> None:
+    """Durably overwrite a file that has just been opened. May raise `OSError`."""
+    file.write(bytes(os.fstat(file.fileno()).st_size))
+    file.flush()
+    os.fsync(file.fileno())
+
+
 def overwrite(path: Path) -> None:
     """Overwrite and delete a secret file. Raises `DiskError` on failure."""
     try:
         # A file owned by another user cannot be overwritten, but can still be deleted.
         with suppress(PermissionError), path.open("r+b") as file:
-            file.write(bytes(path.stat().st_size))
-            file.flush()
-            os.fsync(file.fileno())
+            fill_with_zeros(file)
         path.unlink()
     except OSError as error:
         raise DiskError(f"cannot wipe {path}: {error.strerror}") from error

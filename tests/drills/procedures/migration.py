@@ -192,6 +192,7 @@ async def recover(site):
 
     async def configure(machine):
         machine.configure("shares", "recovery", public)
+        machine.edit_config(r'^recovery = ".*"', f'recovery = "{public}"')
 
     await restart_in_turn(site, configure)
     await settle(site)

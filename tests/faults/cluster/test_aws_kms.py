@@ -21,7 +21,7 @@ async def moved(kms, cluster, node):
     for replica in map(cluster.replica, cluster.members):
         config = replica.home / "config.toml"
         config.write_text(f"{config.read_text()}\n{kms.table}")
-        words = ("key", "move", "--to", "aws-kms:alias/validator", "--home", str(replica.home))
+        words = ("key", "move", "--to", "aws-kms:alias/validator", "--backed-up", "--home", str(replica.home))
         await asyncio.to_thread(replica.command, *words)
         assert not list(replica.home.rglob("*validator_key*"))
         kms.allowed = SIGNING_ONLY

@@ -125,5 +125,5 @@ def configure(cluster, member, vault, addresses):
 
 def bring(cluster, member, to):
     home = cluster.replica(member).home
-    cluster.replica(member).command("key", "move", "--to", to, "--home", str(home))
+    cluster.replica(member).command("key", "move", "--to", to, "--backed-up", "--home", str(home))
     assert not list(home.rglob("*validator_key*"))

@@ -6,8 +6,10 @@ import json
 import pytest
 
 from judge.signer_cluster import CmkmsCluster, HomeSetup
+from judge.signer_process import SignerProcessError
 from tests.faults.cluster.machines import Machine, Machines
 from tests.faults.cluster.operator import Operator
+from tests.support.recovery_key import set_recovery_key
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote
 from tests.support.timeouts import wait_until
 from tests.support.votes import KEY
@@ -116,7 +118,7 @@ async def test_running_replacement_with_the_whole_key_joins_with_the_printed_com
     with Machines(tmp_path, CHAIN, node.address) as machines:
         operator = Operator(machines, node)
         await operator.found("a", "b", "c")
-        split = ("change", CHAIN, "--shares")
+        split = ("change", CHAIN, "--shares", "--backed-up")
         await asyncio.gather(*(operator.run(name, *split) for name in ("a", "b", "c")))
         machines["c"].kill()
         await asyncio.to_thread(machines.make, "new", replica_id="c")
@@ -144,25 +146,41 @@ def test_new_host_accepts_threshold_before_it_is_added(operator):
     assert "the threshold will be 3 once this replica has a share" in machines["new"].run("shares", "threshold", "3")
 
 
-@pytest.mark.parametrize("has_consumer", [False, True], ids=["one chain", "another chain has the same key"])
-async def test_running_cluster_splits_its_key(tmp_path, node, oracle, has_consumer):
+@pytest.mark.parametrize(
+    ("has_consumer", "has_recovery_key"),
+    [(False, False), (True, False), (False, True)],
+    ids=["one chain", "another chain has the same key", "the backup is a recovery key"],
+)
+async def test_running_cluster_splits_its_key(tmp_path, node, oracle, has_consumer, has_recovery_key):
     with CmkmsCluster(tmp_path, CHAIN, [node.address], home_setup=HomeSetup.CLUSTER_INIT) as cluster:
         node.knows(await asyncio.to_thread(cluster.initialize))
+        if has_recovery_key:
+            set_recovery_key(cluster.homes.values())
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         await signed(node, vote(1))
         for replica in map(cluster.replica, cluster.members) if has_consumer else ():
             consumer = ("consumer-1", "--validator-addr", "tcp://127.0.0.1:1", "--key", str(replica.key_file))
             await asyncio.to_thread(replica.command, "chain", "add", *consumer, "--home", str(replica.home))
-        words = ("cluster", "change", CHAIN, "--shares", "--yes", "--home")
-        everywhere = [(cluster.replica(member), cluster.replica(member).home) for member in cluster.members]
-        said = [asyncio.to_thread(replica.command, *words, str(home)) for replica, home in everywhere]
-        for answer in await asyncio.gather(*said):
+        replicas = [*map(cluster.replica, cluster.members)]
+
+        def split(replica, *words):
+            words = ("cluster", "change", CHAIN, "--shares", "--yes", *words, "--home", str(replica.home))
+            return asyncio.to_thread(replica.command, *words)
+
+        if not has_recovery_key:
+            with pytest.raises(SignerProcessError, match="the key needs a backup"):
+                await split(replicas[0])
+        consent = () if has_recovery_key else ("--backed-up",)
+        for answer in await asyncio.gather(*(split(replica, *consent) for replica in replicas)):
             assert "2 of 3 replicas are needed to sign" in answer
-            assert ("shred" in answer) != has_consumer
-        for member in cluster.members:
-            cluster.replica(member).key_file.unlink()
+            assert ("Another chain uses the same key" in answer) == has_consumer
+        assert "this replica erases" in await split(replicas[0], *consent), "the command can be repeated"
+        assert all(replica.key_file.exists() for replica in replicas), "the shares have not signed yet"
+
         await signed(node, vote(2))
+        await eventually(lambda: not any(replica.key_file.exists() for replica in replicas), cluster.logs)
+        assert len([*tmp_path.glob("**/consumer-1/priv_validator_key.json")]) == (3 if has_consumer else 0)
         cluster.kill("node-0")
         await signed(node, vote(3))
     assert oracle.violations == []

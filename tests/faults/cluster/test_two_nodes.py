@@ -168,7 +168,9 @@ async def test_lock_is_kept_with_the_key_in_a_store_and_by_the_next_leader(site)
             vault.add_role(member, "s3cret")
             with (home / "config.toml").open("a") as config:
                 config.write(f'\n[vault]\naddr = "{vault.url}"\nrole_id = "{member}"\nsecret_id = "s3cret"\n')
-            await asyncio.to_thread(run_cmkms, "key", "move", "--to", "vault-transit:validator", "--home", str(home))
+            await asyncio.to_thread(
+                run_cmkms, "key", "move", "--to", "vault-transit:validator", "--backed-up", "--home", str(home)
+            )
         await site.start()
         assert LOCKED in await site.vote_against_lock(HEIGHT)
 

@@ -178,7 +178,7 @@ async def test_routine_work_does_not_interrupt_a_key_in_a_store(kms, replica, no
     config = replica.home / "config.toml"
     config.write_text(f"{config.read_text()}\n{kms.table}")
     config.chmod(0o600)
-    await replica.cmkms("key", "move", "--to", "aws-kms:alias/validator")
+    await replica.cmkms("key", "move", "--to", "aws-kms:alias/validator", "--backed-up")
     await replica.start(never_signed=True)
     await accepted_by(node, relay)
     assert await signs(node, vote(1))

@@ -224,7 +224,7 @@ async def test_two_chains_sign_with_keys_in_one_store(replica, node, oracle, sto
     config = replica.home / "config.toml"
     config.write_text(f"{config.read_text()}\n{table}")
     config.chmod(0o600)
-    await cmkms("key", "move", "--to", f"{prefix}first")
+    await cmkms("key", "move", "--to", f"{prefix}first", "--backed-up")
     await replica.start(never_signed=True)
     write_key_file(replica.folder / "second.json", SECOND_KEY)
     async with SimulatedNode("tcp://127.0.0.1:0", OTHER, witness=oracle) as other:
@@ -233,7 +233,7 @@ async def test_two_chains_sign_with_keys_in_one_store(replica, node, oracle, sto
             "chain", "add", OTHER, "--validator-addr", other.address, "--key", str(replica.folder / "second.json")
         )
         await activate(replica, other)
-        await cmkms("key", "move", "--chain-id", OTHER, "--to", f"{prefix}second")
+        await cmkms("key", "move", "--chain-id", OTHER, "--to", f"{prefix}second", "--backed-up")
         assert await signs(node, vote(1))
         await replica.stop()
         await replica.start()

@@ -25,7 +25,7 @@ def move(replica, to, tables, **environment):
     config = replica.home / "config.toml"
     config.write_text(f"{config.read_text()}\n{tables}")
     config.chmod(0o600)
-    run_cmkms("key", "move", "--to", to, "--home", str(replica.home), **environment)
+    run_cmkms("key", "move", "--to", to, "--backed-up", "--home", str(replica.home), **environment)
 
 
 def table(vault):

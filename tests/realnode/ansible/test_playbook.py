@@ -309,7 +309,7 @@ def move_key(site, name, kms):
         kms.listen()
     with site[name].path(f"{HOME}/config.toml").open("a") as config:
         config.write(f"\n{kms.table}")
-    site.cmkms(name, "key", "move", "--to", IN_KMS)
+    site.cmkms(name, "key", "move", "--to", IN_KMS, "--backed-up")
     site[name].run("systemctl", "restart", "cmkms")
     site.cmkms(name, "cluster", "wait", "--all")
 

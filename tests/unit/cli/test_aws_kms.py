@@ -59,7 +59,7 @@ def impatient(monkeypatch):
 
 
 def move(operator, place=PLACE):
-    return operator.at_home("key", "move", "--to", place)
+    return operator.at_home("key", "move", "--to", place, "--backed-up")
 
 
 def check(operator):
@@ -393,6 +393,13 @@ def test_key_is_imported_once_and_later_replicas_need_only_permission_to_sign(mo
         assert not operator.key_file.exists()
         assert operator.loaded().key.sign(b"vote") == key.sign(b"vote")
     assert (kms.key_states(), kms.describe(ALIAS)["ExpirationModel"]) == (["Enabled"], "KEY_MATERIAL_DOES_NOT_EXPIRE")
+
+
+def test_key_file_stays_until_the_operator_confirms_a_backup(mover):
+    assert "again with --backed-up" in mover.at_home("key", "move", "--to", PLACE).out
+    assert mover.key_file.exists()
+    assert "unused copy" in mover.refused("key", "check")
+    assert (move(mover).code, mover.key_file.exists()) == (0, False)
 
 
 @pytest.mark.slow

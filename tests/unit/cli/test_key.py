@@ -8,6 +8,8 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from cmkms.core.errors import DiskError
 from cmkms.keys.bech32 import bech32
 from cmkms.keys.ed25519 import Ed25519Key
@@ -167,3 +169,25 @@ def test_noise_id_is_derived_from_key_unless_a_noise_key_exists(ready):
     file = files.home.noise_key_file(files.key_id)
     file.parent.mkdir()
     assert peer_id(create_identity(file).public_key) == noise_id() != derived
+
+
+@pytest.mark.parametrize("mode", [0o600, 0o400], ids=oct)
+def test_moved_key_is_overwritten(ready, mode):
+    ready.key_file.chmod(mode)
+    with ready.key_file.open("rb") as blocks:
+        assert ready.at_home("key", "move", "--to", "priv/elsewhere.json").code == 0
+        assert set(blocks.read()) == {0}
+
+
+def test_hard_link_to_a_moved_key_stays_intact(ready, tmp_path):
+    content = ready.key_file.read_bytes()
+    (backup := tmp_path / "backup.json").hardlink_to(ready.key_file)
+    assert ready.at_home("key", "move", "--to", "priv/elsewhere.json").code == 0
+    assert (ready.key_file.exists(), backup.read_bytes()) == (False, content)
+
+
+@pytest.mark.parametrize("empty", [{"address": ""}, {"address": None}, {"address": "", "pub_key": None}], ids=str)
+def test_key_file_may_leave_empty_what_cometbft_derives(ready, empty):
+    document = json.loads(ready.key_file.read_text())
+    ready.key_file.write_text(json.dumps(document | empty))
+    assert document["address"] in ready.at_home("key", "show").out

@@ -113,9 +113,9 @@ def advice(operator):
 
 def test_whole_key_of_a_split_chain_is_not_called_a_leftover_while_another_chain_reads_it(ready):
     write_key_marker(ready.config().home, CHAIN, KeyMarker(load_key_file(ready.key_file).pub_key))
-    assert all(command in advice(ready) for command in ("shred -u", "rm /"))
+    assert advice(ready).count("shred -u") == 2, "from both `key check` and `doctor`"
     add_consumer(ready, ready.key_file)
-    assert not any(command in advice(ready) for command in ("shred -u", "rm /"))
+    assert "shred -u" not in advice(ready)
 
 
 def test_leftover_of_a_key_that_two_chains_share_is_reported_once(ready):
@@ -123,7 +123,7 @@ def test_leftover_of_a_key_that_two_chains_share_is_reported_once(ready):
     for chain in (CHAIN, CONSUMER):
         write_key_marker(ready.config().home, chain, KeyMarker(load_key_file(ready.key_file).pub_key))
     text = advice(ready)
-    assert (text.count("shred -u"), text.count("rm /")) == (1, 1)
+    assert text.count("shred -u") == 2, "once by `key check`, and once by `doctor`"
     assert f"unused copy of the key for {CHAIN}, {CONSUMER};" in text
 
 
@@ -232,9 +232,10 @@ def test_only_known_modules_delete_files():
     }
     assert found == {
         "cmkms/replica/home/key_deletion.py",
+        "cmkms/replica/home/split_key_files.py",  # The order to erase a key, but not the key.
         "cmkms/nodes/stale_socket.py",  # Only sockets.
         "cmkms/cli/commands/export.py",  # The probe that precedes an export.
-        "cmkms/cli/commands/identity.py",  # A peer's fingerprint.
+        "cmkms/cli/commands/identity.py",  # A peer's fingerprint or a relay's ID.
         "cmkms/cluster/peers/trust_on_first_use.py",  # Just a parameter name.
         "cmkms/core/files.py",  # Temporary files.
         "cmkms/daemon/startup.py",  # Temporary files.

@@ -112,7 +112,7 @@ def lux(store):
 
 
 def move(operator, reference="vault:secret/validator"):
-    return operator.at_home("key", "move", "--to", reference)
+    return operator.at_home("key", "move", "--to", reference, "--backed-up")
 
 
 def moved(operator, table, reference="vault:secret/validator"):
@@ -503,7 +503,7 @@ def test_key_file_is_kept_while_the_device_does_not_sign(ready, softhsm):
 
 def test_missing_or_wrong_pkcs11_settings_are_reported(ready, softhsm):
     ready.append(f'[pkcs11]\nmodule = "{SOFTHSM}"\ntoken = "cmkms"\n')
-    move = ("key", "move", "--to", "pkcs11:validator")
+    move = ("key", "move", "--to", "pkcs11:validator", "--backed-up")
     assert "[pkcs11] pin is missing" in ready.refused(*move)
     ready.append('pin = "wrong"\n')
     assert "the PIN was rejected" in ready.refused(*move)

@@ -1,5 +1,6 @@
 """Key share commands: splitting, showing, renaming and combining shares, and changing the threshold."""
 
+import shutil
 from contextlib import suppress
 from dataclasses import replace
 
@@ -8,7 +9,7 @@ from msgspec.structs import asdict
 from nacl.public import PrivateKey, SealedBox
 
 from cmkms.cli.migration.export import key_for_tmkms
-from cmkms.config.home import Home, HomeLock
+from cmkms.config.home import Home, HomeLock, read_secret
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
@@ -31,6 +32,7 @@ from cmkms.replica.control.requests import (
     GetProgress,
     GetShares,
 )
+from cmkms.replica.home.key_loading import open_shares
 from cmkms.signing.shares.epoch import encode_epoch, split_key, whole_key
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.saved_peers import SavedPeers
@@ -40,7 +42,7 @@ from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import handle
 from tests.support.fake_replica import FakeReplica
 from tests.support.guard_records import GOLDEN_PUB_KEY, SIGNERS
-from tests.support.operator import CHAIN, replace_in
+from tests.support.operator import CHAIN, Operator, replace_in
 from tests.support.sharing_cluster import SharingCluster
 from tests.unit.cli.samples import ADDRESS, NODES, tree
 from tests.unit.replica.control.golden import golden_reply
@@ -302,3 +304,37 @@ def test_combine_leaves_the_home_of_a_running_replica_untouched(operator, homes,
 def test_key_show_mentions_the_export_limit_only_for_shares(ready, homes):
     assert "tmkms" in ready.run("key", "show", "--home", str(homes / "a")).out
     assert "tmkms" not in ready.at_home("key", "show").out
+
+
+def test_key_that_will_be_generated_as_shares_gets_a_recovery_key(operator, tmp_path):
+    words = "cluster", "init", *NODES, "--shares", "--chain-id", CHAIN, "--out", str(tmp_path / "homes")
+    assert "recovery.key offline" in operator.run(*words).out
+    secret = read_secret(tmp_path / "homes" / "recovery.key", 100)
+    public = PrivateKey(bytes.fromhex(secret.decode())).public_key.encode().hex()
+    configs = [path.read_text() for path in tmp_path.glob("homes/*/config.toml")]
+    assert [f'recovery = "{public}"' in config for config in configs] == [True] * 3
+
+    for name in "abc":
+        shutil.rmtree(tmp_path / "homes" / name)
+    assert "recovery.key. Nothing was changed" in operator.run(*words).refused
+    assert (tmp_path / "homes" / "recovery.key").read_bytes() == secret
+
+
+def test_shares_sealed_by_an_encrypted_file_in_the_home_can_be_read(homes):
+    host = Operator(homes / "a")
+    host.write_secret("passphrase", "correct horse")
+    host.append('[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
+    (share,) = host.home.glob("data/*/share-*")
+    with share.open("rb") as blocks:
+        assert host.at_home("shares", "seal", "--by", "encrypted-file:priv/secret").code == 0
+        assert set(blocks.read()) == {0}
+    assert (host.home / "priv" / "secret").exists()
+    assert open_shares(host.config(), "golden-1").epochs
+
+
+def test_homes_of_two_validators_are_not_combined(operator, homes, tmp_path):
+    write_key_file(key := tmp_path / "other.json", generate_key())
+    flags = "--chain-id=golden-1", "--validator-addr=tcp://127.0.0.1:1", f"--key={key}", f"--out={tmp_path}/others"
+    assert operator.run("cluster", "init", "--shares", *NODES, *flags).code == 0
+    both = [str(directory / name) for directory in (homes, tmp_path / "others") for name in "ab"]
+    assert "different keys" in operator.run("shares", "combine", *both, f"--out={tmp_path}/whole").refused

@@ -1,9 +1,11 @@
 """Harness for node connections: real links and a real signer, with all events recorded."""
 
 import asyncio
+import shutil
+import weakref
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import mkdtemp
 
 from cmkms.config.home import Home
 from cmkms.nodes.key_choice import KeyStanding
@@ -42,13 +44,12 @@ class LinkHarness(SignerHarness):
         self.roster = None
         self.listed = [CHAIN]
         self.log = Log()
-        self._folder = TemporaryDirectory()
-        self.home = Home(Path(self._folder.name))
+        self.home = Home(Path(mkdtemp()))
+        weakref.finalize(self, shutil.rmtree, self.home.path)
         self.home.priv_dir.mkdir()
         self.known_relays = KnownRelays(self.home, self.log)
 
     def close(self):
-        self._folder.cleanup()
         if self.bugs:
             raise self.bugs[0]
 

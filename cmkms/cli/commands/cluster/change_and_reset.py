@@ -15,6 +15,7 @@ from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
 from cmkms.cli.commands.cluster.split_key import split_keys
 from cmkms.cli.deadline import Deadline
 from cmkms.cli.discarded_watermarks import Discard, Discarded, require_named
+from cmkms.cli.key_backup import BackedUp
 from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import ConfirmChain, HomeDir, OnlyChain, Timeout, Yes, flag
 from cmkms.cli.replica_client import ReplicaClient, home_at
@@ -42,6 +43,7 @@ def change(
     shares: Annotated[
         bool, flag("--shares", "Split the key into shares so that no host holds the whole key (docs/KEYS.md).")
     ] = False,
+    backed_up: BackedUp = False,
     plan_only: Annotated[bool, flag("--plan", "Show the plan without applying it.")] = False,
     seconds: Timeout = 60,
 ) -> None:
@@ -53,8 +55,10 @@ def change(
     """
     deadline = Deadline(seconds)
     if shares:
-        split_keys(home, chain, deadline, yes=yes, plan_only=plan_only)
+        split_keys(home, chain, deadline, yes=yes, backed_up=backed_up, plan_only=plan_only)
         return
+    if backed_up:
+        raise OperatorError("--backed-up requires --shares")
     replica = client_for_open_chain(home, chain)
     in_use, *others = replica.served_keys()
     plan = replica.for_key(in_use).call(PlanChange(members=member, allow_no_effect=True))

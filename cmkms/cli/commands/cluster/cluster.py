@@ -6,6 +6,7 @@ import os
 import shlex
 import time
 from base64 import b64decode
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -13,13 +14,15 @@ from typing import Annotated, Final
 
 import typer
 from msgspec.structs import replace
+from nacl.public import PrivateKey
 
+from cmkms.cli.bare_keys import read_key_file
 from cmkms.cli.commands.cluster.activate import activate
 from cmkms.cli.commands.cluster.add_replace_remove import add, remove, renew_guard
 from cmkms.cli.commands.cluster.change_and_reset import change, reset_watermark
 from cmkms.cli.commands.cluster.history import history
 from cmkms.cli.commands.guard import retry_activation
-from cmkms.cli.commands.key import KeyTypeName, make_key
+from cmkms.cli.commands.key import key_type_named
 from cmkms.cli.commands.status import can_sign_sentence, print_can_sign
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.help import SectionedGroup
@@ -33,6 +36,7 @@ from cmkms.cli.home_setup import (
     parse_replicas,
     print_setup_steps,
 )
+from cmkms.cli.key_backup import public_half
 from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import HomeDir, MaybeChain, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient, ask_status
@@ -42,17 +46,17 @@ from cmkms.config.ids import key_named
 from cmkms.config.key_reference import FILE, parse_key_reference
 from cmkms.config.load import load_config
 from cmkms.config.syntax import parse_recovery_key
-from cmkms.config.value_sources import Flags
+from cmkms.config.value_sources import Flags, split_list
 from cmkms.config.writing import check_flags
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.hrs import HRS, NEVER, Step
 from cmkms.diagnosis.checks import lost_nodes, obstacles, restart_obstacles, stop_obstacles
-from cmkms.keys.file import load_key_file
+from cmkms.keys.file import generate_key
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
-from cmkms.keys.types import ED25519, WholeKey, signed_by
+from cmkms.keys.types import ED25519, KEY_TYPES, KeyType, WholeKey, signed_by
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control.requests import (
     HandOver,
@@ -77,7 +81,10 @@ def init(
     out: Annotated[Path, flag("--out DIR", "Directory in which to create the homes.")],
     key: Annotated[Path | None, flag("--key FILE", "Consensus key, as a priv_validator_key.json file.")] = None,
     new_key: Annotated[bool, flag("--generate-key", "Generate a key for a new validator.")] = False,
-    key_type: KeyTypeName = ED25519.name,
+    key_type: Annotated[
+        str | None,
+        flag("--type TYPE", f"Type of a generated or bare key: {' or '.join(KEY_TYPES)}. Default: {ED25519.name}."),
+    ] = None,
     state: Annotated[Path | None, flag("--state FILE", "Last sign state, as a priv_validator_state.json file.")] = None,
     *,
     shares: Annotated[
@@ -87,14 +94,16 @@ def init(
         int | None, flag("--threshold N", "Number of shares needed to sign. Default: two thirds of the replicas.")
     ] = None,
     recovery: Annotated[
-        str | None, flag("--recovery PUBKEY", "Also encrypt each share to this key; see `cmkms shares recovery-key`.")
+        str | None,
+        flag("--recovery PUBKEY", "Also encrypt each share to this key. Default without --key: a new one."),
     ] = None,
 ) -> None:
     """Generate a home directory for each replica of a new cluster.
 
     Copy each home to its host afterwards. All replicas get the same settings, and existing files are never overwritten.
     The replicas do not sign until you run `cmkms cluster activate`, unless they generate a new key as shares, in which
-    case they start signing immediately.
+    case they start signing immediately. Such a key has no other backup, so the command also writes a recovery key to
+    DIR/recovery.key, unless you pass --recovery.
     """
     harden_process()
     peers = parse_replicas(replicas)
@@ -102,25 +111,22 @@ def init(
         raise ConfigError("--replica: a cluster needs more than one replica; use `cmkms init` for a standalone replica")
     # Validate the flags together with the peer list. Peers dial the addresses in it, so `raft_addr` may be any address.
     check_flags(replace(flags, id=peers[0].id, peer=tuple(map(str, peers))))
-    whole_key = _whole_key(key, key_type, new_key=new_key)
+    whole_key = _whole_key(key, key_type, split_list(flags.rpc), new_key=new_key)
     threshold = _threshold(len(peers), threshold, flags, shares=shares)
     if threshold and new_key:
         raise OperatorError(
             "--generate-key cannot be combined with --shares: the replicas generate the key jointly, so that no host "
             "ever holds it"
         )
-    if recovery is not None:
-        parse_given("--recovery", recovery, parse_recovery_key)
-        if not threshold:
-            raise OperatorError("--recovery requires --shares")
+    recovery, new_recovery_key = _recovery_key(recovery, shares=shares, has_key_file=key is not None)
     state_content = None
     last_signed = None
     if state is not None:
         state_content, last_signed = _read_state(state, flags.chain_id, key=None if new_key else whole_key)
 
     chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole_key),)
-    homes = HomeSet(out.absolute(), peers, flags, chains, state_content, threshold, recovery_key=recovery or "")
-    members = make_homes(homes)
+    homes = HomeSet(out.absolute(), peers, flags, chains, state_content, threshold, recovery_key=recovery)
+    members = make_homes(homes, new_recovery_key)
 
     typer.echo(f"Created {len(members)} home directories in {homes.out}, with this peer list:")
     for member in members:
@@ -129,10 +135,25 @@ def init(
         typer.echo(_describe_key(whole_key, in_shares=threshold > 0, is_new=new_key))
     if threshold:
         _print_share_summary(threshold, len(members), key, recovery)
+    if new_recovery_key is not None:
+        typer.echo(f"Move {homes.recovery_key_file} offline, away from the replicas. It is the key's only backup.")
     if last_signed is not None:
         typer.echo(_describe_state(last_signed))
     _print_warnings(homes.path(peers[0]))
     _print_next_steps(homes, new_key=new_key)
+
+
+def _recovery_key(given: str | None, *, shares: bool, has_key_file: bool) -> tuple[str, PrivateKey | None]:
+    """Return the `recovery` setting, and the private half if we had to generate it for lack of any other backup."""
+    if given is not None:
+        parse_given("--recovery", given, parse_recovery_key)
+        if not shares:
+            raise OperatorError("--recovery requires --shares")
+        return given, None
+    if not shares or has_key_file:
+        return "", None
+    generated = PrivateKey.generate()
+    return public_half(generated), generated
 
 
 def _print_warnings(home: Path) -> None:
@@ -155,41 +176,37 @@ def _describe_state(last: HRS) -> str:
     return f"Each contains the last sign state, {last} (height/round/step), which `cmkms cluster activate` will use."
 
 
-def _print_share_summary(threshold: int, count: int, key: Path | None, recovery: str | None) -> None:
+def _print_share_summary(threshold: int, count: int, key: Path | None, recovery: str) -> None:
     typer.echo(f"The key is split into shares: {threshold} of {count} replicas are needed to sign.")
     typer.echo(_describe_loss_risk(count - threshold, key, recovery))
     if key is None:
         typer.echo(EXPORT_WARNING, err=True)
 
 
-def _describe_loss_risk(tolerated: int, key: Path | None, recovery: str | None) -> str:
+def _describe_loss_risk(tolerated: int, key: Path | None, recovery: str) -> str:
     if recovery:
         return "The key can be rebuilt from any one home and the recovery key."
-    if key is not None:
-        return (
-            f"If more than {tolerated} of the homes are lost, {key} will be the only copy of the key, so keep it "
-            "offline."
-        )
-    return (
-        f"If more than {tolerated} of the homes are lost, the key is lost too, because backups do not include the "
-        "shares. To prevent this, create a recovery key with `cmkms shares recovery-key`."
-    )
+    return f"If more than {tolerated} of the homes are lost, {key} will be the key's only copy, so keep it offline."
 
 
-def _whole_key(key: Path | None, key_type: str, *, new_key: bool) -> WholeKey | None:
+def _whole_key(path: Path | None, type_name: str | None, rpcs: Sequence[str], *, new_key: bool) -> WholeKey | None:
     """Generate or read the key that the options specify, or return None if they specify none."""
-    if key is not None and new_key:
+    if path is not None and new_key:
         raise OperatorError("--key and --generate-key are mutually exclusive")
-    if key_type != ED25519.name and not new_key:
-        raise OperatorError(
-            f"--type {key_type} requires --generate-key; a file passed with --key specifies its own type"
-        )
+    key_type = None if type_name is None else key_type_named(type_name)
     if new_key:
-        return make_key(key_type)
-    return None if key is None else _read_key(key)
+        return generate_key(key_type or ED25519)
+    if path is None:
+        if key_type not in {None, ED25519}:
+            raise OperatorError(f"--type {type_name} requires --generate-key or --key")
+        return None
+    key = _read_key(path, rpcs, key_type)
+    if type_name not in {None, key.type_name}:
+        raise OperatorError(f"--type {type_name}: {path} specifies its own type, which is {key.type_name}")
+    return key
 
 
-def _read_key(path: Path) -> WholeKey:
+def _read_key(path: Path, rpcs: Sequence[str], key_type: KeyType | None) -> WholeKey:
     if is_missing(path):  # The value may be a reference to a key store, which deserves a better error.
         reference = parse_given("--key", str(path), partial(parse_key_reference, home=Path()))
         if reference.store != FILE:
@@ -197,7 +214,7 @@ def _read_key(path: Path) -> WholeKey:
                 "--key needs a plain key file. To use a key store, omit --key. Then, in each home's config.toml, set "
                 f'key = "{reference.place}" and add the settings for {reference.store} (docs/KEYS.md)'
             )
-    return load_key_file(path)
+    return read_key_file(path, rpcs, key_type)
 
 
 def _threshold(count: int, given: int | None, flags: Flags, *, shares: bool) -> int:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
-from collections.abc import Collection
 from functools import partial
 from shlex import quote
 from typing import Final
@@ -11,14 +9,12 @@ from typing import Final
 import typer
 
 from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.commands.cluster.whole_key_files import WholeKeyFiles
 from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.open_chains import client_for_open_chain, saved_config
+from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.replica_client import ReplicaClient, ask_status
-from cmkms.cli.terminal import confirm, printable
-from cmkms.config.key_reference import KeyReference
+from cmkms.cli.terminal import confirm
 from cmkms.core.errors import OperatorError
-from cmkms.monitoring.status import NodeStatus
-from cmkms.problems.actions import Action, is_mounted_read_only
 from cmkms.replica.control.replies import (
     SharesReply,
 )
@@ -34,19 +30,25 @@ _RESTART_SECONDS: Final = 10.0
 """How long a replica may be offline while the same command, run on its host, restarts it."""
 
 
-def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: bool, plan_only: bool) -> None:
-    """Split the key in use and any whole key that may succeed it, then list the copies to delete."""
+def split_keys(
+    home: str | None, chain: str | None, deadline: Deadline, *, yes: bool, backed_up: bool, plan_only: bool
+) -> None:
+    """Split the key in use and any whole key that may succeed it, and have the replica erase their files."""
     replica = client_for_open_chain(home, chain)
     in_use, *others = replica.served_keys()
     chain = in_use.chain_id
     current = [in_use, *(key for key in others if key.is_current)]
     whole_keys = [key for key in current if not key.in_shares]
+    files = WholeKeyFiles(home, replica, current)
     if not whole_keys:
-        if _is_quorum_below_threshold(replica) and not plan_only:
-            confirm(f"A previous key split for chain {chain} was interrupted. Finish it?", yes=yes)
-            _raise_quorum_to_threshold(ReplicaClient(home, chain), deadline)
-            return
-        raise OperatorError(f"the key for chain {chain} is already split into shares; see `cmkms shares show`")
+        is_unfinished = files.has_unused_copies() or _is_quorum_below_threshold(replica)
+        if plan_only or not is_unfinished:
+            raise OperatorError(f"the key for chain {chain} is already split into shares; see `cmkms shares show`")
+        files.require_backup(backed_up=backed_up, yes=yes)
+        confirm(f"A previous key split for chain {chain} is unfinished. Finish it?", yes=yes)
+        _raise_quorum_to_threshold(ReplicaClient(home, chain), deadline)
+        files.dispose(deadline)
+        return
     infos = [replica.for_key(key).call(GetShares()) for key in whole_keys]
     if any(info.is_external for info in infos):
         raise OperatorError(
@@ -65,10 +67,11 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
     typer.echo("Every replica then restarts, which briefly pauses signing on all chains and can cost a block or two.")
     if plan_only:
         return
+    files.require_backup(backed_up=backed_up, yes=yes)
     confirm("Continue?", yes=yes)
 
     restart_deadline = Deadline(min(round(deadline.remaining, 1), _RESTART_SECONDS))
-    status = restart_deadline.wait_for(partial(_status_with_all_online, home), "All replicas must be running")
+    restart_deadline.wait_for(partial(_require_all_online, home), "All replicas must be running")
     if any(info.needs_reopening for info in infos):
         replica.call(Reopen())
     # Split one key at a time, because the restart that follows a split would interrupt the next one.
@@ -76,22 +79,13 @@ def split_keys(home: str | None, chain: str | None, deadline: Deadline, *, yes: 
     shares = results[-1]
     _raise_quorum_to_threshold(ReplicaClient(home, chain), deadline)
     typer.echo(f"done: {shares.threshold} of {len(shares.holders)} replicas are needed to sign")
-
-    other_chains_keys = {b64decode(other.pub_key.value).hex() for other in status.chains if other.chain_id != chain}
-    if any(info.pub_key in other_chains_keys for info in infos):
-        typer.echo("Another chain uses the same key. Keep the whole key until that chain has switched to shares too.")
-        typer.echo("`cmkms key check` lists the copies that are no longer needed.")
-        return
-    typer.echo(f"Keep one copy of {the_keys} offline, and delete all others from every host and backup:")
-    for step in _removal_steps(home, [key.id for key in whole_keys]):
-        typer.echo(printable(f"  {step}"))
+    files.dispose(deadline)
 
 
-def _status_with_all_online(home: str | None) -> NodeStatus:
+def _require_all_online(home: str | None) -> None:
     status = ask_status(home)
     if offline := [f"{peer.id}: {peer.absence}" for peer in status.peers if not peer.connected]:
         raise NotYetError("; ".join(offline))
-    return status
 
 
 def _split(client: ReplicaClient, deadline: Deadline) -> SharesReply:
@@ -137,18 +131,3 @@ def _raise_quorum_to_threshold(replica: ReplicaClient, deadline: Deadline) -> No
     if _is_quorum_below_threshold(replica):
         request = PlanChange(members=replica.call(GetProgress()).members, threshold=replica.call(GetShares()).threshold)
         approve([replica], lambda key: request if key.is_current else None, deadline)
-
-
-def _removal_steps(home: str | None, key_ids: Collection[str]) -> list[str]:
-    if (config := saved_config(home)) is None:  # The settings were passed as flags to `cmkms start`.
-        return ["shred -u priv_validator_key.json"]
-    references = [settings.key for settings in config.chains if settings.id in key_ids]
-    return [*map(_removal_step, references)]
-
-
-def _removal_step(reference: KeyReference) -> str:
-    if reference.path is None:
-        return f"delete {reference.place}"
-    if is_mounted_read_only(reference.path):
-        return f"{reference.path} is mounted read-only, so {Action.REMOVE_MOUNTED_KEY.render()}"
-    return f"shred -u {quote(str(reference.path))}"
