@@ -272,12 +272,12 @@ def _explain_missing_file(config: NodeConfig, key_config: ChainConfig) -> str:
         stray_markers -= {config.home.shares_marker(key.id) for key in config.chains}
     if stray_markers:
         stray_ids = sorted(marker.stem for marker in stray_markers)
-        former_id = stray_ids[0] if len(stray_ids) == 1 else "OLD"  # The others' shares are of unrelated keys.
+        # If there are several, a guess could give this chain another validator's key.
+        former_id = stray_ids[0] if len(stray_ids) == 1 else "OLD"
         return (
             f"this replica has no key for chain {key_config.id}, but has key shares for {' and '.join(stray_ids)}; "
-            f"if {'that' if len(stray_ids) == 1 else 'one of them'} is the "
-            f"chain's former ID, stop this replica and run `cmkms shares rename {quote(former_id)} "
-            f"{quote(key_config.id)}`"
+            f"if {former_id} is the chain's former ID, stop this replica and run "
+            f"`cmkms shares rename {quote(former_id)} {quote(key_config.id)}`"
         )
     hint = hint_if_hidden(str(key_config.key.path)) if is_service() else ""
     message = (

@@ -184,3 +184,17 @@ async def test_running_cluster_splits_its_key(tmp_path, node, oracle, has_consum
         cluster.kill("node-0")
         await signed(node, vote(3))
     assert oracle.violations == []
+
+
+def test_rotation_to_shares_requires_a_recovery_key(tmp_path, node):
+    with CmkmsCluster(tmp_path, CHAIN, [node.address], home_setup=HomeSetup.CLUSTER_INIT) as cluster:
+        cluster.initialize()
+        for home in cluster.homes.values():
+            config = home / "config.toml"
+            config.write_text(f'rpc = "http://127.0.0.1:1"\n{config.read_text()}')
+        cluster.start_all()
+        cluster.wait_ready(READY)
+        replica = cluster.replica("node-0")
+        with pytest.raises(SignerProcessError, match="no backup without a recovery key"):
+            replica.command("key", "rotate", "--shares", "--yes", "--home", str(replica.home))
+        assert "pending" not in replica.command("key", "show", "--home", str(replica.home))
