@@ -211,7 +211,7 @@ class SeveralRelays(Problem, frozen=True):
         "{address} leads to more than one relay ({ids:and}), so cmkms takes their nodes for one, and they do not share "
         "Tendermint's lock"
     )
-    advice = "Give each relay its own address, and list each one with its ID in validator_addr"
+    advice = "Give each relay its own address, and list each one with its ID in `validator_addr`"
 
     address: str
     ids: tuple[str, ...]
