@@ -84,12 +84,12 @@ class Machines:
     def __getitem__(self, name):
         return self._by_name[name]
 
-    def make(self, *names, replica_id=""):
+    def make(self, *names, replica_id="", key_file=None):
         """Initialize new hosts with the validator's key, generating one if these are the first hosts.
 
-        A replica's ID is the host's name unless `replica_id` is given.
+        A replica's ID is the host's name unless `replica_id` is given. `key_file` defaults to the first host's.
         """
-        key_file = next((machine.key_file for machine in self._by_name.values()), None)
+        key_file = key_file or next((machine.key_file for machine in self._by_name.values()), None)
         for name in names:
             directory = self._directory / name
             address = [self._validator_addr]

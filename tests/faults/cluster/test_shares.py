@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import shutil
+from pathlib import Path
 
 import pytest
 
@@ -118,10 +120,11 @@ async def test_running_replacement_with_the_whole_key_joins_with_the_printed_com
     with Machines(tmp_path, CHAIN, node.address) as machines:
         operator = Operator(machines, node)
         await operator.found("a", "b", "c")
+        backup = Path(shutil.copy(machines["a"].key_file, tmp_path))
         split = ("change", CHAIN, "--shares", "--backed-up")
         await asyncio.gather(*(operator.run(name, *split) for name in ("a", "b", "c")))
         machines["c"].kill()
-        await asyncio.to_thread(machines.make, "new", replica_id="c")
+        await asyncio.to_thread(machines.make, "new", replica_id="c", key_file=backup)
         new = machines["new"]
         new.write_peer([machines[name].line for name in ("a", "b", "new")])
         machines.start("new")
