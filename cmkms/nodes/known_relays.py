@@ -43,7 +43,7 @@ class KnownRelays:
         path = known_relay_file(self._home, address)
         if self._known_id(path) in {None, remote_id}:
             return None
-        return RelayChanged(str(address), remote_id, path)
+        return RelayChanged(str(address), remote_id, str(path))
 
     def remember(self, address: ValidatorAddress, relay_id: str) -> None:
         """Store the ID of a relay to which there was no objection."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import PurePath
-
 from cmkms.problems.problem import EVERY_REPLICA, Hinted, Problem
 
 
@@ -168,7 +166,7 @@ class RelayChanged(Problem, frozen=True):
 
     address: str
     found: str
-    file: PurePath
+    file: str
 
 
 class OldMembership(Problem, frozen=True):

@@ -339,7 +339,7 @@ def _rejected_by_relay(cluster):
 
 def _changed_relay(cluster):
     address = "tcp://10.0.0.20:9440"
-    problem = network.RelayChanged(address, "5e" * 20, HOME / "priv/relays/10.0.0.20:9440.id")
+    problem = network.RelayChanged(address, "5e" * 20, f"{HOME}/priv/relays/10.0.0.20:9440.id")
     return cluster.warn(problem).chain(
         connections=(ConnectionStatus(address, "dialling", "", str(problem), reason="wrong_id"),),
     )
