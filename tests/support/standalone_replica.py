@@ -105,6 +105,11 @@ class Replica:
             lines += [f'key = "priv/{chain}/priv_validator_key.json"']
         (self.home / "config.toml").write_text("\n".join(lines) + "\n", encoding="utf-8")
 
+    def sign_without_proof(self):
+        """Let every chain's guard continue from its record when no endpoint shows the chain."""
+        config = self.home / "config.toml"
+        config.write_text(config.read_text().replace("[[chain]]", "[[chain]]\nsign_without_proof = true"))
+
     def spawn(self, *flags, never_signed=False):
         """Start a process without waiting for it."""
         statements = [part for chain in self.chains if never_signed for part in ("--never-signed", chain)]

@@ -163,6 +163,7 @@ async def test_routine_work_neither_verifies_a_restored_guard_nor_interrupts_it_
     await replica.stop()
     shutil.rmtree(replica.home)
     backup.rename(replica.home)
+    replica.sign_without_proof()
     await replica.start()
     await replica.logged("validator connected")
     await edit_and_hand_over(replica, relay, 'raw_bytes = "celestia"')

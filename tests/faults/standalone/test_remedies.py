@@ -58,6 +58,7 @@ async def test_exported_key_signs_once_it_is_activated_again(replica, node):
     assert await signs(node, vote(1))
     await replica.stop()
     await replica.cmkms("state", "export", CHAIN)
+    replica.sign_without_proof()
     await replica.start()
     await status_shows(replica, "key was exported to another signer")
 
