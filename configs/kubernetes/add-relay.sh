@@ -5,6 +5,11 @@
 . "$(dirname "$0")/common.sh"
 
 [ $# -eq 1 ] || fail "Usage: $0 NODE"
+case $1 in
+"${NODES[0]}") other_node=${NODES[1]} ;;
+"${NODES[1]}") other_node=${NODES[0]} ;;
+*) fail "relay.toml is not meant for $1. Name one of: ${NODES[*]}" ;;
+esac
 select_node "$1"
 secret=$(relay_secret "$node")
 image=$(replica_image)
@@ -21,8 +26,9 @@ patch=$(sed "s|image: cmkms$|image: $image|; s|secretName: cmkms-relay,|secretNa
 # One pod's anti-affinity keeps both apart, so the node that is already voting needs no change.
 other_pod=$(pods_of "$other_node")
 if [ -n "$other_pod" ]; then
-    [ "$(field "$pod" '{.spec.nodeName}')" != "$(field "$other_pod" '{.spec.nodeName}')" ] ||
-        fail "$pod and $other_pod run on the same machine. Move $pod to another one. Nothing was changed."
+    machine=$(field "$pod" '{.spec.nodeName}')
+    other_machine=$(field "$other_pod" '{.spec.nodeName}')
+    [ "$machine" != "$other_machine" ] || fail "$pod and $other_pod run on the same machine. Move $pod to another one. Nothing was changed."
     rule=requiredDuringSchedulingIgnoredDuringExecution
     apart='{"labelSelector":{"matchLabels":'$(field "service/$other_node" '{.spec.selector}')'},"topologyKey":"kubernetes.io/hostname"}'
     # A patch replaces this list, so it has to repeat the terms that the StatefulSet has.

@@ -2,6 +2,9 @@
 # What the scripts in this directory share. Each of them sources this file.
 set -euo pipefail
 cd "$(dirname "$0")"
+umask 077
+# Ignore kubectl's preferences. If they make `kubectl delete` ask for confirmation, it can succeed without deleting anything.
+export KUBERC=off KUBECTL_KUBERC=false
 
 REPLICAS=(cmkms-0 cmkms-1 cmkms-2)
 TIMEOUT_SECONDS=${TIMEOUT_SECONDS:-300}
@@ -30,6 +33,43 @@ wait_until() {
         sleep 1
     done
 }
+
+# ---------------------------------------------------------------------------------------------------------------------- pods
+
+# is_tolerated TOLERATIONS KEY VALUE EFFECT: succeed if a line of TOLERATIONS, each `KEY,OPERATOR,VALUE,EFFECT`, matches a taint.
+is_tolerated() {
+    local key operator value effect
+    while IFS=, read -r key operator value effect; do
+        [[ -z $effect || $effect == "$4" ]] || continue
+        if [ "$operator" = Exists ]; then
+            [[ -z $key || $key == "$2" ]] && return
+        else
+            [[ $key == "$2" && $value == "$3" ]] && return
+        fi
+    done <<<"$1"
+    return 1
+}
+
+# require_schedulable POD: exit unless the pod's machine would accept it again. A local volume keeps it from going elsewhere.
+require_schedulable() {
+    local machine is_cordoned taints tolerations key value effect
+    machine=$(kube get pod "$1" --ignore-not-found -o 'jsonpath={.spec.nodeName}')
+    [ -n "$machine" ] || return 0
+    is_cordoned=$(field "node/$machine" '{.spec.unschedulable}')
+    [ "$is_cordoned" != true ] || fail "$1 could not be scheduled again, so it was not deleted. Run: kubectl uncordon $machine"
+    # A machine that is not ready, or is short of disk space or memory, has a taint too.
+    taints=$(field "node/$machine" '{range .spec.taints[*]}{.key},{.value},{.effect}{"\n"}{end}')
+    tolerations=$(field "pod/$1" '{range .spec.tolerations[*]}{.key},{.operator},{.value},{.effect}{"\n"}{end}')
+    while IFS=, read -r key value effect; do
+        [[ $effect == NoSchedule || $effect == NoExecute ]] || continue
+        is_tolerated "$tolerations" "$key" "$value" "$effect" ||
+            fail "$1 could not be scheduled again, so it was not deleted. Its machine, $machine, has the taint $key:$effect."
+    done <<<"$taints"
+}
+
+# is_running POD CONTAINER: succeed if a container responds within ten seconds, which it does not if its machine is lost.
+# kubectl's own --request-timeout would make it ignore the in-cluster configuration.
+is_running() { read -r -t 10 _ < <(exec 2>/dev/null && kube exec "$1" -c "$2" -- true && echo); }
 
 # ------------------------------------------------------------------------------------------------------------------ replicas
 
@@ -60,7 +100,7 @@ peer_entry() { kube exec "$1" -c "${2:-cmkms}" -- cmkms identity show --json | g
 running_replica() {
     local pod
     for pod in "${REPLICAS[@]}"; do
-        if kube exec "$pod" -c cmkms --request-timeout=10s -- true 2>/dev/null; then
+        if is_running "$pod" cmkms; then
             echo "$pod"
             return
         fi
@@ -82,6 +122,7 @@ select_replica() {
 # Recreate the selected replica's pod so that it waits in the container `stopped`. It is started again when the script exits.
 stop_replica() {
     wait_until "the cluster can do without $replica" ask "${others[*]}" can-do-without "$replica"
+    require_schedulable "$replica"
     # The ConfigMap is also a lock, so that two scripts cannot stop two replicas. One that was killed has left it behind.
     [ "$(kube get configmap cmkms-stopped --ignore-not-found -o 'jsonpath={.data.replica}')" = "$replica" ] ||
         kube create configmap cmkms-stopped --from-literal="replica=$replica" >/dev/null ||
@@ -112,7 +153,7 @@ in_each() {
 
 # --------------------------------------------------------------------------------------------------------------------- nodes
 
-# The scripts know a node by the name of its Service, as config.toml does.
+# The scripts know a node by the name of its Service, as config.toml does. These are the nodes that can have relays.
 NODES=(validator validator-2)
 
 relay_secret() { [ "$1" = "${NODES[0]}" ] && echo cmkms-relay || echo cmkms-relay-2; }
@@ -126,14 +167,9 @@ pods_of() {
     [ -z "$selector" ] || kube get pod -l "${selector%,}" -o name
 }
 
-# Set `node` to the named node, `pod` and `workload` to its pod and StatefulSet, and `other_node` to the other node's name.
+# Set `node` to the named node, on any chain, and `pod` and `workload` to its pod and StatefulSet.
 select_node() {
     node=$1
-    case $node in
-    "${NODES[0]}") other_node=${NODES[1]} ;;
-    "${NODES[1]}") other_node=${NODES[0]} ;;
-    *) fail "$node is not a node's Service. Name one of: ${NODES[*]}" ;;
-    esac
     pod=$(pods_of "$node")
     [ "$(wc -w <<<"$pod")" -eq 1 ] || fail "The Service $node must exist and select exactly one pod, but it selects: ${pod:-none}"
     workload=$(field "$pod" '{.metadata.ownerReferences[?(@.kind=="StatefulSet")].name}')
@@ -159,12 +195,13 @@ validate_pod() {
         kube create -f - --dry-run=server >/dev/null
 }
 
-# Restart the selected node's pod, after applying a patch to its StatefulSet.
+# Restart the selected node's pod, after applying a patch to its StatefulSet. Sets `asked` to a replica that is running.
 restart_node() {
-    local patch=$1 revision asked
+    local patch=$1 revision
     validate_pod "$patch" || fail "Kubernetes would refuse to recreate $pod, so nothing was changed."
     asked=$(running_replica) || fail "No replica is running, and the node cannot start without one. Nothing was changed."
     wait_until "$node may be stopped" ask "$asked" node-may-stop "$node"
+    require_schedulable "${pod#pod/}"
     revision=$(field "$pod" '{.metadata.labels.controller-revision-hash}')
     kube patch "$workload" --patch "$patch"
     # With RollingUpdate, the patch may have replaced the pod already, and the new one has another revision.

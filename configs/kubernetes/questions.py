@@ -1,23 +1,26 @@
 """The questions that the scripts in this directory ask a running replica: `python3 - QUESTION [ARGUMENT...]`.
 
-This runs in the replica's pod, so the operator's machine needs only kubectl. It uses nothing but the replica's HTTP
-interface, because the pod may run another release. A condition prints `yes` if it holds, or else the reasons why not.
+This runs in the replica's pod, so the operator's machine needs only kubectl. It imports nothing from cmkms,
+because the pod may run another release. A condition prints `yes` if it holds, or else the reasons why not.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPConnection
+from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import quote, urlencode, urlsplit
 
 HTTP_PORT = 8080
 TIMEOUT_SECONDS = 5
+SHARE_FILES = ("share-*", ".share-*", "sealed-*")
 
 Json = dict[str, Any]
 
@@ -28,6 +31,11 @@ def get(path: str) -> tuple[int, str]:
         connection.request("GET", path)
         response = connection.getresponse()
         return response.status, response.read().decode()
+
+
+def cmkms(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run a command in the replica's home."""
+    return subprocess.run(["cmkms", *arguments], capture_output=True, text=True, check=False)  # noqa: S603, S607 - the image's own
 
 
 def may_restart(status: Json, *ignored_chains: str) -> Iterator[str]:
@@ -58,16 +66,30 @@ def can_do_without(status: Json, replica: str) -> Iterator[str]:
             yield f"{chain['chain_id']}: {status['id']} has only just started"
 
 
+def can_lose(status: Json, replica: str) -> Iterator[str]:
+    """Yield the reasons not to erase a replica's volume: the others must be able to sign and to readmit it alone."""
+    for chain in _activated_chains(status):
+        others = [member for member in chain["parts"] if member["replica"] != replica]
+        for other in others:
+            if problem := other["guard"] or other["key"]:
+                yield f"{chain['chain_id']}: {other['replica']}: {problem}"
+        is_needed = len(others) < chain["needed"]
+        if is_needed:
+            yield f"{chain['chain_id']}: signing takes {chain['needed']} replicas"
+
+
 def node_may_stop(status: Json, service: str) -> Iterator[str]:
     """Yield the reasons not to stop a node. If it is a chain's only node, there is nothing to wait for."""
     if all(_service(node) != service for chain in status["chains"] for node in chain["connections"]):
         yield f"validator_addr does not list {service}, so the node would get no signer when it starts"
-    for chain, own, others in _chains_at(status, service):
-        if others and not any(node["is_voting"] for node in others):
-            yield f"{chain['chain_id']}: the other node is not voting"
-        elif others and own["is_voting"]:
-            # A warning may be about the other node. If this one is not voting, stopping it changes nothing.
-            yield from (f"{chain['chain_id']}: {warning}" for warning in chain["warnings"].values())
+    for chain, _, others in _chains_at(status, service):
+        if not others:
+            continue
+        check = cmkms("cluster", "wait", chain["chain_id"], "--without", service, "--timeout", "0")
+        if "No such option" in check.stderr:
+            yield "this release cannot tell whether the other node is healthy, so upgrade the replicas first"
+        elif check.returncode != 0:
+            yield check.stderr.strip()
 
 
 def node_votes(status: Json, service: str) -> Iterator[str]:
@@ -82,6 +104,30 @@ def shared_keys(status: Json) -> Iterator[str]:
     for chain in status["chains"]:
         if chain["in_shares"]:
             yield f"{chain['chain_id']} {base64.b64decode(chain['pub_key']['value']).hex()}"
+
+
+def public_keys(status: Json) -> Iterator[str]:
+    """Yield the ID and the public key of each active chain, as a key file has it."""
+    for chain in _activated_chains(status):
+        yield f"{chain['chain_id']} {chain['pub_key']['value']}"
+
+
+def redundant_shares(status: Json, removed_chain: str) -> Iterator[str]:
+    """Yield the files with a removed chain's shares, but only of keys whose shares another chain has here too."""
+    if any(chain["chain_id"] == removed_chain for chain in status["chains"]):
+        return
+    kept_keys = {
+        base64.b64decode(chain["pub_key"]["value"]).hex()
+        for chain in _activated_chains(status)
+        if chain["in_shares"] and not any(member["key"] for member in chain["parts"])
+    }
+    name = quote(removed_chain, safe="")
+    # After a rotation, a key's ID is the chain's ID, `#` and a number.
+    for pattern in (f"{name}.shares", f"{name}%23*.shares"):
+        for marker in Path("priv/born").glob(pattern):
+            if json.loads(marker.read_text())["key"] in kept_keys:
+                directory = Path("data", marker.stem)
+                yield from (str(file) for kind in SHARE_FILES for file in directory.glob(kind))
 
 
 def _activated_chains(status: Json) -> list[Json]:
@@ -105,8 +151,14 @@ def _service(node: Json) -> str:
 CONDITIONS: dict[str, Callable[..., Iterator[str]]] = {
     "may-restart": may_restart,
     "can-do-without": can_do_without,
+    "can-lose": can_lose,
     "node-may-stop": node_may_stop,
     "node-votes": node_votes,
+}
+LISTS: dict[str, Callable[..., Iterator[str]]] = {
+    "shared-keys": shared_keys,
+    "public-keys": public_keys,
+    "redundant-shares": redundant_shares,
 }
 
 
@@ -114,8 +166,8 @@ def answer(question: str, *arguments: str) -> list[str]:
     """Return the lines of the answer to a question."""
     _, page = get("/status")
     status = json.loads(page)
-    if question == "shared-keys":
-        return sorted(shared_keys(status))
+    if question in LISTS:
+        return sorted(LISTS[question](status, *arguments))
     return [*CONDITIONS[question](status, *arguments)] or ["yes"]
 
 

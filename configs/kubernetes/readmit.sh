@@ -17,11 +17,12 @@ pin_peer() { replace_entry config.toml "${1%%=*}=[^\"]*" "$1"; }
 
 # Succeed once the settings of every running relay contain a fingerprint. A relay that starts later reads them anyway.
 relays_have() {
-    local node pods pod
+    local node pods pod running
     for node in "${NODES[@]}"; do
         pods=$(pods_of "$node") || return 1
         for pod in $pods; do
-            [ -n "$(field "$pod" '{.status.initContainerStatuses[?(@.name=="relay-1")].state.running}')" ] || continue
+            running=$(field "$pod" '{.status.initContainerStatuses[?(@.name=="relay-1")].state.running}') || return 1
+            [ -n "$running" ] || continue
             kube exec "$pod" -c relay-1 -- grep -qF "$1" /etc/cmkms-relay/config.toml 2>/dev/null || {
                 echo "$pod does not have the new settings yet."
                 return 1

@@ -48,10 +48,20 @@ spec:
           env: *env
           securityContext: *locked
           volumeMounts: *mounts
-          # This holds back the node, which exits if no signer connects. The first relay has none, so that both start together.
-          startupProbe: {httpGet: {path: /healthz, port: 9442}, periodSeconds: 1, failureThreshold: 60}
+          # This holds back the node, which exits if no signer connects. The first relay has no hook, so that both start together.
+          lifecycle:
+            postStart:
+              exec:
+                command: [bash, -c, 'until : </dev/tcp/127.0.0.1/9442; do ((SECONDS < 60)) || exit 1; sleep 0.2; done 2>/dev/null']
+          # With a startup probe on a sidecar, Kubernetes 1.35.0 to 1.35.3 may never restart the node after a crash.
+          startupProbe: null
           readinessProbe: {httpGet: {path: /healthz, port: 9442}, periodSeconds: 2, timeoutSeconds: 2}
-          livenessProbe: {httpGet: {path: /healthz, port: 9442}, periodSeconds: 3, timeoutSeconds: 3, terminationGracePeriodSeconds: 2}
+          livenessProbe:
+            httpGet: {path: /healthz, port: 9442}
+            initialDelaySeconds: 30
+            periodSeconds: 3
+            timeoutSeconds: 3
+            terminationGracePeriodSeconds: 2
           resources: *resources
       volumes:
         - {name: cmkms-socket, emptyDir: {medium: Memory, sizeLimit: 1Mi}}

@@ -18,8 +18,13 @@ delete_old_secrets() {
     done
 }
 
+# Do not start what cannot be finished. A machine can also be cordoned along the way, so each pod is checked again.
+for replica in "${REPLICAS[@]}"; do
+    require_schedulable "$replica"
+done
 wait_for_replicas "${@:2}"
 for replica in "${REPLICAS[@]}"; do
+    require_schedulable "$replica"
     kube delete pod "$replica"
     wait_for_replicas "${@:2}"
 done

@@ -3,19 +3,46 @@
 . "$(dirname "$0")/common.sh"
 
 image=$(replica_image)
+KUBELET_SECONDS=15 # How long the kubelet gets to notice a new image.
+
+relay_status() { field "$pod" "{.status.initContainerStatuses[?(@.name==\"$1\")].$2}"; }
+is_ready() { [ "$(relay_status "$1" ready)" = true ]; }
+
+# has_restarted RELAY CONTAINER_ID
+has_restarted() {
+    local current
+    current=$(relay_status "$1" containerID) && [ "$current" != "$2" ]
+}
+
+# upgrade RELAY OTHER_RELAY
+upgrade() {
+    local relay=$1 note=cmkms-outdated-$1 old_image outdated began
+    old_image=$(field "$pod" "{.spec.initContainers[?(@.name==\"$relay\")].image}")
+    [ -n "$old_image" ] || fail "$pod has no container $relay."
+    # The pod as a whole may be unready, for example while the chain is halted.
+    wait_until "$2 in $pod can take over" is_ready "$2"
+    if [ "$old_image" != "$image" ]; then
+        # Note which container has to go, so that a run after an interruption can tell whether it still has the old image.
+        outdated=$(relay_status "$relay" containerID)
+        kube annotate --overwrite "$pod" "$note=$outdated" >/dev/null
+        kube set image "$pod" "$relay=$image"
+    fi
+    outdated=$(field "$pod" "{.metadata.annotations.$note}")
+    began=$SECONDS
+    until has_restarted "$relay" "$outdated" || ((SECONDS - began >= KUBELET_SECONDS)); do
+        sleep 1
+    done
+    # Some versions of Kubernetes, such as 1.31.0, use a sidecar's new image only once it has exited. This fails if the relay is
+    # stopping already, or takes the shell with it.
+    has_restarted "$relay" "$outdated" || kube exec "$pod" -c "$relay" -- sh -c 'kill 1' 2>/dev/null || true
+    wait_until "$relay in $pod has restarted" has_restarted "$relay" "$outdated"
+    wait_until "$relay in $pod is ready" is_ready "$relay"
+}
 
 for node in "${NODES[@]}"; do
     pods=$(pods_of "$node")
     for pod in $pods; do
-        for relay in relay-1 relay-2; do
-            status=".status.initContainerStatuses[?(@.name==\"$relay\")]"
-            restarts=$(field "$pod" "{$status.restartCount}")
-            [ -n "$restarts" ] || fail "$pod has no container $relay."
-            # The other relay must be able to take over.
-            kube wait "$pod" --for=condition=Ready --timeout="${TIMEOUT_SECONDS}s"
-            changed=$(kube set image "$pod" "$relay=$image")
-            [ -z "$changed" ] || kube wait "$pod" --for="jsonpath={$status.restartCount}=$((restarts + 1))" --timeout="${TIMEOUT_SECONDS}s"
-            kube wait "$pod" --for="jsonpath={$status.ready}=true" --timeout="${TIMEOUT_SECONDS}s"
-        done
+        upgrade relay-1 relay-2
+        upgrade relay-2 relay-1
     done
 done

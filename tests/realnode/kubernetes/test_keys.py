@@ -38,7 +38,7 @@ class TestKeyStore:
             site.edit("config.toml", r"\Z", '\n[encrypted-file]\npassphrase = "file:/run/secrets/cmkms/passphrase"\n')
             site.cluster.run(readme.APPLY)
             site.restart_in_turn()
-            printed = site.cluster.run(f"set +e; {readme.MOVE_KEY}", succeeds=False).splitlines()
+            printed = site.cluster.run(readme.MOVE_KEY).splitlines()
             (setting,) = {line for line in printed if line.startswith("key = ")}
             site.edit("config.toml", r"(?m)^key = .*", setting)
             site.cluster.run(readme.REMOVE_KEY)
@@ -99,7 +99,6 @@ class TestLifeOfAKey:
 
     def test_hard_fork_is_prepared_with_shares(self, site, budget):
         with budget(0):
-            site.cluster.run(readme.COPY_SHARES)
             site.cluster.run(readme.ADD_CHAIN)
             site.cluster.run(readme.ACTIVATE_CHAIN, typed="y\n")
 
@@ -122,13 +121,13 @@ class TestLifeOfAKey:
             site.network.replace_genesis("testnet-2")
             site.network.resume()
         with budget(0):
-            site.cluster.run(readme.ERASE_SHARES)
+            site.cluster.run(readme.REMOVE_CHAIN)  # config.toml still has the chain.
             assert len(share_files(site, "cmkms-0")) == 2
             site.remove_first_chain()
-            site.cluster.run(readme.ERASE_SHARES)
         assert {path.split("/")[1] for pod in REPLICAS for path in share_files(site, pod)} == {"testnet-2"}
 
     def test_starting_over_with_the_reconstructed_key(self, site, budget):
+        assert "Nothing was deleted" in site.cluster.run(readme.REPLACE_ALL_REPLICAS, succeeds=False)
         site.cluster.run(readme.COPY_HOMES)
         combine = f"shares combine cmkms-0 cmkms-1 --chain-id testnet-2 --cmkms --out {KEY_FILE}"
         site.cluster.run(f"{shlex.quote(sys.executable)} -m cmkms {combine}")

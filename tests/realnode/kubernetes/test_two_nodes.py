@@ -1,5 +1,6 @@
 """A second node, and the procedures for a halted, reset or forked chain, each within a budget of missed blocks."""
 
+import json
 from contextlib import ExitStack
 
 import pytest
@@ -33,7 +34,7 @@ def drain(site, host, maintenance, *options, succeeds=True):
 
 @pytest.mark.usefixtures("first_node")
 class TestTwoNodes:
-    """These tests share a deployment, and each leaves it healthy. The last three change it for good."""
+    """These tests share a deployment, and each leaves it healthy. The last four change it for good."""
 
     def test_adding_a_node_misses_no_block_and_leaves_the_first_running(self, site, budget, first_node):
         height, pod_ids = first_node
@@ -68,7 +69,7 @@ class TestTwoNodes:
             site.network.stop("validator-2")
             refusal = site.cluster.run(f"TIMEOUT_SECONDS=5 {readme.RESTART_NODE}", succeeds=False)
             site.network.start("validator-2")
-        assert "the other node is not voting" in refusal
+        assert "Gave up waiting until validator may be stopped" in refusal
         assert site.pod_ids(("validator-0",)) == before
 
     @pytest.mark.parametrize("order", [NODES, NODES[::-1]], ids=NODES)
@@ -147,3 +148,12 @@ class TestTwoNodes:
             site.edit("second-node.yaml", r"(?s)---.*", "")
             site.cluster.run(readme.REMOVE_FIRST_NODE)
             site.network.validators.remove("validator")
+
+    def test_migrating_back_leaves_a_node_without_relays_and_no_budget(self, site):
+        site.network.stop("validator-2")
+        site.cluster.run(readme.EXPORT.replace("testnet-1", "testnet-2"))
+        site.cluster.run(readme.REMOVE_SIDECARS)
+        state = json.loads((site.cluster.directory / "testnet-2-consensus.json").read_text())
+        assert int(state["height"]) > 0
+        assert site.cluster.run(f"{KUBECTL} get poddisruptionbudget -o name") == ""
+        assert "relay-1" not in site.cluster.run(f"{KUBECTL} get statefulset validator -o 'jsonpath={{..initContainers}}'")

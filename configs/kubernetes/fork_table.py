@@ -1,0 +1,32 @@
+"""Print the table that adds a hard fork to the config.toml on standard input: `python3 -c PROGRAM OLD_CHAIN NEW_CHAIN`.
+
+This runs in a replica's pod, so the operator's machine needs no Python. It prints nothing if the file has the new chain.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import tomllib
+
+INHERITED = ("validator_addr", "rpc", "key", "raw_bytes", "on_outage")
+"""As in `cmkms chain add`, this omits `sign_without_proof`, because the new chain may have stake at risk."""
+
+
+def fork_table(config: str, old: str, new: str) -> str:
+    """Return a table for the chain `new` with the settings of the chain `old`, each on one line."""
+    settings = tomllib.loads(config)
+    chains = {table["id"]: table for table in settings.get("chain", ())}
+    if "chain_id" in settings:
+        chains[settings["chain_id"]] = settings
+    if new in chains:
+        return ""
+    if old not in chains:
+        sys.exit(f"config.toml has no chain {old}. Its chains are: {', '.join(chains)}")
+    table = {"id": new} | {key: chains[old][key] for key in INHERITED if key in chains[old]}
+    # These values are written the same way in JSON.
+    return "[[chain]]\n" + "".join(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in table.items())
+
+
+if __name__ == "__main__":
+    sys.stdout.write(fork_table(sys.stdin.read(), *sys.argv[1:]))
