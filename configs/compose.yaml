@@ -1,17 +1,21 @@
 # A three-replica cluster on one Docker host, for evaluation. It survives the failure of a process, but not of the host.
 # For a deployment on three hosts, see the end of this file.
 #
-#   docker build -t cmkms .
-#   install -d -o 65532 -g 65532 -m 0700 homes
+#   docker build -t cmkms . &&
+#   install -d -o 65532 -g 65532 -m 0700 homes &&
 #   docker run --rm -v "$PWD/homes:/homes" cmkms cluster init --out /homes \
 #       --replica node-0=node-0:9430 --replica node-1=node-1:9430 --replica node-2=node-2:9430 \
 #       --raft-addr :9430 --http-addr :8080 --chain-id testnet-1 --validator-addr tcp://10.226.59.10:26659 \
 #       --rpc http://10.226.59.10:26657
-#   # the steps that this prints are for hosts with systemd, so follow these instead.
-#   # copy the same priv_validator_key.json into priv/ in every home (owner 65532, mode 0600).
-#   # stop any other signer that serves the node, because the replicas would compete with it, then:
+#
+# The steps that this prints are for hosts with systemd, so follow these instead. Copy the same priv_validator_key.json into
+# priv/ in every home (owner 65532, mode 0600). Stop any other signer that serves the node, because the replicas would compete
+# with it, and start them:
+#
 #   docker compose -f configs/compose.yaml --project-directory . up -d
-#   # once the old signer cannot restart and the node is running:
+#
+# Once the old signer cannot restart and the node is running:
+#
 #   docker compose -f configs/compose.yaml --project-directory . exec node-0 cmkms cluster activate
 #
 # Each replica needs its own home. Never share a home, `--scale` a replica or restore a home from a snapshot, because an old
@@ -73,4 +77,5 @@ networks:
       config: [{subnet: 10.226.59.0/24, gateway: 10.226.59.1, ip_range: 10.226.59.128/25}]
 
 # On three hosts, run one of these services on each, with `network_mode: host` instead of `networks` and `ports`. Generate the
-# homes with the hosts' own addresses (--replica node-0=10.0.0.10:9430 ...), and copy only its own home to each host.
+# homes with the hosts' own addresses (--replica node-0=10.0.0.10:9430 ...), but without --raft-addr and --http-addr, which
+# would then listen on every interface. Copy only its own home to each host.

@@ -1,15 +1,16 @@
 # Three key servers for application secrets on one Docker host, for evaluation (docs/secrets/README.md). Anyone who controls
 # that host can read every secret, so in production run each server on a separate host.
 #
+#   (set -eo pipefail
 #   docker build -t cmkms .
+#   mkdir kms
 #   install -d -o 65532 -g 65532 -m 0700 kms-1 kms-2 kms-3
-#   mkdir kms && touch kms/kms.toml
 #   for n in 1 2 3; do
 #       docker compose -f configs/kms-compose.yaml --project-directory . run --rm kms-$n \
 #           kms-server entry --node-id $n --url http://kms-$n:8000 >>kms/kms.toml
 #   done
 #   docker compose -f configs/kms-compose.yaml --project-directory . up -d
-#   docker compose -f configs/kms-compose.yaml --project-directory . exec kms-1 cmkms kms-server wait
+#   docker compose -f configs/kms-compose.yaml --project-directory . exec kms-1 cmkms kms-server wait)
 #
 # Then add your releases to kms/kms.toml, which the servers reload while running. The directory is mounted rather than the
 # file, because a single-file mount goes stale when an editor replaces the file.

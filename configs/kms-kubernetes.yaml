@@ -4,16 +4,18 @@
 #   1. Build and push the image (see Dockerfile), replace `image: cmkms` with its digest, and run:
 #      kubectl apply -f kms-kubernetes.yaml
 #   2. Each pod logs its entry for the shared configuration file. Collect all three in kms.toml:
-#      for n in 1 2 3; do kubectl -n kms logs kms-server-$n -c entry; done >kms.toml
+#      (set -eo pipefail -o noclobber
+#      for n in 1 2 3; do kubectl -n kms logs kms-server-$n -c entry; done >kms.toml)
 #   3. Publish the file. The pods then start and generate the master key. Never restore their volumes from a backup.
 #      kubectl -n kms create configmap kms-server --from-file=kms.toml
 #   4. To change the releases, edit kms.toml and replace the ConfigMap. The servers reload it within a minute or two:
 #      kubectl -n kms create configmap kms-server --from-file=kms.toml --dry-run=client -o yaml | kubectl replace -f -
 #   5. To upgrade the image, run `kubectl apply` again, then restart the pods one at a time:
+#      (set -eo pipefail
 #      for n in 1 2 3; do
-#          kubectl -n kms exec kms-server-$n -- cmkms kms-server wait --timeout 300 || break
-#          kubectl -n kms delete pod kms-server-$n
-#      done
+#          kubectl -n kms exec kms-server-$n -- cmkms kms-server wait --timeout 300
+#          KUBERC=off kubectl -n kms delete pod kms-server-$n
+#      done)
 apiVersion: v1
 kind: Namespace
 metadata:

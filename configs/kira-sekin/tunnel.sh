@@ -7,35 +7,39 @@ validator=${1:?expected the name or address of the validator}
 cd "$(dirname "$0")"
 mkdir tunnel
 
+generate() {
+    openssl genpkey -algorithm X25519 -outform DER -out "tunnel/$1.private"
+    openssl pkey -inform DER -in "tunnel/$1.private" -pubout -outform DER -out "tunnel/$1.public"
+}
+
 # Print a key's last 32 bytes in the format of `wg genkey` and `wg pubkey`.
-private() { openssl pkey -in "$1" -outform DER | tail -c 32 | base64; }
-public() { openssl pkey -in "$1" -pubout -outform DER | tail -c 32 | base64; }
+key() { tail -c 32 "tunnel/$1" | base64; }
 
 for replica in tmkms:20 tmkms-2:22 tmkms-3:23; do
     name=${replica%:*} number=${replica#*:}
-    openssl genpkey -algorithm X25519 -out tunnel/validator.pem
-    openssl genpkey -algorithm X25519 -out tunnel/signer.pem
+    generate validator
+    generate signer
     cat >"tunnel/$name.conf" <<END
 [Interface]
-PrivateKey = $(private tunnel/validator.pem)
+PrivateKey = $(key validator.private)
 ListenPort = 51820
 
 [Peer]
-PublicKey = $(public tunnel/signer.pem)
+PublicKey = $(key signer.public)
 AllowedIPs = 10.1.0.$number/32
 END
     # Allow the signer to reach only sekaid and the other replicas.
     cat >"state/$name/tunnel.conf" <<END
 [Interface]
-PrivateKey = $(private tunnel/signer.pem)
+PrivateKey = $(key signer.private)
 Address = 10.1.0.$number/32
 
 [Peer]
-PublicKey = $(public tunnel/validator.pem)
+PublicKey = $(key validator.public)
 Endpoint = $validator:518$number
 AllowedIPs = 10.1.0.3/32, 10.1.0.20/30
 PersistentKeepalive = 25
 END
     cp signer.yaml "state/$name/compose.yaml"
 done
-rm tunnel/*.pem
+rm tunnel/*.private tunnel/*.public

@@ -1,6 +1,6 @@
 """Print the table that adds a hard fork to the config.toml on standard input: `python3 -c PROGRAM OLD_CHAIN NEW_CHAIN`.
 
-This runs in a replica's pod, so the operator's machine needs no Python. It prints nothing if the file has the new chain.
+This runs in a replica's pod, so the operator's machine needs no Python. It prints nothing if the chain exists.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ INHERITED = ("validator_addr", "rpc", "key", "raw_bytes", "on_outage")
 
 def fork_table(config: str, old: str, new: str) -> str:
     """Return a table for the chain `new` with the settings of the chain `old`, each on one line."""
-    settings = tomllib.loads(config)
+    settings = tomllib.loads(config)  # noqa: TID251 - the operator's own file, and cmkms may be another release
     chains = {table["id"]: table for table in settings.get("chain", ())}
     if "chain_id" in settings:
         chains[settings["chain_id"]] = settings

@@ -1,14 +1,16 @@
 # OpenBao with its web UI, and three replicas that keep their key in it, on one Docker host for evaluation. In production,
 # give each replica its own host and role, and enable TLS on OpenBao (see docs/KEYS.md).
 #
-#   docker build -t cmkms .
-#   cd configs/openbao          # set the chain and node in config.toml
-#   for name in SEAL_KEY TOKEN PASSWORD; do echo "$name=$(openssl rand -hex 32)"; done >.env
+# Set the chain and the node in config.toml. Then generate the secrets in .env, which is never overwritten, and start:
+#
+#   docker build -t cmkms . && cd configs/openbao &&
+#   seal_key=$(openssl rand -hex 32) && token=$(openssl rand -hex 32) && password=$(openssl rand -hex 32) &&
+#   (umask 077 && set -C && printf '%s\n' "SEAL_KEY=$seal_key" "TOKEN=$token" "PASSWORD=$password" >.env) &&
 #   docker compose up -d
-#   # generate a new key, or store an existing one at secret/validator in the web UI:
+#
+# Store an existing key at secret/validator in the web UI, or generate a new one:
+#
 #   docker compose run --rm --entrypoint cmkms node-0 key generate
-#   # once the old signer cannot restart and the node is running:
-#   docker compose exec node-0 cmkms cluster activate
 #
 # The web UI is at http://127.0.0.1:8200. Choose the Username method, log in as `operator` with the PASSWORD from .env, and
 # open the secret/ engine. The store cannot be unsealed without .env.
@@ -17,6 +19,10 @@
 # would compete with it. Then attach the node's container to the `signing` network at the address that is reserved for it:
 #
 #   docker network connect --ip 10.226.60.10 cmkms-openbao_signing validator
+#
+# Once the old signer cannot restart and the node is running:
+#
+#   docker compose exec node-0 cmkms cluster activate
 
 name: cmkms-openbao
 
@@ -49,7 +55,7 @@ services:
     networks: [store, page]
   node-0:
     <<: *replica
-    environment: {CMKMS_ID: node-0, VAULT_TOKEN: "${TOKEN:?make the file .env first}"}
+    environment: {CMKMS_ID: node-0, VAULT_TOKEN: "${TOKEN:?generate .env first}"}
     volumes: ["node-0:/var/lib/cmkms", "./config.toml:/var/lib/cmkms/config.toml:ro"]
   node-1:
     <<: *replica

@@ -62,8 +62,8 @@ def test_tunnel_keeps_the_mac_address_of_its_replica():
 def test_cmkms_commands_are_valid():
     begin = services("cmkms.yaml")["begin"]["entrypoint"]
     assert complaint(begin[1:]) == ""
-    quoted = re.findall(r"exec (?:-T )?\S+ cmkms ([^>'\n]*)", (FILES / "README.md").read_text())
-    assert [complaint(shlex.split(command)) for command in quoted] == [""] * 4
+    quoted = re.findall(r"exec (?:-T )?\S+ cmkms ([^>'&\n]*)", (FILES / "README.md").read_text())
+    assert [complaint(shlex.split(command)) for command in quoted] == [""] * 5
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="tunnel.sh makes keys with openssl")

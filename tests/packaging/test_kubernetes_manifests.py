@@ -68,3 +68,20 @@ def test_policy_opens_the_port_only_to_the_replicas(manifests, name, port):
     (source,) = rule["from"]
     assert source["podSelector"] == manifests["StatefulSet", "cmkms"]["spec"]["selector"]
     assert source.get("namespaceSelector") in (None, {"matchLabels": {"kubernetes.io/metadata.name": "validators"}})
+
+
+def test_replicas_start_and_find_each_other_while_none_is_ready(manifests):
+    """Readiness fails while signing needs an operator, whose commands need running replicas that are connected."""
+    dialed = ("cmkms", "cmkms-0", "cmkms-1", "cmkms-2", "validator", "validator-2")
+    assert all(manifests["Service", name]["spec"]["publishNotReadyAddresses"] for name in dialed)
+    replicas = manifests["StatefulSet", "cmkms"]["spec"]
+    assert (replicas["podManagementPolicy"], replicas["updateStrategy"]["type"]) == ("Parallel", "OnDelete")
+    (container,) = replicas["template"]["spec"]["containers"]
+    assert {container[probe]["httpGet"]["path"] for probe in ("startupProbe", "livenessProbe")} == {"/healthz"}
+
+
+def test_no_probe_of_a_relay_can_keep_the_node_from_starting():
+    pod = yaml.safe_load((RECIPE / "relay-sidecars.yaml").read_text())["spec"]["template"]["spec"]
+    for relay in pod["initContainers"]:
+        assert relay.get("startupProbe") is None
+        assert {relay[probe]["httpGet"]["path"] for probe in ("readinessProbe", "livenessProbe")} == {"/healthz"}

@@ -2,13 +2,17 @@
 
 import importlib.util
 import json
+from subprocess import CompletedProcess
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from cmkms.config.home import Home
 from cmkms.diagnosis.checks import restart_obstacles
 from cmkms.monitoring.status import status_json
-from cmkms.problems import Verbatim, guards, inclusion
+from cmkms.problems import Verbatim, guards
+from cmkms.signing.shares.store import KeyMarker, write_key_marker
+from tests.support.command_tree import complaint
 from tests.support.packaging.kubernetes_readme import RECIPE
 from tests.support.states import SPARE, STATES, Cluster
 
@@ -19,12 +23,15 @@ GALLERY = {name: apply for states in STATES.values() for name, apply in states.i
 
 @pytest.fixture
 def ask():
-    """Return a function that puts a question to a replica with the given status, and returns the answer."""
+    """Return a function that puts a question to a replica with the given status, and returns the answer.
+
+    `wait_error` is what `cmkms cluster wait --without` would report.
+    """
     spec = importlib.util.spec_from_file_location("questions", RECIPE / "questions.py")
     questions = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(questions)
 
-    def ask(cluster, *question):
+    def ask(cluster, *question, wait_error=""):
         status = cluster.status()
 
         def get(path):
@@ -35,7 +42,12 @@ def ask():
             reasons = restart_obstacles(status.only(chain))
             return 503 if reasons else 200, "\n".join(reasons)
 
+        def cmkms(*arguments):
+            assert complaint(list(arguments)) == ""
+            return CompletedProcess(arguments, 1 if wait_error else 0, "", wait_error)
+
         questions.get = get
+        questions.cmkms = cmkms
         return "\n".join(questions.answer(*question))
 
     return ask
@@ -78,23 +90,46 @@ def test_replica_is_not_stopped_just_after_another_has_started(ask):
     assert "only just started" in ask(Cluster().chain(awaits_block=True), "can-do-without", "kms-1")
 
 
-def test_either_of_two_voting_nodes_may_stop_and_so_may_an_only_node(ask):
+def test_one_of_two_nodes_stops_only_if_the_replica_can_do_without_it(ask):
     assert [ask(two_nodes(), "node-may-stop", node) for node in (FIRST, SECOND)] == ["yes", "yes"]
-    assert ask(Cluster(), "node-may-stop", FIRST) == "yes"
+    assert ask(two_nodes(), "node-may-stop", FIRST, wait_error="the other one is down\n") == "the other one is down"
 
 
-def test_only_the_broken_node_may_stop(ask):
-    cluster = Cluster().node("away", SPARE).warn(inclusion.SpareNodeDown(SPARE))
-    assert ask(cluster, "node-may-stop", SECOND) == "yes"
-    assert "the other node is not voting" in ask(cluster, "node-may-stop", FIRST)
-    assert (ask(cluster, "node-votes", FIRST), ask(cluster, "node-votes", SECOND)) == (
-        "yes",
-        f"cosmoshub-4: {SECOND} is not voting",
-    )
+def test_one_of_two_nodes_does_not_stop_until_the_replica_has_that_check(ask):
+    assert "upgrade the replicas" in ask(two_nodes(), "node-may-stop", FIRST, wait_error="No such option: --without")
 
 
-def test_node_does_not_stop_while_the_other_is_in_a_crash_loop(ask):
-    assert SECOND in ask(two_nodes().warn(inclusion.SpareNodeUnsteady(SPARE)), "node-may-stop", FIRST)
+def test_only_node_may_be_restarted(ask):
+    assert ask(Cluster(), "node-may-stop", FIRST, wait_error="it is the only node") == "yes"
+
+
+def test_node_that_is_away_is_not_voting(ask):
+    cluster = Cluster().node("away", SPARE)
+    assert ask(cluster, "node-votes", FIRST) == "yes"
+    assert ask(cluster, "node-votes", SECOND) == f"cosmoshub-4: {SECOND} is not voting"
+
+
+def test_volume_is_discarded_only_if_both_other_replicas_are_healthy(ask):
+    assert ask(Cluster().stop("kms-2"), "can-lose", "kms-2") == "yes"
+    assert "kms-2: not connected" in ask(Cluster().stop("kms-2"), "can-lose", "kms-1")
+    assert "kms-1: not connected" in ask(Cluster().stop("kms-1").stop("kms-2"), "can-lose", "kms-2")
+
+
+@pytest.mark.parametrize(
+    ("removed", "is_same_key", "erased"),
+    [("old-1", True, "data/old-1/share-1"), ("old-1", False, ""), ("cosmoshub-4", True, "")],
+    ids=["fork", "last shares of another key", "still served"],
+)
+def test_shares_are_erased_only_if_another_chain_has_the_key(ask, tmp_path, monkeypatch, removed, is_same_key, erased):
+    cluster = Cluster().chain(in_shares=True)
+    _, _, key = ask(cluster, "shared-keys").partition(" ")
+    monkeypatch.chdir(tmp_path)
+    home = Home(tmp_path)
+    write_key_marker(home, removed, KeyMarker(bytes.fromhex(key) if is_same_key else b"another key"))
+    home.chain_dir(removed).mkdir(parents=True)
+    for name in ("guard", "share-1"):
+        (home.chain_dir(removed) / name).touch()
+    assert ask(cluster, "redundant-shares", removed) == erased
 
 
 def test_node_that_the_replicas_do_not_dial_is_not_restarted(ask):

@@ -28,7 +28,7 @@ def test_compose_file_is_consistent_with_the_config_files():
         assert SERVICES[name]["environment"]["CMKMS_ID"] == name
         assert SERVICES[name]["volumes"] == [f"{name}:/var/lib/cmkms", "./config.toml:/var/lib/cmkms/config.toml:ro"]
         assert f"{name}={name}:9430" in (FILES / "config.toml").read_text()
-    made = re.search(r"for name in (.*?); do", TEXT)[1].split()
+    made = re.findall(r'"([A-Z_]+)=\$', TEXT)
     used = re.findall(r'env_var = "(\w+)"|env://(\w+)', (FILES / "openbao.hcl").read_text())
     assert {"".join(words) for words in used} == set(made)
 

@@ -155,12 +155,6 @@ def test_overridden_setting_is_left_to_the_operator():
     assert cluster.to_copy == [f"CMKMS_VALIDATOR_ADDR={OLD},{NEW}", *POINTING]
 
 
-@pytest.mark.parametrize(("served", "expected"), [([OLD], True), ([OLD, NEW], True), ([NEW], False)])
-def test_relay_update_waits_only_for_the_nodes_that_were_served(served, expected):
-    before, after = (Cluster([old_node()], [OLD, NEW], addresses).chain for addresses in ([OLD], served))
-    assert CHANGES["is_still_served"](before, {"chains": [after]}) is expected
-
-
 def test_later_run_repeats_only_the_steps_that_remain():
     assert Cluster([new_node(relay_home="complete")], [NEW]).to_copy == POINTING
 

@@ -12,7 +12,7 @@ class Section:
     def __init__(self, page, heading):
         text = section((repository() / "docs" / page).read_text(), heading)
         lines = (line for fence in fences(text) for line in fence.text.replace("\\\n", "").splitlines())
-        self._code = {line.strip().removeprefix("$ ") for line in (*lines, *inline_code(text))}
+        self._code = {line.strip().removeprefix("$ ").removesuffix(" &&") for line in (*lines, *inline_code(text))}
 
     def __getitem__(self, prefix):
         [code] = (code for code in self._code if code.startswith(prefix))

@@ -1,8 +1,6 @@
 """The Compose and Kubernetes files for the key servers, by running the commands in their comments."""
 
-import re
 import shutil
-import textwrap
 from base64 import b64encode
 from contextlib import ExitStack
 
@@ -10,6 +8,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from tests.support.markdown import commented_commands
 from tests.support.packaging.compose import Engine
 from tests.support.packaging.containers import why_no_containers
 from tests.support.packaging.installation import REPOSITORY
@@ -30,12 +29,6 @@ pytestmark = [
 ]
 
 
-def scripts(name, indent):
-    """Return the blocks of commands in a file's comments."""
-    blocks = re.findall(rf"(?m)(?:^# {{{indent},}}[a-z].*\n)+", (CONFIGS / name).read_text())
-    return [textwrap.dedent(re.sub("(?m)^#", "", block)) for block in blocks]
-
-
 def add_release(config, encrypted):
     public = b64encode(KEY.public_key().public_bytes_raw()).decode()
     release = f'app_id = "shop"\nimage_digest = "one"\nkeys = ["{public}"]\nencrypted_env = "{encrypted.strip()}"\n'
@@ -48,7 +41,7 @@ def expect_secret(shell, execute):
 
 
 def test_compose_file_serves_a_secret_with_one_server_down(tmp_path, image):
-    [script] = scripts("kms-compose.yaml", 3)
+    [script] = commented_commands((CONFIGS / "kms-compose.yaml").read_text())
     compose = script.splitlines()[-1].partition(" exec ")[0]
     for name in ("configs", "Dockerfile"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
@@ -61,7 +54,7 @@ def test_compose_file_serves_a_secret_with_one_server_down(tmp_path, image):
 
 
 def test_kubernetes_manifest_serves_a_secret_after_a_rolling_restart(tmp_path, image):
-    *set_up, update, restart = scripts("kms-kubernetes.yaml", 6)
+    *set_up, update, restart = commented_commands((CONFIGS / "kms-kubernetes.yaml").read_text())
     shutil.copy(CONFIGS / "kms-kubernetes.yaml", tmp_path)
     execute = "kubectl -n kms exec -it kms-server-1 --"
     with ExitStack() as cleanup:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import textwrap
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -47,6 +48,12 @@ def section(text, heading):
 def fences(text):
     """Return a document's fenced code blocks, in order."""
     return [Fence(match[3], match[4]) for match in FENCE.finditer(text)]
+
+
+def commented_commands(text):
+    """Return the blocks of commands in a file's comments, which are indented by at least three spaces."""
+    blocks = re.findall(r"(?m)^# {3,}[a-z(].*\n(?:# {3,}[^\s\d].*\n)*", text)
+    return [textwrap.dedent(re.sub("(?m)^#", "", block)) for block in blocks]
 
 
 def command_lines(fence):

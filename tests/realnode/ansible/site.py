@@ -61,7 +61,7 @@ class Run:
     def commands(self, prefix):
         """Return the printed commands that start with `prefix`."""
         lines = (json.loads(line) for line in re.findall(r'(?m)^ +("(?:[^"\\\n]|\\.)*"),?$', self.output))
-        return [line.strip() for line in lines if line.strip().startswith(prefix)]
+        return [line.strip().removesuffix(" &&") for line in lines if line.strip().startswith(prefix)]
 
 
 def add_command(output):

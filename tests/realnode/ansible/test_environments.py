@@ -114,10 +114,10 @@ def test_changed_variables_are_reported_as_not_applied(site, chain):
         run = site.play(*mode)
         assert run.changed == set()
         assert [line.partition(". ")[0].partition(": ")[2] for line in run.warnings] == [
-            "http_addr is :8080, but the inventory has :9090",
+            "http_addr is 127.0.0.1:8080, but the inventory has :9090",
             "rpc is http://10.0.0.30:26657, but the inventory has http://10.0.0.31:26657",
             "the relay runs as cometbft, but the inventory has nobody",
-            "the relay's http_addr is :8081, but the inventory has :9091",
+            "the relay's http_addr is 127.0.0.1:8081, but the inventory has :9091",
             "cmkms_key_file holds a different key",
             "cmkms_shares is true, but every replica has the whole key",
         ]

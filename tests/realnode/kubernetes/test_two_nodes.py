@@ -51,6 +51,27 @@ class TestTwoNodes:
             site.cluster.run(readme.ADD_SECOND_SIDECARS)
         assert site.cluster.run(deployed) == before
 
+    @pytest.mark.parametrize(
+        "selector",
+        [
+            {"matchLabels": {"app.kubernetes.io/name": "validator"}},
+            {
+                "matchExpressions": [
+                    {"key": "app.kubernetes.io/name", "operator": "In", "values": ["indexer", "validator"]},
+                    {"key": "canary", "operator": "DoesNotExist"},
+                ]
+            },
+        ],
+        ids=["labels", "expressions"],
+    )
+    def test_budget_is_not_added_beside_the_operators_own(self, site, selector):
+        own = {"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "own"}}
+        site.cluster.apply(own | {"spec": {"maxUnavailable": 1, "selector": selector}})
+        site.cluster.run(f"{KUBECTL} delete poddisruptionbudget cmkms-nodes")
+        refusal = site.cluster.run(readme.APPLY, succeeds=False)
+        site.cluster.run(f"{KUBECTL} delete poddisruptionbudget own && {readme.APPLY}")
+        assert "own and cmkms-nodes both select validator-0" in refusal
+
     def test_pods_are_kept_apart_and_the_operators_rule_is_kept(self, site):
         rules = site.cluster.get("pods/validator-2-0")["spec"]["affinity"]["podAntiAffinity"]
         terms = rules["requiredDuringSchedulingIgnoredDuringExecution"]
@@ -156,4 +177,4 @@ class TestTwoNodes:
         state = json.loads((site.cluster.directory / "testnet-2-consensus.json").read_text())
         assert int(state["height"]) > 0
         assert site.cluster.run(f"{KUBECTL} get poddisruptionbudget -o name") == ""
-        assert "relay-1" not in site.cluster.run(f"{KUBECTL} get statefulset validator -o 'jsonpath={{..initContainers}}'")
+        assert "relay-1" not in site.cluster.run(f"{KUBECTL} get statefulset validator -o 'jsonpath={{.spec}}'")

@@ -10,9 +10,10 @@ import yaml
 
 from tests.realnode.deployed_node import BLOCK_SECONDS, CHAIN, DeployedNode, wait_for_tolerance
 from tests.support.machines import on
+from tests.support.markdown import commented_commands
 from tests.support.packaging.compose import Engine
 from tests.support.packaging.containers import why_no_containers
-from tests.support.packaging.recipes import Shell, instructions
+from tests.support.packaging.recipes import Shell
 from tests.support.timeouts import within
 
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -24,7 +25,7 @@ REPLICAS = yaml.safe_load(TEXT)["services"]
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(bool(why_no_containers()), reason=why_no_containers())
 def test_instructions_take_over_from_the_local_key_of_a_sole_validator(tmp_path, image):
-    *create_homes, start, activate, connect = re.findall(r"(?m)^(?:docker|install) .*", instructions(TEXT))
+    create_homes, start, activate, connect = map(str.strip, commented_commands(TEXT))
     address = re.search(r"--ip (\S+)", connect)[1]
     for name in ("configs", "Dockerfile"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
@@ -42,7 +43,7 @@ def test_instructions_take_over_from_the_local_key_of_a_sole_validator(tmp_path,
         network.run(f"ip address delete {address}/32 dev lo")
         node.use_remote_signer()
         copy_keys = [f"install -o 65532 -m 0600 {node.key_file} homes/{name}/priv/" for name in REPLICAS]
-        shell.run("\n".join([*create_homes, *copy_keys, start, connect]))
+        shell.run("\n".join([create_homes, *copy_keys, start, connect]))
         node.start_until_it_has_a_signer()
         shell.run(activate, typed=f"{CHAIN}\ny\n")
 

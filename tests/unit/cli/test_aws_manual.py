@@ -19,7 +19,7 @@ MANUAL = (ROOT / "docs/KEYS.md").read_text()
 ALIAS = "alias/validator"
 ACCOUNT = "111122223333"
 KEY_ARN = f"arn:aws:kms:{REGION}:{ACCOUNT}:key/1234abcd-12ab-34cd-56ef-1234567890ab"
-_COMMAND = re.compile(r"aws kms [a-z-]+(?:[^`\n\\]|\\\n)*")
+_COMMAND = re.compile(r"aws kms [a-z-]+(?:(?!\) &&)[^`\n\\]|\\\n)*")
 _LOOKUP = re.compile(r'"\$\((.*)\)"')
 
 
@@ -117,7 +117,7 @@ def test_printed_command_lists_the_aliases(model, user):
 def test_key_is_moved_with_the_manuals_commands_and_permissions(model, ready, kms):
     create_key, create_alias = _COMMAND.findall(MANUAL)
     arn = run(model, kms, create_key.replace("ADDRESS", load_key_file(ready.key_file).address))
-    run(model, kms, create_alias.replace("KEY_ARN", arn))
+    run(model, kms, create_alias.replace("$arn", arn))
     _, iam_policy = policies()
     kms.allowed = {action for action in model.operation_names if allows("cmkms-mainnet", action, iam_policy)}
     ready.append(kms.table)

@@ -24,7 +24,7 @@ cmkms_id: "{{ inventory_hostname }}"
 cmkms_peer_port: 9430
 # Per replica: the RPC endpoints of the sentries, as a list or a single URL. List two independent ones.
 cmkms_rpc: []
-# More options for `cmkms cluster init`, such as [--http-addr, ":8080"] or [--recovery, PUBKEY]. Only --http-addr,
+# More options for `cmkms cluster init`, such as [--log-level, debug] or [--recovery, PUBKEY]. Only --http-addr,
 # --raft-addr, --rpc, --log-level and --log-format may differ between replicas.
 cmkms_init_options: []
 

@@ -89,12 +89,6 @@ def _edit(saved: Facts, absent: Sequence[Facts], lost: Sequence[str]) -> Facts:
     }
 
 
-def is_still_served(chain: Facts, status: Facts) -> bool:
-    """Return whether a later `cmkms status` shows every node as served that `chain` does."""
-    later = (one for one in status.get("chains", ()) if one["chain_id"] == chain["chain_id"])
-    return _served(chain) <= _served(next(later, {}))
-
-
 def _served(chain: Facts) -> set[str]:
     """Return the addresses of the nodes that any replica serves. Older releases report only the local replica's."""
     local = {one["address"] for one in chain.get("connections", ()) if one.get("state") == "connected"}
@@ -191,7 +185,6 @@ class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
         return {
             "cmkms_node_changes": node_changes,
-            "cmkms_is_still_served": is_still_served,
             "cmkms_key_copies": key_copies,
             "cmkms_node_warnings": node_warnings,
         }

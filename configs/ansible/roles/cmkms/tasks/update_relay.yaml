@@ -1,22 +1,36 @@
+- name: Decide whether to update the relay on {{ _cmkms_node }}
+  ansible.builtin.set_fact:
+    _cmkms_updates_relay: "{{ not _cmkms_needs_relay and (_cmkms_is_relay_outdated or _cmkms_reinstalled.changed | default(false)) }}"
+  when: inventory_hostname == _cmkms_node
+
+# If an earlier update has cut a node off, the run must end while this one still votes. With only one voting node, there is
+# nothing to wait for, and its relay hands over its connections.
+- name: Wait until the validator can do without {{ _cmkms_node }}
+  when:
+    - inventory_hostname == _cmkms_replicas[0]
+    - hostvars[_cmkms_node]._cmkms_updates_relay
+    - _cmkms_voting | length > 1
+    - _cmkms_own != []
+  vars:
+    _cmkms_voting: "{{ _cmkms_chain.nodes | default([]) | selectattr('is_voting', 'defined') | selectattr('is_voting') | list }}"
+    _cmkms_own: "{{ _cmkms_voting | selectattr('id', 'defined') | selectattr('id', 'eq', hostvars[_cmkms_node]._cmkms_host.relay_id) | list }}"
+    _cmkms_is_replica_outdated: "{{ inventory_hostname in _cmkms_outdated_replicas and (_cmkms_updates_relays_first or _cmkms_postpones_upgrade) }}"
+    _cmkms_spare_program: "{{ _cmkms_release }}/program"
+  block:
+    - name: Install the new program beside the replica's, which may lack this check
+      ansible.builtin.command:
+        argv: ["{{ _cmkms_release }}/install.sh", "{{ _cmkms_spare_program }}"]
+        creates: "{{ _cmkms_spare_program }}"
+      when: _cmkms_is_replica_outdated
+
+    - name: Wait for another node that is voting and healthy
+      ansible.builtin.command: >-
+        runuser -u cmkms -- {{ _cmkms_spare_program ~ '/bin/cmkms' if _cmkms_is_replica_outdated else _cmkms_program }}
+        cluster wait {{ cmkms_chain_id | quote }} --home {{ _cmkms_home }} --without {{ _cmkms_own[0].address | quote }}
+      changed_when: false
+
 - name: Update the relay on {{ _cmkms_node }}
   ansible.builtin.command:
     argv: "{{ [_cmkms_release ~ '/install.sh', '--relay', _cmkms_host.relay_user] + _cmkms_replica_options }}"
-  register: _cmkms_relay_update
   changed_when: true
-  when:
-    - inventory_hostname == _cmkms_node
-    - not _cmkms_needs_relay
-    - _cmkms_is_relay_outdated or _cmkms_reinstalled.changed | default(false)
-
-# If the update has cut a node off, the run must end while the other one still votes.
-- name: Wait until the replicas serve the nodes that they served before
-  ansible.builtin.command: "{{ _cmkms_command }} status --home {{ _cmkms_home }} --output json"
-  register: _cmkms_later_status
-  until: _cmkms_chain | cmkms_is_still_served(_cmkms_later_status.stdout | default('{}', true) | from_json)
-  retries: 30
-  delay: 2
-  changed_when: false
-  when:
-    - inventory_hostname == _cmkms_replicas[0]
-    - _cmkms_node != _cmkms_nodes[-1]
-    - hostvars[_cmkms_node]._cmkms_relay_update is changed
+  when: inventory_hostname == _cmkms_node and _cmkms_updates_relay
