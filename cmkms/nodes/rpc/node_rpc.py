@@ -42,6 +42,8 @@ _INVALID_PARAMS: Final = Raw(b"-32602")
 """The JSON-RPC error code for arguments that the node cannot parse."""
 _UNKNOWN_REQUEST: Final = frozenset({("sdk", 6), ("store", 4), ("", 6)})
 """The codespaces and codes with which a Cosmos SDK application rejects a store or query path that it does not have."""
+_CONSUMER_STORE: Final = "/store/ccvconsumer/key"
+"""The query path of a store that only Interchain Security's consumer chains have."""
 _MISSING_VERSION: Final = "version does not exist"
 """The log of a store query at a height that is pruned or not yet written. The SDK reports this failure with code 0."""
 
@@ -282,9 +284,14 @@ def _decode_error(error: Raw) -> _Error:
 
 
 def evidence_age(rpcs: Iterable[str]) -> tuple[int, float]:
-    """Return the chain's maximum evidence age in blocks and in seconds, or zeros if no node responds."""
+    """Return the chain's maximum evidence age in blocks and in seconds, or zeros if it is unknown.
+
+    It is unknown on a consumer chain, whose provider punishes double-signs regardless of the consumer's parameters.
+    """
     for node in map(NodeRpc, rpcs):
         with suppress(RpcError):
+            if node.query(_CONSUMER_STORE, b"\x00") is not None:
+                break
             evidence = node.evidence_params()
             return evidence.max_age_num_blocks, evidence.max_age_duration / _NANOSECONDS
     return 0, 0.0

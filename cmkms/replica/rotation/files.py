@@ -83,7 +83,7 @@ def place_beside(other: KeyReference, home: Home, address: str) -> KeyReference:
 
 def store_retirement(home: Home, settings: ChainConfig, pub_key: bytes, last_height: int, successor: KeyId) -> None:
     """Mark a key as retired, and record when evidence against it expires. May raise `CmkmsError`."""
-    blocks, seconds = evidence_age(settings.rpc)  # Both are 0 if no node responds.
+    blocks, seconds = evidence_age(settings.rpc)  # Both are 0 if unknown.
     with editing_rotated_keys(home) as keys:
         keys[settings.id] = RotatedKey(
             keys.get(settings.id, RotatedKey()).key,
