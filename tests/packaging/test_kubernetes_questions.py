@@ -125,6 +125,7 @@ def test_shares_are_erased_only_if_another_chain_has_the_key(ask, tmp_path, monk
     _, _, key = ask(cluster, "shared-keys").partition(" ")
     monkeypatch.chdir(tmp_path)
     home = Home(tmp_path)
+    home.priv_dir.mkdir(mode=0o700)
     write_key_marker(home, removed, KeyMarker(bytes.fromhex(key) if is_same_key else b"another key"))
     home.chain_dir(removed).mkdir(parents=True)
     for name in ("guard", "share-1"):
