@@ -108,6 +108,9 @@ running_replica() {
     return 1
 }
 
+# has_key_file PUBLIC_KEY: succeed if a key file in this directory is for this key, which is in base64.
+has_key_file() { grep -qsF -- "$1" ./*.json; }
+
 # Set `replica` to the named replica, and `others` to the other two.
 select_replica() {
     local pod

@@ -10,7 +10,7 @@ for replica in "${REPLICAS[@]}"; do
     is_running "$replica" cmkms || continue
     keys=$(query "$replica" public-keys)
     while read -r chain key; do
-        [ -z "$chain" ] || grep -qF -- "$key" ./*.json ||
+        [ -z "$chain" ] || has_key_file "$key" ||
             fail "$replica may have the last copy or share of the key for $chain, which no key file here contains. Nothing was deleted."
     done <<<"$keys"
 done

@@ -12,6 +12,7 @@ import time
 from unittest.mock import ANY
 
 import pytest
+from nacl.public import PrivateKey
 from nacl.signing import SigningKey
 
 from tests.realnode.ansible.chain import deploy_and_sign
@@ -234,8 +235,12 @@ def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, a
 def test_generate_shares_and_replace_a_lost_host(site, chain):
     del site.variables["cmkms_key_file"]
     site.variables["cmkms_shares"] = True
-    site.variables["cmkms_init_options"] += ["--recovery", PUBLIC_KEY.hex()]
     deployed = site.play()
+    [recovery_key] = site.controller.glob("recovery-*.key")
+    assert recovery_key.stat().st_mode & 0o777 == 0o600
+    secret = recovery_key.read_text().strip()
+    assert site.config("kms-0")["shares"]["recovery"] == bytes(PrivateKey(bytes.fromhex(secret)).public_key).hex()
+    assert (f"Move {recovery_key} offline" in deployed.output, secret in deployed.output) == (True, False)
     # The chain has not started, so the sentry is down. That is the only error that the remaining steps do not cover.
     assert {line.partition(":")[0] for line in deployed.commands("error ")} == {"error   validator"}
     assert "no response" in deployed.commands("error ")[0]

@@ -85,10 +85,7 @@ class TestLifeOfAKey:
     def test_split_leaves_no_whole_key(self, site, budget):
         key = read(site, KEY_FILE)
         with budget(MEMBERSHIP_CHANGE_BLOCKS):
-            printed = [line.partition(": ") for line in site.cluster.run(readme.SPLIT_KEY).splitlines()]
-        for pod, _, advice in printed:
-            if "shred" in advice:
-                site.cluster.run(f"{KUBECTL} exec {pod} -- {advice}")
+            site.cluster.run(readme.SPLIT_KEY)
         with budget(0):
             site.cluster.run(readme.SPLIT_KEY)
             (site.cluster.directory / KEY_FILE).unlink()

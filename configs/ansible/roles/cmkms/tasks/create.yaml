@@ -32,6 +32,36 @@
   failed_when: _cmkms_homes.rc | default(1) != 0
   run_once: true
 
+# It is the only backup of a key that is generated as shares, so no replica gets its home until this file is safe.
+- name: Keep the recovery key
+  when: "'@recovery' in _cmkms_homes.stdout"
+  run_once: true
+  vars:
+    # A run that starts over generates another key, which must not replace this one.
+    _cmkms_recovery_file: "{{ inventory_dir }}/recovery-{{ _cmkms_started }}.key"
+  block:
+    - name: Name the recovery key after this run
+      ansible.builtin.set_fact:
+        _cmkms_started: "{{ now(utc=true, fmt='%Y%m%dT%H%M%SZ') }}"
+
+    - name: Save the recovery key next to the inventory
+      ansible.builtin.shell:
+        cmd: umask 077 && set -C && cat >{{ _cmkms_recovery_file | quote }} && sync
+        stdin: "{{ (_cmkms_homes.stdout | from_yaml)['@recovery'] }}"
+      delegate_to: localhost
+      become: false
+      vars:
+        ansible_become: false
+        ansible_python_interpreter: "{{ ansible_playbook_python }}"
+      changed_when: true
+      no_log: true
+
+    - name: Add a reminder to move the recovery key
+      ansible.builtin.set_fact:
+        _cmkms_warnings: "{{ _cmkms_warnings | default([]) + [_cmkms_reminder] }}"
+      vars:
+        _cmkms_reminder: Move {{ _cmkms_recovery_file }} offline. It is the only backup of the validator's key.
+
 # No home is unpacked until every host has its own, so an interrupted run can always either start over or finish.
 - name: Send each replica its home
   ansible.builtin.shell:
