@@ -103,16 +103,23 @@ await_check() {
     fail "The check failed, so nothing was applied. Correct the problem above, and run $0 again."
 }
 
+# Print each disruption budget's name, and the requirements of its selector in kubectl's syntax, each after a comma.
+list_budgets() {
+    # shellcheck disable=SC2016 # These are the template's variables.
+    kube get poddisruptionbudget -o go-template='
+        {{- range .items}}{{.metadata.name}} {{with .spec.selector}}
+            {{- range $key, $value := .matchLabels}},{{$key}}={{$value}}{{end}}
+            {{- range .matchExpressions}},{{if eq .operator "DoesNotExist"}}!{{end}}{{.key}}
+                {{- if eq .operator "In"}} in{{else if eq .operator "NotIn"}} notin{{end}}
+                {{- with .values}} ({{range $n, $value := .}}{{if $n}},{{end}}{{$value}}{{end}}){{end}}
+            {{- end}}
+        {{- end}}{{"\n"}}{{end}}'
+}
+
 # check_budget BUDGET POD...: Kubernetes never evicts a pod that two disruption budgets select, so refuse to add a second one.
 check_budget() {
-    local own=$1 requirements budgets name selector selected pod problem
-    # shellcheck disable=SC2016 # These are the template's variables.
-    requirements='{{range $key, $value := .matchLabels}},{{$key}}={{$value}}{{end}}'
-    requirements+='{{range .matchExpressions}},{{if eq .operator "DoesNotExist"}}!{{end}}{{.key}}'
-    # shellcheck disable=SC2016
-    requirements+='{{if .values}} {{if eq .operator "In"}}in{{else}}notin{{end}} ({{range $n, $v := .values}}{{if $n}},{{end}}{{$v}}{{end}}){{end}}{{end}}'
-    budgets=$(kube get poddisruptionbudget -o \
-        "go-template={{range .items}}{{.metadata.name}} {{with .spec.selector}}$requirements{{end}}{{\"\n\"}}{{end}}")
+    local own=$1 budgets name selector selected pod problem
+    budgets=$(list_budgets)
     while read -r name selector; do
         [[ -n $name && $name != cmkms && $name != cmkms-nodes ]] || continue
         selected=$(kube get pod -l "${selector#,}" -o 'jsonpath={.items[*].metadata.name}')
@@ -137,8 +144,8 @@ fi
 kubectl apply -f "$scratch/site.yaml" --dry-run=server >/dev/null
 
 check_budget cmkms "${REPLICAS[@]}"
-node_pods=$(kubectl create -f "$scratch/site.yaml" --dry-run=client -o \
-    'go-template={{if eq .metadata.name "cmkms-nodes"}}{{range .spec.selector.matchExpressions}}{{range .values}}{{.}} {{end}}{{end}}{{end}}')
+node_pods=$(kubectl create -f "$scratch/site.yaml" --dry-run=client -o go-template='
+    {{- if eq .metadata.name "cmkms-nodes"}}{{range .spec.selector.matchExpressions}}{{range .values}}{{.}} {{end}}{{end}}{{end}}')
 # shellcheck disable=SC2086 # These are several names.
 check_budget cmkms-nodes $node_pods
 

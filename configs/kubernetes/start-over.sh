@@ -4,7 +4,8 @@
 
 [ $# -eq 0 ] || fail "Usage: $0"
 
-grep -q 'files:.*priv_validator_key\.json' kustomization.yaml || fail "List priv_validator_key.json in kustomization.yaml. Nothing was deleted."
+grep -q 'files:.*priv_validator_key\.json' kustomization.yaml ||
+    fail "List priv_validator_key.json in kustomization.yaml. Nothing was deleted."
 kubectl apply -k . --dry-run=server >/dev/null
 for replica in "${REPLICAS[@]}"; do
     is_running "$replica" cmkms || continue
