@@ -85,7 +85,7 @@ def node_may_stop(status: Json, service: str) -> Iterator[str]:
     for chain, _, others in _chains_at(status, service):
         if not others:
             continue
-        check = cmkms("cluster", "wait", chain["chain_id"], "--without", service, "--timeout", "0")
+        check = cmkms("cluster", "wait", chain["chain_id"], "--without", service, "--timeout", "1")
         if "No such option" in check.stderr:
             yield "this release cannot tell whether the other node is healthy, so upgrade the replicas first"
         elif check.returncode != 0:

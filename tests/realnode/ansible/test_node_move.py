@@ -9,6 +9,7 @@ import pytest
 from tests.realnode.ansible.chain import HOME, deploy_and_sign
 from tests.realnode.ansible.site import REPLICAS, Run
 from tests.support.binaries import MINID
+from tests.support.releases import Build
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(900)]
 PROGRAMS = (MINID,)
@@ -243,6 +244,24 @@ def test_upgrade_leaves_the_second_relay_alone_until_the_first_works(site, sdk_c
     upgraded = site.play()
     assert (upgraded.changed, upgraded.warnings) == ({"validator", "validator-2"}, [])
     assert sdk_chain.missed(first, sdk_chain.wait_for_vote()) == []
+
+
+def test_relays_that_go_first_are_checked_although_the_replicas_run_the_previous_release(
+    site, sdk_chain, archive, build_archive, tmp_path
+):
+    released = build_archive(Build.PREVIOUS)
+    playbook = site.playbook
+    subprocess.run(["tar", "-xf", released, "-C", tmp_path], check=True)
+    [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
+    site.variables["cmkms_archive"] = str(released)
+    deploy_two_nodes(site, sdk_chain)
+    drop_last_entry = "/^replica = /s/, [^,]*]/]/"
+    site["validator"].run("sed", "-i", drop_last_entry, "/var/lib/cmkms-relay/config.toml")
+
+    site.playbook = playbook
+    site.variables["cmkms_archive"] = str(archive)
+    assert "Install the new program beside the replica's" in site.play().output
+    site.wait_for_status("kms-0", "2 nodes are voting")
 
 
 def test_second_node_joins_after_a_run_that_could_not_edit_every_replica(site, sdk_chain):
