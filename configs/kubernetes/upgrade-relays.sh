@@ -6,7 +6,13 @@ image=$(replica_image)
 KUBELET_SECONDS=15 # How long the kubelet gets to notice a new image.
 
 relay_status() { field "$pod" "{.status.initContainerStatuses[?(@.name==\"$1\")].$2}"; }
-is_ready() { [ "$(relay_status "$1" ready)" = true ]; }
+
+# Succeed if a relay is ready, or else print its state.
+is_ready() {
+    [ "$(relay_status "$1" ready)" != true ] || return 0
+    relay_status "$1" state
+    return 1
+}
 
 # has_restarted RELAY CONTAINER_ID
 has_restarted() {
