@@ -48,7 +48,7 @@ class Hosts:
 
     def type(self, name, commands):
         """Run shell commands from the manual against a host's home and return their output."""
-        replaced = {"/var/lib/cmkms": str(self.home(name)), "sudo systemctl enable --now cmkms": "", "-o cmkms ": ""}
+        replaced = {"/var/lib/cmkms": str(self.home(name)), "sudo systemctl enable --now cmkms": ":", "-o cmkms ": ""}
         for word, here in (replaced | {"sudo -u cmkms ": "", "sudo ": ""}).items():
             commands = commands.replace(word, here)
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
