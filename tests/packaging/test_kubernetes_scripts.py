@@ -189,7 +189,8 @@ def test_fork_gets_the_settings_of_only_its_own_chain_and_only_once(tmp_path, ol
 
 def test_home_is_copied_without_showing_its_contents(tmp_path):
     program = (RECIPE / "copy_home.py").read_text().replace("/dev/shm", str(tmp_path))  # noqa: S108 - not used
-    replica, check = tmp_path / "replica", tmp_path / "check"
+    replica = tmp_path / "replica"
+    check = tmp_path / "check"
     (replica / "data").mkdir(parents=True)
     check.mkdir()
     share = uuid4().bytes

@@ -147,7 +147,7 @@ def migrated(sekin) -> Sekin:
     node.wait_for_height(2, BLOCK_SECONDS)
     assert node.validator_address() in shell.run(PREPARE)
     last = node.next_block()
-    assert f"waiting for it at height {last + 1}" in shell.run(CUT_OVER, typed=f"{CHAIN}\ny\n")
+    assert f"after precommit at {last}/" in shell.run(CUT_OVER, typed="y\n")
     assert node.missed_since(1) == []
     wait_for_tolerance(shell, "docker compose exec tmkms cmkms", 1)
     assert shell.run(CHECK).startswith("tmkms cmkms\ntmkms-2 cmkms\ntmkms-3 cmkms\nCAN SIGN")
