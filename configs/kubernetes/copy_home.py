@@ -45,7 +45,8 @@ def send(recipient: str) -> bytes:
 def receive(message: bytes) -> None:
     """Write the files from `send`, and tell the pod's command to proceed."""
     key = X25519PrivateKey.from_private_bytes((MEMORY / "home-key").read_bytes())
-    sender, encrypted = message[:KEY_BYTES], message[KEY_BYTES:]
+    sender = message[:KEY_BYTES]
+    encrypted = message[KEY_BYTES:]
     for name, content in json.loads(_cipher(key, sender).decrypt(NONCE, encrypted, None)).items():
         path = Path(name)
         path.parent.mkdir(parents=True, exist_ok=True)
