@@ -10,7 +10,7 @@
 #
 # The steps that this prints are for hosts with systemd, so follow these instead. Copy the same priv_validator_key.json into
 # priv/ in every home (owner 65532, mode 0600). Stop any other signer that serves the node, because the replicas would compete
-# with it, and start them:
+# with it. If the chain cannot advance without this key, also copy that signer's final priv_validator_state.json. Then start:
 #
 #   docker compose -f configs/compose.yaml --project-directory . up -d
 #

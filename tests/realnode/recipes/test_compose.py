@@ -1,6 +1,7 @@
 """The instructions in configs/compose.yaml, run as written against a real node."""
 
 import re
+import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -41,8 +42,10 @@ def test_instructions_take_over_from_the_local_key_of_a_sole_validator(tmp_path,
         node.wait_for_height(2, BLOCK_SECONDS)
         node.stop()
         network.run(f"ip address delete {address}/32 dev lo")
+        [final_state] = (tmp_path / "validator").rglob("priv_validator_state.json")
+        state_file = shutil.copy(final_state, tmp_path)
         node.use_remote_signer()
-        copy_keys = [f"install -o 65532 -m 0600 {node.key_file} homes/{name}/priv/" for name in REPLICAS]
+        copy_keys = [f"install -o 65532 -m 0600 {node.key_file} {state_file} homes/{name}/priv/" for name in REPLICAS]
         shell.run("\n".join([create_homes, *copy_keys, start, connect]))
         node.start_until_it_has_a_signer()
         shell.run(activate, typed=f"{CHAIN}\ny\n")
