@@ -290,14 +290,16 @@ def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activa
     copy = ["Copy each home to its own host, and nowhere else. For example:"]
     for home, replica in zip(homes, plan.replicas, strict=True):
         host = f"[{replica.addr.host}]" if ":" in replica.addr.host else replica.addr.host
-        copy.append(f"rsync -a --chmod=D700,F600 {home}/ root@{host}:{SERVICE_HOME}/")
+        # A home that is already there has a guard and an identity, which the copy would overwrite.
+        is_unused = f"ssh root@{replica.addr.host} test ! -e {SERVICE_HOME}/config.toml"
+        copy.append(f"{is_unused} && rsync -a --chmod=D700,F600 {home}/ root@{host}:{SERVICE_HOME}/")
     # The user name matches the systemd unit. These steps are for other hosts, even if this process is in a container.
     run = f"sudo chown -R cmkms:cmkms {SERVICE_HOME} && {Action.ENABLE.command}"
     key = "all shares of the key" if plan.threshold else "the key"
     secret = key if any(chain.key for chain in plan.chains) else "the replicas' identity keys"
     destroy = (
         f"Delete the local copies of the homes, which contain {secret}:\nfind {' '.join(homes)} -type f -exec shred "
-        f"-u {{}} + ; rm -r {' '.join(homes)}"
+        f"-u {{}} + && rm -r {' '.join(homes)}"
     )
     steps = [*_relay_step(plan), *caution, "\n".join(copy), f"Start the replica on each host:\n{run}"]
     print_steps([*first_steps, *steps, describe_activation(SERVICE_HOME), destroy])

@@ -80,3 +80,10 @@ async def signed(node, wanted):
         except NodeSideError:
             continue
         return
+
+
+def sign_without_proof(cluster):
+    """Let a cluster's guards continue from their records, for a chain whose blocks no endpoint shows."""
+    for home in cluster.homes.values():
+        config = home / "config.toml"
+        config.write_text(f"sign_without_proof = true\n{config.read_text()}")

@@ -19,7 +19,7 @@ _PEER = re.compile(r"^(# )?peer = .*$", re.MULTILINE)
 class Machine(CmkmsProcess):
     """A host and the replica that runs on it."""
 
-    home_flags = ()
+    home_flags = ("--sign-without-proof",)  # Nothing shows this chain's blocks to a new majority.
     listed = frozenset()
 
     def create_home(self):

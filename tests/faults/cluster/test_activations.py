@@ -45,6 +45,4 @@ async def test_new_cluster_shows_activation_command_and_starts_above_state_file(
     await asyncio.to_thread(unborn.wait_ready, READY)
     with pytest.raises(RemoteSignerError):
         await node.sign_vote(vote(99))
-    with pytest.raises(RemoteSignerError, match="height 101 is skipped"):
-        await node.sign_vote(vote(101))
-    assert (await node.sign_vote(vote(102))).reply.vote.signature
+    assert (await node.sign_vote(vote(101))).reply.vote.signature

@@ -8,7 +8,7 @@ from judge.errors import RemoteSignerError
 from judge.signer_process import SignerProcessError, run_cmkms
 from tests.support.liveness_markers import forget_markers
 from tests.support.relay_process import behind_relay
-from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote
+from tests.support.replica_processes import CHAIN, READY, eventually, sign_without_proof, signed, vote
 
 pytestmark = pytest.mark.slow
 
@@ -58,6 +58,7 @@ async def test_skipped_height_is_signed_after_a_confirmation_and_then_a_restart_
         started.kill(member)
     if outage == "reboot":
         forget_markers(started)
+        sign_without_proof(started)
     started.start_all()
     await asyncio.to_thread(started.wait_ready, READY)
     with pytest.raises(RemoteSignerError, match=f"height {SKIPPED} is skipped"):

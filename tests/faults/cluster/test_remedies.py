@@ -224,7 +224,8 @@ def type_it(machines, name, command):
     elif command.startswith("systemctl disable"):
         machines.stop(name)
     else:
-        words = command.replace("ID", name).replace("LINE", machines["new"].line if "LINE" in command else "").split()
+        line = machines["new"].line if "LINE" in command else ""
+        words = re.sub("ID|REPLICA", name, command).replace("LINE", line).split()
         machines[name].run(*words[1:], "--yes")
 
 

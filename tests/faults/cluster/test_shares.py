@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 class SharingMachine(Machine):
     """A host that holds a key share, obtained through DKG or resharing, instead of the whole key."""
 
-    home_flags = ("--shares", "--sign-without-proof")  # Nothing shows this chain's blocks to a new majority.
+    home_flags = ("--shares", *Machine.home_flags)
 
     def initialize(self, _key_file=None):
         self.create_home()
