@@ -20,7 +20,7 @@ def healths(life):
 
 def advice(life):
     """Return the commands that the replicas recommend, where None means that a replica reports no outage."""
-    return {None if health.can_sign else " ".join(health.remedy.command) for health in healths(life)}
+    return {None if health.can_sign else " ".join(health.verdict.command.command) for health in healths(life)}
 
 
 @DEPLOYMENTS
@@ -46,7 +46,7 @@ def test_confirmation_works_after_the_chain_has_moved_on(tmp_path, size, thresho
     assert not any(life.block() for _ in range(4))
     assert life.node.asked[-1].took < 0.1
     assert advice(life) == {f"cmkms chain allow-height {CHAIN} 7"}
-    assert {(health.cause, health.held) for health in healths(life)} == {("awaiting-proof", "verification")}
+    assert {(health.verdict.code, health.held) for health in healths(life)} == {("awaiting-proof", "verification")}
     assert not do(life, "open", height=4)["needs_second_replica"]
     assert life.block()
 

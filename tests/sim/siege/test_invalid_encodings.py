@@ -16,6 +16,7 @@ from msgspec import structs
 from nacl.public import PublicKey, SealedBox
 
 from cmkms.cli.migration.keys import public_key_of
+from cmkms.cli.migration.signers import ForeignChain
 from cmkms.config.home import Home
 from cmkms.secrets.curve import G2, agree, agreed, fits, key_part
 from cmkms.signing.shares import dkg
@@ -104,10 +105,11 @@ class TestFiles:
         original = min((SIGNERS / "horcrux-2of3").rglob("*_shard.json"))
         document = json.loads(original.read_text())
         file = tmp_path / "shard.json"
-        assert public_key_of(original, "ed25519")
+        chain = ForeignChain("Horcrux", tmp_path, key_type="ed25519")
+        assert public_key_of(original, chain, bytes(32))
         for value in invalid_scalars(ED25519, b64decode(document["privateShard"])):
             file.write_text(json.dumps(document | {"privateShard": b64encode(value).decode()}))
-            assert public_key_of(file, "ed25519") is None
+            assert public_key_of(file, chain, bytes(32)) is None
 
 
 def sessions_of(group, names, *, is_resharing):
