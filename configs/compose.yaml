@@ -18,6 +18,8 @@
 #
 #   docker compose -f configs/compose.yaml --project-directory . exec node-0 cmkms cluster activate
 #
+# If the chain is waiting for this key, `cmkms status` may then ask you to confirm a height, and prints the command.
+#
 # Each replica needs its own home. Never share a home, `--scale` a replica or restore a home from a snapshot, because an old
 # guard does not know what has been signed since. The home must be on a local disk: the guard refuses to run on a container's
 # own file system or on a network volume.

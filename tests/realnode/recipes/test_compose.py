@@ -1,5 +1,6 @@
 """The instructions in configs/compose.yaml, run as written against a real node."""
 
+import json
 import re
 import shutil
 from contextlib import ExitStack
@@ -49,6 +50,9 @@ def test_instructions_take_over_from_the_local_key_of_a_sole_validator(tmp_path,
         shell.run("\n".join([create_homes, *copy_keys, start, connect]))
         node.start_until_it_has_a_signer()
         shell.run(activate, typed=f"{CHAIN}\ny\n")
+        # No endpoint can show the guards a new block, because the chain is waiting for them.
+        next_height = int(json.loads(Path(state_file).read_text())["height"]) + 1
+        shell.run(activate.replace("cluster activate", f"chain allow-height {CHAIN} {next_height} --confirm {CHAIN}"))
 
         assert node.missed_since(1) == []
         wait_for_tolerance(shell, activate.removesuffix(" cluster activate"), 1)
