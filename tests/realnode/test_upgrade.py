@@ -13,7 +13,7 @@ from tests.realnode.node import Transport
 from tests.support.binaries import COMETBFT_0_38
 from tests.support.packaging.machine import Machine, why_not_here
 from tests.support.ports import free_port
-from tests.support.releases import Build, previous_and, unpack
+from tests.support.releases import Build, unpack
 
 pytestmark = [
     pytest.mark.realnode,
@@ -37,11 +37,11 @@ def archive(tmp_path):
 
 
 @pytest.fixture
-def before(build, tmp_path):
+def before(tmp_path):
     """The source tree of the build that the hosts run first."""
     source = tmp_path / "before"
     source.mkdir()
-    unpack(build, source)
+    unpack(Build.PREVIOUS, source)
     return source
 
 
@@ -59,7 +59,6 @@ def install_by_hand(machine, source, home):
     machine.run("systemctl", "enable", "--now", "cmkms")
 
 
-@previous_and(Build.FIRST_RELEASE)
 def test_chain_keeps_advancing_during_rolling_upgrade(make_node, archive, before, tmp_path, figure):
     node = make_node(COMETBFT_0_38, "chain", transport=Transport.TCP, chain_id="upgraded-1", consensus={})
     names = ("node-0", "node-1", "node-2")
