@@ -19,11 +19,13 @@ class Case(Findings, frozen=True, kw_only=True):
         replica: The replica's status, without its chains' verdicts.
         host_problems: The problems on this host, which the peers cannot see.
         guard_tasks: What an operator must do for guards that are active, such as dealing with a refused state file.
+        has_node: Whether any replica is serving one of the chain's nodes.
     """
 
     replica: NodeStatus
     host_problems: Sequence[Problem]
     guard_tasks: Sequence[str]
+    has_node: bool
 
     def on_host(self, codes: Container[str]) -> Problem | None:
         """Return this host's first problem that has one of these codes."""
@@ -46,10 +48,6 @@ class Case(Findings, frozen=True, kw_only=True):
         """The members that are not taking part. Stopped ones come first, since starting one is the quickest repair."""
         members = (member for member in self.members if member.trouble or member.node)
         return sorted(members, key=lambda member: not member.is_offline)
-
-    @property
-    def has_node(self) -> bool:
-        return self.replica.served(self.chain) > 0
 
     @property
     def miss_cause(self) -> MissCause | None:
