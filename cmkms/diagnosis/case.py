@@ -46,7 +46,7 @@ class Case(Findings, frozen=True, kw_only=True):
     @property
     def lacking(self) -> list[Participant]:
         """The members that are not taking part. Stopped ones come first, since starting one is the quickest repair."""
-        members = (member for member in self.members if member.trouble or member.node)
+        members = (member for member in self.members if member.problem)
         return sorted(members, key=lambda member: not member.is_offline)
 
     @property

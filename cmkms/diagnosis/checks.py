@@ -102,9 +102,13 @@ def _why_needed(chain: ChainStatus, address: str) -> list[str]:
     """Return the reasons why a chain cannot do without the node at an address."""
     if same_id := chain.warnings.get(SameRelayId.code):
         return [same_id]  # The other address may lead to this very node.
-    voting = [node for node in chain.nodes if node.is_voting and node.address in chain.distinct_nodes.values()]
+    distinct = chain.distinct_nodes.values()
+    voting = [node for node in chain.nodes if node.is_voting and node.address in distinct]
     others = [node for node in voting if node.address != address]
     if not others:
         return ["no other node is voting"]
-    changes_nothing = len(others) == len(voting)  # This node is not voting anyway.
-    return [] if changes_nothing or not all(node.fault for node in others) else [node.fault_text for node in others]
+    if len(others) == len(voting):
+        return []  # This node is not voting anyway.
+    if all(node.fault for node in others):
+        return [node.fault_text for node in others]
+    return []

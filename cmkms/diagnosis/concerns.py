@@ -11,7 +11,7 @@ from cmkms.monitoring.chain_status import RpcFailure
 from cmkms.monitoring.health import Participant
 from cmkms.monitoring.summaries import merge_subjects
 from cmkms.monitoring.verdict import GENERIC_ADVICE
-from cmkms.problems import Problem, Remedy, Verbatim
+from cmkms.problems import Problem, Remedy
 from cmkms.problems.actions import Action
 from cmkms.problems.manual import remedy_for
 
@@ -50,7 +50,7 @@ class Concern(NamedTuple):
         first = members[0]
         step = _repair(first)
         # A problem's own remedy may change the whole cluster, so it must not run on several replicas at once.
-        targets = [first] if _problem(first).remedy else [member for member in members if _repair(member) == step]
+        targets = [first] if _remedy(first) else [member for member in members if _repair(member) == step]
         names = " and ".join(member.replica for member in targets)
         if isinstance(step, Action):
             instruction = f"{step.render()} on {names}. If it is running already, check the network"
@@ -64,12 +64,12 @@ class Concern(NamedTuple):
         return f"{text[0].upper()}{text[1:].removesuffix('.')}."
 
 
-def _problem(member: Participant) -> Problem:
-    return member.trouble or member.node or Verbatim("")
+def _remedy(member: Participant) -> Remedy | None:
+    return member.problem.remedy if member.problem else None
 
 
 def _repair(member: Participant) -> Remedy | Action:
-    if remedy := _problem(member).remedy:
+    if remedy := _remedy(member):
         return remedy
     if member.is_offline:
         return Action.START
@@ -82,7 +82,7 @@ def absences(members: Sequence[Participant]) -> Sequence[str]:
 
 
 def _absence(member: Participant) -> str:
-    text = _problem(member).diagnosis
+    text = member.problem.diagnosis if member.problem else ""
     if not member.guard:
         return text  # Only a key store's own error says how to restore access.
     # The peer protocol carries a guard's problem as prose, whose advice is meant for that peer's own host.

@@ -130,7 +130,7 @@ class ReplicaHealth(Struct, frozen=True):
     @classmethod
     def of(cls, member: Participant) -> ReplicaHealth:
         guard, key, node = map(text_of, (member.guard, member.key, member.node))
-        problem = member.trouble or member.node
+        problem = member.problem
         remedy, diagnosis = (problem.remedy, problem.diagnosis) if problem else (None, "")
         return cls(member.replica, guard, key, node, member.just_disconnected, member.is_offline, remedy, diagnosis)
 

@@ -55,6 +55,11 @@ class Participant(Struct, frozen=True):
         """The reason, if any, why the replica cannot take part in signing."""
         return self.guard or self.key
 
+    @property
+    def problem(self) -> Problem | None:
+        """The reason, if any, why the replica cannot take part in signing or cannot serve a node."""
+        return self.trouble or self.node
+
 
 class ClusterView(Struct, frozen=True):
     """One replica's view of the replicas that sign with a key.
@@ -144,8 +149,7 @@ def node_served_elsewhere(nodes: Mapping[str, tuple[NodeSeen, ...]], seconds: in
 
 def absences(participants: tuple[Participant, ...]) -> tuple[Problem, ...]:
     """Return the problem of each member that is not taking part."""
-    problems = {member.replica: member.trouble or member.node for member in participants}
-    return tuple(AtReplica(replica, problem) for replica, problem in problems.items() if problem)
+    return tuple(AtReplica(member.replica, member.problem) for member in participants if member.problem)
 
 
 def why_unable(view: ClusterView) -> Problem | None:
