@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterable
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
@@ -11,6 +12,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.cli.deadline import STEP_SECONDS, Deadline
 from cmkms.cli.options import parse_given
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort
@@ -20,6 +22,7 @@ from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.status import NodeStatus
+from cmkms.problems.signing import Electing
 from cmkms.replica.control import compat
 from cmkms.replica.control.client import MAX_ANSWER_BYTES, call
 from cmkms.replica.control.replies import (
@@ -33,6 +36,8 @@ from cmkms.replica.control.requests import (
 
 TIMEOUT_SECONDS: Final = 2.0
 """HTTP timeout. A local replica responds within milliseconds, and a remote replica within about 0.1 s."""
+_ELECTION_SECONDS: Final = 2.0
+"""How long the lack of a leader counts as routine. An election normally ends much sooner."""
 
 _Reply = TypeVar("_Reply", bound=Struct)
 
@@ -91,6 +96,19 @@ class ReplicaClient:
 
 def ask_status(home: str | None, http_addr: str | None = None) -> NodeStatus:
     return fetch_status(home, http_addr)[0]
+
+
+def status_after_election(home: str | None, http_addr: str | None = None) -> NodeStatus:
+    """Return the status once any election has had time to end.
+
+    The replicas move the leadership on their own, so a command that looks only once could fail on a healthy cluster.
+    """
+    deadline = Deadline(_ELECTION_SECONDS)
+    status = ask_status(home, http_addr)
+    while deadline.remaining and any(chain.verdict.code == Electing.code for chain in status.chains):
+        time.sleep(STEP_SECONDS)
+        status = ask_status(home, http_addr)
+    return status
 
 
 def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, str]:

@@ -52,6 +52,10 @@ class RefusedError(UnavailableError):
     """A key store denied access, perhaps temporarily: a locked-out role looks like a role with no policy."""
 
 
+class TryAgainError(UnavailableError):
+    """A replica cannot carry out an operator's request yet. The request may be repeated."""
+
+
 class PeerError(CmkmsError):
     """The remote end of a connection violated the protocol. Only that connection is closed."""
 

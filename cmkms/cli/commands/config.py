@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 
 from cmkms.cli.compat import with_former_keys
 from cmkms.cli.options import Output, OutputFormat, flag, parse_given, takes_settings
-from cmkms.cli.replica_client import ask_status
+from cmkms.cli.replica_client import status_after_election
 from cmkms.cli.tables import worst_first
 from cmkms.cli.terminal import print_findings, print_json
 from cmkms.common.hardening import harden_process
@@ -103,7 +103,7 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
     yield from diagnose_chains(config, loaded_keys)  # This fills `loaded_keys`.
     yield from diagnose_machine(config)
     try:
-        status = ask_status(str(config.home.path))
+        status = status_after_election(str(config.home.path))
     except CmkmsError as error:
         hangs = isinstance(error.__context__, TimeoutError)
         yield Finding("bad" if hangs else "doubt", "replica", str(error))

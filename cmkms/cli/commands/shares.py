@@ -94,8 +94,8 @@ def renew(chain: OnlyChain = None, home: HomeDir = None, seconds: Timeout = 30) 
 
 
 def _renew(client: ReplicaClient, deadline: Deadline) -> SharesReply:
-    before = client.call(GetShares())
-    client.call(RenewShares())
+    advice = "Check the progress with `cmkms shares show`"
+    before = deadline.wait_for(lambda: client.call(RenewShares()), advice)
 
     def require_renewed() -> SharesReply:
         info = client.call(GetShares())
@@ -105,7 +105,7 @@ def _renew(client: ReplicaClient, deadline: Deadline) -> SharesReply:
             raise WaitAbortedError(f"nothing was changed: {info.waiting_for}")
         raise NotYetError(info.waiting_for or "the new shares are being generated")
 
-    return deadline.wait_for(require_renewed, "Check the progress with `cmkms shares show`")
+    return deadline.wait_for(require_renewed, advice)
 
 
 def _keys_in_shares(replica: ReplicaClient) -> list[ServedKey]:

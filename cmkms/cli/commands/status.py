@@ -12,7 +12,7 @@ import typer
 from msgspec.structs import asdict
 
 from cmkms.cli.options import HomeDir, MaybeChain, Output, OutputFormat, StatusAddr, argument, flag
-from cmkms.cli.replica_client import ask_status, fetch_status, home_at
+from cmkms.cli.replica_client import fetch_status, home_at, status_after_election
 from cmkms.cli.status_screen import COLORS, print_status
 from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
 from cmkms.core.errors import OperatorError, UnavailableError
@@ -78,7 +78,7 @@ def status(
 
 
 def _check(chain_id: str | None, home: str | None, http_addr: str | None) -> None:
-    snapshot = ask_status(home, http_addr).only(chain_id)
+    snapshot = status_after_election(home, http_addr).only(chain_id)
     if not snapshot.chains:
         raise UnavailableError(f"cannot sign: {NO_CHAINS}")
     failing = [chain for chain in worst_first(snapshot) if not chain.verdict.passes_check]

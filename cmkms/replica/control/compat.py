@@ -13,11 +13,11 @@ from typing import Final, Protocol, TypeVar
 from msgspec import Struct, field, to_builtins
 from msgspec.structs import fields
 
-from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.errors import OperatorError, TryAgainError, UnavailableError
 from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.hrs import NEVER
 from cmkms.core.votes.names import KeyId
-from cmkms.replica.control.errors import TooFewMembersError, UnknownRequestError
+from cmkms.replica.control.errors import UnknownRequestError
 from cmkms.replica.control.replies import (
     KeyHistory,
     MachinesReply,
@@ -30,7 +30,8 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import CheckApprovals, GetKeys, GetMachines, GetStatus, Request
 
-TOO_FEW_MEMBERS: Final = "too-few-members"
+TRY_AGAIN: Final = "try-again"
+"""The `Refusal.code` for a request that may be repeated."""
 UNKNOWN_REQUEST: Final = "unknown-request"
 """The `Refusal.code` for an unknown request."""
 _UNKNOWN_SUFFIX: Final = "is nothing that this release does"
@@ -90,8 +91,8 @@ def error_for(refusal: Refusal) -> OperatorError | UnavailableError:
     """Convert a refusal from any release into an exception."""
     if refusal.code == UNKNOWN_REQUEST or refusal.reason.endswith(_UNKNOWN_SUFFIX):
         return UnknownRequestError(f"{_OTHER_RELEASE} does not support this command. {_REMEDY}")
-    if refusal.code == TOO_FEW_MEMBERS:
-        return TooFewMembersError(refusal.reason)
+    if refusal.code == TRY_AGAIN:
+        return TryAgainError(refusal.reason)
     return OperatorError(refusal.reason)
 
 

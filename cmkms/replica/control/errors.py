@@ -9,9 +9,5 @@ class NotRunningError(UnavailableError):
     """Nothing is listening on the control socket, as opposed to a replica that is unresponsive."""
 
 
-class TooFewMembersError(UnavailableError):
-    """The request needs more members than are connected. It has changed nothing, and may be repeated."""
-
-
 class UnknownRequestError(OperatorError):
     """The running replica's release does not support the request."""

@@ -17,10 +17,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.replica.control.codec import decode_request, encode_reply
-from cmkms.replica.control.compat import TOO_FEW_MEMBERS, refuse_unknown
-from cmkms.replica.control.errors import TooFewMembersError, UnknownRequestError
+from cmkms.replica.control.compat import TRY_AGAIN, refuse_unknown
+from cmkms.replica.control.errors import UnknownRequestError
 from cmkms.replica.control.replies import Refusal
 from cmkms.replica.control.requests import AnyRequest
 from cmkms.replica.control.socket_path import short_name
@@ -49,8 +49,8 @@ def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
         return _refuse(error)
     try:
         return encode_reply(handle(request))
-    except TooFewMembersError as error:
-        return encode_reply(Refusal(str(error), TOO_FEW_MEMBERS))
+    except TryAgainError as error:
+        return encode_reply(Refusal(str(error), TRY_AGAIN))
     except OperatorError as error:
         return _refuse(error)
     except Exception as error:  # noqa: BLE001 - a command must not crash the process

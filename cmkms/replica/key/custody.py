@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from cmkms.core.errors import DiskError, OperatorError
+from cmkms.core.errors import DiskError, OperatorError, TryAgainError
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder, next_custody
 from cmkms.core.guard.roster import Roster, Watermark
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem
 from cmkms.problems.guards import KeyExported, KeyTaken
-from cmkms.replica.control.errors import TooFewMembersError
 from cmkms.replica.key.imported_vote import ImportedVote
 from cmkms.replica.membership.guard_set import GuardSet
 
@@ -75,14 +74,14 @@ class KeyCustody:
         return sum(custody.is_ours and custody >= self.own for custody in custodies) < roster.min_reports
 
     def require_reclaimable(self) -> None:
-        """Raise `TooFewMembersError` or `OperatorError` if the stopped members would not follow a reclaim here."""
+        """Raise `TryAgainError` or `OperatorError` if the stopped members would not follow a reclaim here."""
         roster = self._guards.roster
         if roster is None or not self.stopped_count:
             return
         peers = self._peer_custodies
         connected_count = 1 + len(peers)
         if connected_count < roster.needed:
-            raise TooFewMembersError(
+            raise TryAgainError(
                 f"only {connected_count} of {len(roster.members)} guards are connected, and a reclaim needs "
                 f"{roster.needed}; start the other replicas"
             )

@@ -18,7 +18,7 @@ from nacl.public import PublicKey, SealedBox
 
 from cmkms.common.allowance import Allowance
 from cmkms.common.binary import quoted
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.core.guard.roster import Roster
 from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.names import KeyId
@@ -184,6 +184,10 @@ class Sharing(DealingPolicy):
     @property
     def under_way(self) -> bool:
         return self._session is not None and self._session.result is None
+
+    @property
+    def _has_just_succeeded(self) -> bool:
+        return self._ports.clock() < self._succeeded_at + RETRY_SECONDS
 
     def _is_party(self, peer: str) -> bool:
         """Return True if a session is under way, and this peer takes part in it."""
@@ -360,10 +364,17 @@ class Sharing(DealingPolicy):
     # ------------------------------------------------------------------------------------------------ operator commands
 
     def renew(self) -> None:
-        """Start a resharing. Raises `OperatorError` if it cannot start."""
+        """Start a resharing.
+
+        Raises:
+            TryAgainError: If another session is running. It does not count, because it began before the request.
+            OperatorError: If anything else prevents the resharing.
+        """
         self._reset_epoch_limit()
-        if self.under_way:
-            raise OperatorError(DealingUnderWay())
+        # The other parties finish a session at slightly different times, and refuse a new one until they have.
+        is_being_confirmed = bool(self._store.staged) and self._has_just_succeeded
+        if self.under_way or is_being_confirmed:
+            raise TryAgainError(DealingUnderWay())
         plan = self._plan_next(self.peer_list.members)
         if isinstance(plan, Problem):
             raise OperatorError(plan)
@@ -372,8 +383,7 @@ class Sharing(DealingPolicy):
     def split_whole_key(self) -> None:
         """Split the whole key that every replica holds into shares. The command must be run on each host.
 
-        Raises:
-            OperatorError: If the session cannot start yet. The request remains in effect and is retried periodically.
+        Raises the same errors as `renew`, but the request remains in effect and is retried periodically.
         """
         self.is_split_requested = True
         self._backoff = RETRY_SECONDS
@@ -449,7 +459,7 @@ class Sharing(DealingPolicy):
         if self.dealt_to(self.peer_list.members, self.peer_list.own_threshold):
             return None
         # A session that has just succeeded still needs its holders' confirmations, so it counts as under way.
-        if self.under_way or self._ports.clock() < self._succeeded_at + RETRY_SECONDS:
+        if self.under_way or self._has_just_succeeded:
             return self._refusal or DealingUnderWay()
         plan = self._plan_next(recipients)
         if isinstance(plan, Problem):

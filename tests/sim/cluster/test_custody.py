@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.core.guard.custody import MAX_COUNTER, MAX_COUNTER_LEAD, Custody, Holder
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
@@ -15,7 +15,6 @@ from cmkms.core.guard.status import with_custody
 from cmkms.core.votes.hrs import end_of
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems.guards import GuardExported, GuardTaken, KeyExported, KeyTaken
-from cmkms.replica.control.errors import TooFewMembersError
 from cmkms.replica.control.requests import ExportKey, GetExportStatus, GetKeyHistory, ReclaimKey
 from cmkms.replica.home.guard_opening import open_guard
 from cmkms.replica.home.offline_host import OFFLINE
@@ -130,7 +129,7 @@ class TestExport:
         export(cluster)
         cluster.isolate(THIRD)
         cluster.run(3)
-        with pytest.raises(TooFewMembersError, match="only 1 of 3"):
+        with pytest.raises(TryAgainError, match="only 1 of 3"):
             reclaim(cluster, THIRD)
         assert custodies(cluster) == {Custody(1, Holder.EXPORTED)}
 

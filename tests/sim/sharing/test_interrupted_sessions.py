@@ -2,9 +2,11 @@
 
 import itertools
 import shutil
+from contextlib import suppress
 
 import pytest
 
+from cmkms.core.errors import TryAgainError
 from tests.support.key_servers import Operators
 from tests.support.sharing_cluster import SharingCluster
 
@@ -199,6 +201,25 @@ def test_colliding_sessions_leave_no_replica_waiting(tmp_path, seed):
     cluster.run(1)
 
     assert [name for name, sharing in cluster.live.items() if sharing.under_way] == []
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_renewal_that_is_requested_during_a_session_gets_a_session_of_its_own(tmp_path, seed):
+    cluster = SharingCluster(tmp_path, ["a", "b", "c"], seed=seed).up()
+    sharing = cluster.live["a"]
+    sharing.renew()
+    accepted_at = []
+
+    def request_again():
+        with suppress(TryAgainError):
+            if not accepted_at:
+                sharing.renew()
+                accepted_at.append(sharing.current.number)
+
+    cluster.run(1, request_again)
+
+    assert accepted_at == [2]
+    assert [replica.current.number for replica in cluster.live.values()] == [3, 3, 3]
 
 
 def test_slow_response_after_renewal_does_not_revert_status_to_old_epoch(tmp_path):

@@ -39,7 +39,7 @@ from cmkms.cli.home_setup import (
 from cmkms.cli.key_backup import public_half
 from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import HomeDir, MaybeChain, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
-from cmkms.cli.replica_client import ReplicaClient, ask_status
+from cmkms.cli.replica_client import ReplicaClient, ask_status, status_after_election
 from cmkms.common.hardening import harden_process
 from cmkms.config.files import is_missing
 from cmkms.config.ids import key_named
@@ -326,7 +326,7 @@ def handover(
 
     You can run this on any replica.
     """
-    old_leader = ask_status(home).leader_id
+    old_leader = status_after_election(home).leader_id
     ReplicaClient(home).call(HandOver(to=to))
     asked_at = time.monotonic()
 
