@@ -16,7 +16,6 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.home_setup import FROM_STATE, command_for_home, cutover_step, displacement_warning, make_home
-from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import print_steps
@@ -74,6 +73,12 @@ def init(
     peers = check_flags(flags)
     if shares and (alone or flags.chain_id is None):
         raise OperatorError("--shares requires --chain-id and other replicas to share the key with")
+    if shares and not key:
+        # Homes without a public key would generate a new key together, and that key would have no backup.
+        raise OperatorError(
+            "--shares requires --public-key, which `cmkms key show` prints on a member. To generate a new key as "
+            "shares, use `cmkms cluster init --shares`"
+        )
     if alone:
         flags = with_standalone_peer(flags)
     identity = make_home(home)
@@ -89,8 +94,6 @@ def init(
     typer.echo("  config.toml  all settings, with comments")
     typer.echo("  data/        the guard's record of what was signed; never copy or restore it")
     typer.echo("  priv/        private keys, including the replica's identity key")
-    if shares and not key:
-        typer.echo(EXPORT_WARNING, err=True)
     # Without a peer list, this replica's address is unknown, so the command gets a placeholder.
     line = Peer(own_entry.id, own_entry.addr, identity.public_key.hex()) if own_entry is not None else "LINE"
     print_steps(_next_steps(home, flags, f"cmkms cluster add {line}", in_shares=shares))

@@ -15,9 +15,10 @@ LOCAL_NODES = ("--replica", "a=127.0.0.1:9430", "--replica", "b=127.0.0.1:9431",
 # With a lease duration, the commands do not measure the round-trip time to the replicas.
 TTL = ("--default-ttl", "1s")
 RELAY = ("--pub-key", "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=", "--replica", "a" * 64)
+SHARES = ("--shares", "--public-key", "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a")
 COMMANDS = [
     ("init", "--standalone", "--home"),
-    ("init", "--shares", "--id", "a", "--peer", "a=10.0.0.10:9430", "--peer", "b=10.0.0.11:9430", "--home"),
+    ("init", *SHARES, "--id", "a", "--peer", "a=10.0.0.10:9430", "--peer", "b=10.0.0.11:9430", "--home"),
     ("cluster", "init", "--generate-key", *NODES, *TTL, "--out"),
     ("cluster", "init", "--generate-key", *LOCAL_NODES, *TTL, "--out"),
     ("import", KEY, *NODES, *TTL, "--out"),

@@ -6,7 +6,7 @@ import pytest
 
 from cmkms.config.home import Home
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.signing.shares.store import read_key_marker
+from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker
 from tests.support.operator import CHAIN
 from tests.support.votes import KEY
 from tests.unit.cli.samples import tree
@@ -137,8 +137,13 @@ def test_old_name_of_allow_unsafe_disk_still_works(operator):
 class TestKeyShares:
     WORDS = ("--shares", "--public-key", KEY.pub_key.hex())
 
+    def test_home_is_not_prepared_to_generate_a_key_without_a_backup(self, operator):
+        assert "--shares requires --public-key" in operator.init("--shares").refused
+        assert not operator.home.exists()
+
     def test_public_key_can_be_added_later_but_not_changed(self, operator):
-        operator.init("--shares")
+        operator.init()
+        write_key_marker(Home(operator.home), CHAIN, KeyMarker())  # `cluster init --shares` leaves the key open.
         again = ("init", "--chain-id", CHAIN)
         assert operator.at_home(*again, *self.WORDS).code == 0
         assert read_key_marker(Home(operator.home), CHAIN).key == KEY.pub_key
