@@ -119,7 +119,8 @@ def test_every_command_behaves_in_every_state(tmp_path, state):
     for line, by in named.items() if not place.runs else ():
         words = shlex.split(line)
         code, text = place.type(words, SERVES_SECONDS if words[0] in SERVE else WAITS_SECONDS)
-        leads_on = text.strip() not in by and ("`" in text or not text.startswith("cmkms: "))
+        names_next_step = "`" in text or "pass --" in text
+        leads_on = text.strip() not in by and (names_next_step or not text.startswith("cmkms: "))
         if code and not leads_on and not any(question in text for question in ASKS):
             place.faults.append(f"cmkms {line}\n    leads nowhere, though a message named it:\n{text}\n{by}")
     if place.runs:

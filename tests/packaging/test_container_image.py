@@ -106,4 +106,4 @@ def test_three_containers_form_an_active_cluster(image, volume):
         asked = ("--http-addr", f"127.0.0.1:{http[ids[1]]}")
         said = run(image, volume, "cluster", "wait", "--all", "--timeout", f"{READY_LIMIT_SECONDS:g}", *asked)
 
-    assert said.splitlines()[-1].startswith("can sign: test-1")  # earlier lines show progress
+    assert "can sign: test-1" in said

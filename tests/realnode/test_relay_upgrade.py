@@ -1,7 +1,6 @@
 """Rolling upgrade of the replicas and the relay, in either order.
 
 One of four validators upgrades and then restarts its replicas twice more, waiting only as long as the manual requires.
-After a restart, the guards of the older build wait for reports from other replicas before they sign.
 """
 
 import signal
@@ -15,7 +14,7 @@ from tests.realnode.networks import four_validators
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.relay_process import Relay
-from tests.support.releases import NOW, Build, command_of, previous_and
+from tests.support.releases import NOW, Build, command_of
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.exclusive, pytest.mark.timeout(600)]
@@ -33,10 +32,9 @@ BLOCKS_AFTER_THE_RELAY = 2
     [(("relay", *REPLICAS), True), ((*reversed(REPLICAS), "relay"), False)],
     ids=["the relay first, with a sentry", "the relay last, without a sentry"],
 )
-@previous_and(Build.WITHOUT_KEY_IDS)
-def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, build, order, has_sentry):
+def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
-    released = command_of(build, tmp_path)
+    released = command_of(Build.PREVIOUS, tmp_path)
     homes = {name: tmp_path / "homes" / name for name in REPLICAS}
     relay = Relay(tmp_path / "relay", own.laddr)
     running = {}

@@ -37,8 +37,9 @@ async def test_released_script_still_runs(script, has_terminal, tmp_path):
     await run(script, repository(), tmp_path, has_terminal=has_terminal)
 
 
+# The `activation` script includes an upgrade step from the changelog, which that release cannot run.
 @pytest.mark.slow
-@pytest.mark.parametrize("script", scripts.SCRIPTS)
+@pytest.mark.parametrize("script", [script for script in scripts.SCRIPTS if script is not scripts.activation])
 async def test_script_runs_on_the_release_that_it_was_written_for(script, tmp_path, tmp_path_factory):
     releases.unpack(SCRIPTED_BUILDS[0], source := tmp_path_factory.mktemp("release"))
     await run(script, source, tmp_path, has_terminal=True)
