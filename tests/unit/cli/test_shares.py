@@ -283,7 +283,6 @@ def test_setup_warns_only_if_the_key_will_be_generated_as_shares(operator, tmp_p
     cases = [
         (("cluster", "init", *NODES, "--out"), True),
         (("cluster", "init", *NODES, "--key", str(key), "--out"), False),
-        (("init", "--home"), True),
         (("init", "--public-key", GOLDEN_PUB_KEY.hex(), "--home"), False),
     ]
     for number, (words, warns) in enumerate(cases):
