@@ -8,7 +8,7 @@ from cmkms.nodes.connection_errors import ConnectionProblemKind
 from cmkms.nodes.known_relays import KnownRelays, known_relay_file
 from tests.support.node_peers import Listener
 from tests.support.timeouts import eventually
-from tests.unit.nodes.link_harness import IDENTITY_SEED, LinkHarness
+from tests.unit.nodes.link_harness import IDENTITY_SEED
 from tests.unit.nodes.relay.running_relays import IDENTITY, Relays
 from tests.unit.replica.served_replica import use_signer
 
@@ -17,66 +17,59 @@ ADDRESS = parse_validator_addr("tcp://relay:9440")
 
 
 @pytest.fixture
-def harness():
-    harness = LinkHarness()
-    yield harness
-    harness.close()
-
-
-@pytest.fixture
 async def address(tmp_path):
-    """The address, without an ID, of a running relay that lists the harness."""
+    """The address, without an ID, of a running relay that lists `seat`."""
     async with Relays(tmp_path) as relays:
         relays.first.use_replicas({Identity.from_seed(IDENTITY_SEED).public_key: "kms-0"})
         yield parse_validator_addr(f"tcp://{relays.config.listen}")
 
 
-async def test_id_from_the_first_contact_survives_a_restart(harness, address):
-    async with harness.dialling(address) as link:
+async def test_id_from_the_first_contact_survives_a_restart(seat, address):
+    async with seat.dialling(address) as link:
         await eventually(lambda: link.is_served)
-    restarted = KnownRelays(harness.home, harness.log)
+    restarted = KnownRelays(seat.home, seat.log)
     assert restarted.objection(address, IDENTITY.node_id) is None
     assert restarted.objection(address, FORMER_ID).found == FORMER_ID
 
 
-async def test_other_relay_is_served_only_once_the_old_id_is_forgotten(harness, address):
-    harness.known_relays.remember(address, FORMER_ID)
-    async with harness.dialling(address) as link:
-        event = await harness.trouble(ConnectionProblemKind.WRONG_ID)
+async def test_other_relay_is_served_only_once_the_old_id_is_forgotten(seat, address):
+    seat.known_relays.remember(address, FORMER_ID)
+    async with seat.dialling(address) as link:
+        event = await seat.trouble(ConnectionProblemKind.WRONG_ID)
         assert f"`cmkms identity forget {address}`" in event.detail
         assert link.changed_relay.found == IDENTITY.node_id
-        assert "connected" not in {change.state for change in harness.changes}
+        assert "connected" not in {change.state for change in seat.changes}
 
-        known_relay_file(harness.home, address).unlink()
+        known_relay_file(seat.home, address).unlink()
         await eventually(lambda: link.is_served)
         assert link.changed_relay is None
 
 
-async def test_id_in_the_address_replaces_the_remembered_one(harness, address):
-    harness.known_relays.remember(address, FORMER_ID)
+async def test_id_in_the_address_replaces_the_remembered_one(seat, address):
+    seat.known_relays.remember(address, FORMER_ID)
     pinned = parse_validator_addr(f"tcp://{IDENTITY.node_id}@{address.host}:{address.port}")
-    async with harness.dialling(pinned) as link:
+    async with seat.dialling(pinned) as link:
         await eventually(lambda: link.is_served)
-    assert harness.known_relays.objection(address, IDENTITY.node_id) is None
-    assert harness.known_relays.objection(address, FORMER_ID)
+    assert seat.known_relays.objection(address, IDENTITY.node_id) is None
+    assert seat.known_relays.objection(address, FORMER_ID)
 
 
-async def test_node_without_a_relay_may_change_its_id(harness):
+async def test_node_without_a_relay_may_change_its_id(seat):
     with Listener() as listener:
-        async with harness.dialling(listener.address):
+        async with seat.dialling(listener.address):
             await use_signer(listener)
-        assert harness.known_relays.objection(listener.address, FORMER_ID) is None
+        assert seat.known_relays.objection(listener.address, FORMER_ID) is None
 
 
-def test_id_that_cannot_be_saved_holds_until_the_restart(harness):
-    harness.home.priv_dir.rmdir()
-    harness.known_relays.remember(ADDRESS, FORMER_ID)
-    assert harness.known_relays.objection(ADDRESS, FORMER_ID) is None
-    assert harness.known_relays.objection(ADDRESS, IDENTITY.node_id)
+def test_id_that_cannot_be_saved_holds_until_the_restart(seat):
+    seat.home.priv_dir.rmdir()
+    seat.known_relays.remember(ADDRESS, FORMER_ID)
+    assert seat.known_relays.objection(ADDRESS, FORMER_ID) is None
+    assert seat.known_relays.objection(ADDRESS, IDENTITY.node_id)
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", bytes(5000)], ids=["empty", "binary", "too long"])
-def test_corrupt_file_admits_nobody(harness, content):
-    harness.known_relays.remember(ADDRESS, FORMER_ID)
-    known_relay_file(harness.home, ADDRESS).write_bytes(content)
-    assert harness.known_relays.objection(ADDRESS, FORMER_ID)
+def test_corrupt_file_admits_nobody(seat, content):
+    seat.known_relays.remember(ADDRESS, FORMER_ID)
+    known_relay_file(seat.home, ADDRESS).write_bytes(content)
+    assert seat.known_relays.objection(ADDRESS, FORMER_ID)
