@@ -28,8 +28,9 @@ AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 FAULT_SUITES := tests/drills/released tests/faults tests/matrix tests/sim
 # The slowest files of the other suites run with those, which keeps `make test` well within its three minutes.
 SLOW_FILES := tests/acceptance/test_demo.py tests/acceptance/test_upgrade.py \
-	tests/secrets/test_client.py tests/secrets/test_predicted_access.py tests/secrets/test_publications.py \
-	tests/secrets/test_review.py tests/unit/cli/test_container_commands.py tests/unit/cli/test_doctor.py \
+	tests/secrets/test_client.py tests/secrets/test_existing_key.py tests/secrets/test_migration.py \
+	tests/secrets/test_predicted_access.py tests/secrets/test_publications.py tests/secrets/test_review.py \
+	tests/unit/cli/test_container_commands.py tests/unit/cli/test_doctor.py \
 	tests/unit/cli/test_key_stores.py tests/unit/cli/test_local_problems.py \
 	tests/unit/nodes/test_load_balancer.py tests/unit/nodes/test_rpc_observer.py
 

@@ -36,7 +36,6 @@ from cryptography.hazmat.primitives.serialization import (
 
 from cmkms.core.errors import UnavailableError
 from cmkms.core.json_text import read_json_as
-from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import KeyAssembler, Part, most_common_answer
 from cmkms.secrets.encoding import from_base64
 from cmkms.secrets.encryption import decrypt
@@ -144,17 +143,14 @@ def main(count: int) -> int:
     operators = Operators(Path(tempfile.mkdtemp(prefix="cmkms-burst-")))
     public = json.loads(jwt.algorithms.RSAAlgorithm.to_jwk(issuer.public_key())) | {"kid": "1", "alg": "RS256"}
     (operators.folder / "jwks.json").write_text(json.dumps({"keys": [public]}))
-    operators.more = (
-        'claims = {}\n[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "https://kms.example"\n'
-    )
+    operators.more = '[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "https://kms.example"\n'
     try:
         operators.write_config(1, 2, 3)
         for one in (1, 2, 3):
             operators.start(one)
         operators.wait("a master key", lambda _: True)
-        operators.encrypted_env = KMSClient(config=operators.config).encrypt(_APP, _SECRET)
-        operators.write_config(1, 2, 3)
-        time.sleep(1)
+        operators.publish(_SECRET, "claims = {}")
+        time.sleep(2)  # The third server may have to fetch the publication.
         before = {one: _processor_seconds(process.pid) for one, process in operators.running.items()}
         asyncio.run(_start_all(applications, [f"http://127.0.0.1:{port}" for port in operators.ports.values()]))
         time.sleep(1)

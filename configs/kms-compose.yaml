@@ -12,8 +12,9 @@
 #   docker compose -f configs/kms-compose.yaml --project-directory . up -d
 #   docker compose -f configs/kms-compose.yaml --project-directory . exec kms-1 cmkms kms-server wait)
 #
-# Then add your releases to kms/kms.toml, which the servers reload while running. The directory is mounted rather than the
-# file, because a single-file mount goes stale when an editor replaces the file.
+# Then list your applications under [developers] in kms/kms.toml, which the servers reload while running, and publish their
+# releases with `cmkms kms-client release`. The directory is mounted rather than the file, because a single-file mount goes
+# stale when an editor replaces the file.
 
 name: cmkms-kms
 
@@ -31,8 +32,6 @@ x-server: &server
 x-settings: &settings
   KMS_HOME: /var/lib/cmkms
   KMS_CONFIG: /etc/kms-server/kms.toml
-  # Generate the master key as soon as all servers are connected.
-  KMS_DKG_AT: "0"
   HEALTHCHECK_URL: http://127.0.0.1:8000/healthz
 
 services:

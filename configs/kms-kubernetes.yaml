@@ -6,9 +6,10 @@
 #   2. Each pod logs its entry for the shared configuration file. Collect all three in kms.toml:
 #      (set -eo pipefail -o noclobber
 #      for n in 1 2 3; do kubectl -n kms logs kms-server-$n -c entry; done >kms.toml)
-#   3. Publish the file. The pods then start and generate the master key. Never restore their volumes from a backup.
+#   3. Install the file. The pods then start and generate the master key. Never restore their volumes from a backup.
 #      kubectl -n kms create configmap kms-server --from-file=kms.toml
-#   4. To change the releases, edit kms.toml and replace the ConfigMap. The servers reload it within a minute or two:
+#   4. Once they are ready, list each application's developer under [developers] in kms.toml, and replace the ConfigMap.
+#      The developers can publish (docs/secrets/DEVELOPERS.md) when the servers have reloaded it, within a minute or two.
 #      kubectl -n kms create configmap kms-server --from-file=kms.toml --dry-run=client -o yaml | kubectl replace -f -
 #   5. To upgrade the image, run `kubectl apply` again, then restart the pods one at a time:
 #      (set -eo pipefail
@@ -80,8 +81,6 @@ spec:
             - {name: KMS_NODE_ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
             - {name: KMS_HOME, value: /volume/home}
             - {name: KMS_CONFIG, value: /etc/kms-server/kms.toml}
-            # Generate the master key as soon as all servers are connected.
-            - {name: KMS_DKG_AT, value: "0"}
           securityContext: &locked
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

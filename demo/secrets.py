@@ -19,8 +19,10 @@ from pathlib import Path
 from typing import Final
 
 import httpx
+from nacl.signing import SigningKey
 
 from cmkms.secrets import CmkmsError, KMSClient
+from cmkms.secrets.encoding import to_base64
 from demo import interrupts
 
 __all__ = ["main"]
@@ -40,10 +42,10 @@ class Operators:
         self.config = folder / "kms.toml"
         self.ports: dict[int, int] = {}
         self.running: dict[int, subprocess.Popen[bytes]] = {}
-        self.encrypted_env = ""
+        self.developer = SigningKey.generate()
         self.http = httpx.Client(timeout=5, trust_env=False)
         self.more = ""
-        """Extra text to append to the configuration file, after the release."""
+        """Extra text to append to the configuration file, after the `[developers]` table."""
         self.options: list[str] = []
         """Extra command-line options for every server."""
 
@@ -55,11 +57,16 @@ class Operators:
                     self.ports[one] = free.getsockname()[1]
         lines = [f"renew_seconds = {_RENEW_SECONDS}"]
         lines += [f'[[operator]]\nid = {one}\nurl = "http://127.0.0.1:{self.ports[one]}"' for one in listed]
-        lines += [f'[[release]]\napp_id = "{_APP}"\nimage_digest = "{_DIGEST}"\nencrypted_env = "{self.encrypted_env}"']
+        lines += [f'[developers]\n{_APP} = "{to_base64(bytes(self.developer.verify_key))}"']
         lines += [self.more]
         new = self.config.with_suffix(".new")
         new.write_text("\n".join(lines))
         new.replace(self.config)
+
+    def publish(self, secret: bytes, more: str = "") -> None:
+        """Publish the application's release as its developer. `more` is extra text for the release's table."""
+        release = f'[[release]]\napp_id = "{_APP}"\nimage_digest = "{_DIGEST}"\n{more}'
+        KMSClient(config=self.config).publish(release, bytes(self.developer), env=secret)
 
     def start(self, one: int) -> None:
         """Start a server."""
@@ -128,10 +135,8 @@ def _perform(operators: Operators) -> None:
     first = operators.wait("a master key", lambda _: True)
     key = str(first["master_public_key"])
     tell(f"they generated a shared master key that no single server holds: {key[:16]}..., {first['threshold']} of 3")
-    operators.encrypted_env = KMSClient(config=operators.config).encrypt(_APP, _SECRET)
-    operators.write_config(1, 2, 3)
-    tell(f"a secret is encrypted to the application and added to its release: {operators.encrypted_env[:24]}...")
-    time.sleep(1)
+    operators.publish(_SECRET)
+    tell("the developer encrypts a secret to the application, and publishes it in a signed release")
     application()
 
     operators.kill(1)

@@ -88,11 +88,12 @@ all_well() {
     runuser -u cmkms -- "$program/bin/cmkms" cluster wait --home "$home" --all --skip-inactive --timeout "$1"
 }
 
-servers_well() (
+# Run a `kms-server` command of the new release, with the service's settings.
+key_server() (
     set -a
     KMS_CONFIG=$settings/kms.toml
     . "$settings/environment"
-    exec "$program-$version/bin/cmkms" kms-server wait --timeout "$1"
+    exec "$program-$version/bin/cmkms" kms-server "$@"
 )
 
 # The Debian package installs the unit and the command itself. An operator's unit in /etc overrides both locations.
@@ -163,8 +164,7 @@ make_key_server() {
         useradd --system --user-group --home-dir "$secrets" --no-create-home --shell /usr/sbin/nologin kms-server
     install -d -o kms-server -g kms-server -m 0700 "$secrets"
     mkdir -p "$settings"
-    # KMS_DKG_AT=0 generates the master key as soon as all key servers are connected, and has no effect after that.
-    [ -e "$settings/environment" ] || printf 'KMS_NODE_ID=%s\nKMS_DKG_AT=0\n' "$1" >"$settings/environment"
+    [ -e "$settings/environment" ] || printf 'KMS_NODE_ID=%s\n' "$1" >"$settings/environment"
     install_unit kms-server
     echo "Add this to the configuration file that all key servers share:"
     runuser -u kms-server -- "$program/bin/cmkms" kms-server entry --home "$secrets" --node-id "$1" --url "$2"
@@ -235,8 +235,10 @@ if [ "${1:-}" = --upgrade ]; then
     if [ -z "$has_server" ] || running cmkms; then has_replica=yes; else has_replica=; fi
     [ -z "$has_replica" ] || all_well 10 ||
         fail "not restarted: all replicas must be healthy first, so that the others keep signing"
-    [ -z "$has_server" ] || servers_well 10 ||
-        fail "not restarted: all key servers must have a share first, because serving secrets requires a threshold"
+    [ -z "$has_server" ] || key_server check ||
+        fail "not restarted: the new release would not start with this configuration. It is $program-$version/bin/cmkms"
+    [ -z "$has_server" ] || key_server wait --timeout 10 ||
+        fail "not restarted: all key servers must have a share and the same file first, because serving secrets requires a threshold"
     before=$(readlink "$program") || {
         # In a manual installation, this path is the environment itself rather than a symlink.
         before=$program-before
@@ -255,8 +257,10 @@ if [ "${1:-}" = --upgrade ]; then
             fail "not all replicas are healthy. To roll back: ln -sfn $before $program && ${restore_unit}systemctl restart cmkms"
     fi
     if [ -n "$has_server" ]; then
+        # The key exists, so this setting could only let servers that have lost their homes generate another.
+        sed -i '/^KMS_DKG_AT=0$/d' "$settings/environment"
         install_unit kms-server
-        { systemctl restart kms-server && servers_well 120; } ||
+        { systemctl restart kms-server && key_server wait --timeout 120; } ||
             fail "not all key servers have a share. To roll back: ln -sfn $before $program && systemctl restart kms-server"
     fi
     exit

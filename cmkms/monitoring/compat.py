@@ -122,13 +122,6 @@ RELEASED_EVENTS: Final[Mapping[str, Released]] = {
     ),
     "exiting because of a bug; please report it": Released("a bug ends this process; please report it"),
     "cmkms is exiting": Released("cmkms ends"),
-    (
-        "accepted an enclave image that is not STABLE; to reject such images, add "
-        "submods.confidential_space.support_attributes to the release's claims"
-    ): Released(
-        "let in on an image of Google that is not STABLE; to refuse it, have claims in its release name "
-        "submods.confidential_space.support_attributes"
-    ),
     "replacing the lost guard at an operator's request": Released("the lost guard is replaced, as an operator asked"),
     "rejected an unknown client on the peer port": Released("a stranger at the peer address"),
     "dropped a message because of a bug in cmkms; please report it": Released(

@@ -70,6 +70,17 @@ class KeyScheduled(KeyServerProblem, frozen=True):
         return datetime.fromtimestamp(self.at, UTC)
 
 
+class KeyMayExist(KeyServerProblem, frozen=True):
+    code = "kms-key-may-exist"
+    message = (
+        "no master key is generated, because one seems to exist: {sign}. Keep the old disks, and list their servers "
+        "again. If this is a new service, {way_out}"
+    )
+
+    sign: str
+    way_out: str
+
+
 class AllSharesLost(KeyServerProblem, frozen=True):
     message = (
         "the master key is lost: no server has a share, and no secret can be decrypted unless a lost disk is recovered"
@@ -98,6 +109,14 @@ class KeyRecoverable(KeyLost, frozen=True):
 
 class FileRejected(KeyServerProblem, frozen=True):
     message = "a change to its configuration file was rejected (see the log)"
+
+
+class FileHasReleases(KeyServerProblem, frozen=True):
+    message = "its configuration file has releases, which it ignores and which would keep it from restarting"
+
+
+class NoDevelopersTable(KeyServerProblem, frozen=True):
+    message = "it serves no application, because its configuration file has no [developers] table"
 
 
 class DeveloperKeyChanged(KeyServerProblem, frozen=True):

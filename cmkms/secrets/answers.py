@@ -252,7 +252,7 @@ class KeyAssembler:
         same_release = most_common_answer(
             answers, lambda part: (part.image_digest, part.public_env, self._comparable_env(key, part.encrypted_env))
         )
-        subject = f"on the release of {self._app_id} (their configuration files may differ)"
+        subject = f"on the release of {self._app_id} (their publications may differ)"
         if not self._do_enough_agree(same_release, subject):
             return None
         dissenting = {url: part for url, part in answers.items() if url not in same_release}

@@ -43,11 +43,13 @@ from cmkms.secrets.curve import G2, MASTER_KEY_BYTES
 from cmkms.secrets.encoding import from_base64, from_hex, statement, to_base64
 from cmkms.secrets.encoding import image_digest as as_digest
 from cmkms.secrets.encryption import RSA_PADDING, decrypt, encrypt
-from cmkms.secrets.http_client import HttpAnswer, fetch, new_http
+from cmkms.secrets.http_client import HttpAnswer, fetch, is_authenticated, new_http
 from cmkms.secrets.inventory import Inventory, InventoryAnswer, InventoryRequest, SealedInventory
+from cmkms.secrets.key_files import find_development_key
 from cmkms.secrets.polling import Polling
 from cmkms.secrets.publications import (
     MAX_PUBLICATION_BYTES,
+    Publication,
     PublicationAccepted,
     ReleaseChange,
     ReleaseHistory,
@@ -56,9 +58,9 @@ from cmkms.secrets.publications import (
     publish,
     read_releases,
 )
-from cmkms.secrets.registry import read_registry
-from cmkms.secrets.releases import MAX_NAME, with_values
-from cmkms.secrets.review import prepare_secrets, refuse_malformed, review
+from cmkms.secrets.registry import endpoints, read_registry
+from cmkms.secrets.releases import MAX_NAME
+from cmkms.secrets.review import prepare_secrets, refuse_losses, review, with_secrets
 from cmkms.signing.shares.shamir import usual_threshold
 
 _ATTEST_SECONDS: Final = 10.0
@@ -96,10 +98,6 @@ class _NoShareError(UnavailableError):
         self.operator = operator
 
 
-class NotFoundError(OperatorError):
-    """A key server does not know the application, or runs an earlier release that lacks the route."""
-
-
 class _UnknownServers:
     """Signals that the shares belong to key servers that the client does not know yet."""
 
@@ -113,7 +111,7 @@ class KMSClient:
     """A client for the key servers, for use by applications and developers.
 
     An application authenticates with either `attest` or `key`. Key servers on localhost are assumed to be on the
-    development chain 31337, which needs neither.
+    development chain 31337, which needs neither. The key for `cmkms kms-server dev` is found beside its `config`.
     """
 
     def __init__(
@@ -167,6 +165,8 @@ class KMSClient:
             )
         self._urls = urls
         self._attest = attest
+        if config is not None and not (key or attest):
+            key = find_development_key(Path(config))
         self._key = SigningKey(key) if key else None
         self._pubkey = _parse_master_key(pubkey) if pubkey else b""
         self._needed_servers = usual_threshold(len(self._public_keys or urls))
@@ -270,6 +270,7 @@ class KMSClient:
         key: bytes,
         *,
         env: bytes | None = None,
+        remove: Collection[str] = (),
         warn: Callable[[Sequence[str]], None] = _log_warnings,
     ) -> int:
         """Replace all of an application's releases. May raise `CmkmsError`.
@@ -278,25 +279,22 @@ class KMSClient:
             releases: The text of a TOML file with `[[release]]` tables.
             key: The developer's private key.
             env: Plaintext secrets to encrypt for all of these releases.
-            warn: Called before publishing if anything will be removed or may stop working. It can raise to cancel.
+            remove: The names of the published secrets that may be dropped, or `["*"]` for any.
+            warn: Called before publishing if anything may stop working. It can raise to cancel.
 
         Returns:
             The number of key servers that accepted the releases. The others fetch them from these.
         """
-        parsed_releases = read_releases(releases)
-        app_id = parsed_releases[0].app_id
-        warnings: list[str] = []
-        prepared = None if env is None else prepare_secrets(env, key)
-        if prepared is not None:
-            warnings = prepared.warnings
-            encrypted = self.encrypt(app_id, prepared.content)
-            releases = prepared.comment + with_values(releases, "encrypted_env", [encrypted] * len(parsed_releases))
+        app_id = read_releases(releases)[0].app_id
+        secrets = None if env is None else prepare_secrets(env)
+        if secrets is not None:
+            releases = with_secrets(releases, self.encrypt(app_id, secrets.content), secrets.names, key)
         _check_publication_size(releases)
 
+        parsed = read_releases(releases)
         current = _run_sync(self._fetch_inventory(app_id, SigningKey(key)))
-        if prepared is not None and current is not None:
-            refuse_malformed(prepared, current, key)
-        warnings = [*warnings, *review(releases, current, key)]
+        warnings = list(review(parsed, secrets, current))
+        refuse_losses(parsed, secrets, current, key, remove)
         if warnings:
             warn(warnings)
 
@@ -309,6 +307,23 @@ class KMSClient:
             shortfall = f"only {count} key servers accepted the releases; {self._needed_servers} are needed"
             raise _query_error(f"{shortfall}, and the releases will take effect if the others can fetch them", polling)
         return len({answer.operator for answer in agreeing})
+
+    def offer(self, publication: Publication) -> Mapping[str, PublicationAccepted | CmkmsError]:
+        """Send a signed publication to each key server once, unreviewed, and return the responses by URL."""
+
+        async def send(http: httpx.AsyncClient, url: str) -> PublicationAccepted | CmkmsError:
+            body = msgspec.json.encode(publication)
+            try:
+                return await self._request(http, "POST", f"{url}/releases", PublicationAccepted, content=body)
+            except CmkmsError as error:
+                return error
+
+        async def send_to_all() -> Mapping[str, PublicationAccepted | CmkmsError]:
+            async with self._new_http() as http:
+                results = await asyncio.gather(*(send(http, url) for url in self._urls))
+            return dict(zip(self._urls, results, strict=True))
+
+        return _run_sync(send_to_all())
 
     def get_history(self, app_id: str) -> tuple[ReleaseChange, ...]:
         """Return the changes to an application's releases that a threshold of key servers report."""
@@ -349,8 +364,8 @@ class KMSClient:
         last_number = max(plausible, default=min(latest_numbers))
         return max(now, last_number + 1)
 
-    async def _fetch_inventory(self, app_id: str, key: SigningKey) -> Inventory | None:
-        """Return what most key servers have stored for an application, or None if they are too old to report it."""
+    async def _fetch_inventory(self, app_id: str, key: SigningKey) -> Inventory:
+        """Return what enough key servers have stored for an application or, if they differ, the newest of it."""
         request = InventoryRequest.create(app_id, key)
         body = msgspec.json.encode(request)
         common = attrgetter("common")
@@ -361,18 +376,17 @@ class KMSClient:
             )
             return InventoryAnswer(answer.operator, answer.open(key))
 
-        def is_enough(polling: Polling[InventoryAnswer], answers: Mapping[str, InventoryAnswer]) -> bool:
-            # A server from an earlier release lacks this route, but still counts as having responded.
-            outdated_server_count = sum(isinstance(error, NotFoundError) for error in polling.errors.values())
-            return count_servers(answers) + outdated_server_count >= self._needed_servers
+        def find_agreed(answers: Mapping[str, InventoryAnswer]) -> InventoryAnswer | None:
+            agreeing = most_common_answer(answers, common)
+            return next(iter(agreeing.values())) if count_servers(agreeing) >= self._needed_servers else None
 
-        async with new_http(self._ca_file, proxies=True) as http:
+        async with self._new_http() as http:
             polling = Polling(self._urls, partial(ask, http), self.patience)
-            await polling.until(lambda answers: is_enough(polling, most_common_answer(answers, common)))
-        if not is_enough(polling, polling.answers):
+            if agreed := await polling.until(find_agreed):
+                return agreed.inventory
+        if count_servers(polling.answers) < self._needed_servers:
             raise self._too_few_responses_error(polling)
-        agreeing = list(most_common_answer(polling.answers, common).values())
-        return agreeing[0].inventory if agreeing else None
+        return max((answer.inventory for answer in polling.answers.values()), key=attrgetter("number"))
 
     def _too_few_responses_error(self, polling: Polling[Any]) -> CmkmsError:
         return _query_error(
@@ -381,8 +395,11 @@ class KMSClient:
 
     # -------------------------------------------------------------------------------------------------------- internals
 
+    def _new_http(self) -> httpx.AsyncClient:
+        return new_http(self._ca_file, proxied=self._urls)
+
     async def _fetch_statuses(self) -> Mapping[str, ServerStatus | str]:
-        async with new_http(self._ca_file, proxies=True) as http:
+        async with self._new_http() as http:
             statuses = await asyncio.gather(*(self._fetch_status(http, url) for url in self._urls))
         return dict(zip(self._urls, statuses, strict=True))
 
@@ -417,7 +434,7 @@ class KMSClient:
             all_apps = {app: access for report in reports for app, access in report.apps.items()}
             return replace(reports[-1], apps=all_apps)
 
-        async with new_http(self._ca_file, proxies=True) as http:
+        async with self._new_http() as http:
             results = await asyncio.gather(*(ask(http, url) for url in urls))
             return dict(zip(urls, results, strict=True))
 
@@ -432,7 +449,7 @@ class KMSClient:
                 return None
             return list(agreeing.values())
 
-        async with new_http(self._ca_file, proxies=True) as http:
+        async with self._new_http() as http:
             ask = partial(self._request, http, method, answer_type=kind, content=body)
             polling = Polling[_Same](self._urls, lambda url: ask(url + path), self.patience)
             return await polling.until(decide), polling
@@ -469,7 +486,7 @@ class KMSClient:
                 raise UnavailableError(f"{url}: a resharing is in progress")
             return part.with_key(key_answer)
 
-        async with new_http(self._ca_file, proxies=True) as http:
+        async with self._new_http() as http:
             polling = Polling(self._urls, partial(ask, http), self.patience)
             joined: Joined | _UnknownServers | None = await polling.until(partial(decide, polling))
             if isinstance(joined, _UnknownServers):
@@ -515,6 +532,11 @@ class KMSClient:
             OperatorError: If the server refuses the request.
             PeerError: If the response is malformed or not properly signed.
         """
+        if not (self._public_keys or is_authenticated(url)):
+            raise OperatorError(
+                "the master public key alone cannot authenticate a key server's response over plain HTTP; pass config "
+                "(--config), the file with the servers' public keys, or use https"
+            )
         answer = await fetch(http, method, url, max_bytes=_MAX_ANSWER_BYTES, seconds=self.patience, **request)
         try:
             if answer.status != httpx.codes.OK:
@@ -537,8 +559,6 @@ class KMSClient:
         # The only error that a server signs is that it has no share. Without a nonce, that could be a replay.
         if nonce and self._has_signed(operator, answer, nonce):
             return _NoShareError(f"{url}: {reason}", operator)
-        if answer.status == httpx.codes.NOT_FOUND:
-            return NotFoundError(reason)
         if answer.is_temporary:
             return answer.retry_error(f"{url}: {reason}")
         return OperatorError(reason)
@@ -548,7 +568,7 @@ class KMSClient:
         return key is not None and answer.is_signed_by(key, nonce)
 
     async def _read_registry(self, rpc_url: str, registry: str) -> Mapping[str, Operator]:
-        async with new_http(self._ca_file, proxies=True) as http:
+        async with new_http(self._ca_file, proxied=endpoints(rpc_url)) as http:
             return await read_registry(http, rpc_url, registry)
 
 

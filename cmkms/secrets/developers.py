@@ -5,23 +5,19 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 from nacl.signing import SigningKey
 
-from cmkms.core.errors import CmkmsError, OperatorError
+from cmkms.core.errors import CmkmsError
 from cmkms.core.files import read_bounded, write_durably
-from cmkms.core.json_text import read_json, read_json_as
+from cmkms.core.json_text import read_json
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.config import Service
 from cmkms.secrets.encoding import signed_fields, to_base64
 
-_UNPINNED_FILE: Final = "unpinned.json"
-"""The applications whose pin the operator has removed. Earlier releases would misread an empty key in the pins."""
 _MAX_FILE_BYTES: Final = 4 * 1024 * 1024
-
-_R = TypeVar("_R")
 
 
 def hand_over(app_id: str, key: bytes, successor: bytes) -> str:
@@ -29,30 +25,16 @@ def hand_over(app_id: str, key: bytes, successor: bytes) -> str:
     return to_base64(SigningKey(key).sign(signed_fields("cmkms developer", app_id, successor.hex())).signature)
 
 
-def accept_entry(
-    app_id: str, service: Service, *, pinned: bytes, listed: tuple[_R, ...], previous: tuple[_R, ...]
-) -> tuple[bytes, tuple[_R, ...]]:
-    """Return the developer key and the releases that an application has once a key server has loaded `service`.
+def accepted_key(app_id: str, service: Service, pinned: bytes) -> bytes:
+    """Return an application's developer key once a server that has `pinned` one has loaded `service`, or `b""`.
 
-    `pinned` is the developer key that the server remembers, `listed` the application's releases in `service`, and
-    `previous` the ones that it had before. The releases are only passed through, so they may also be summaries.
+    The file can replace a pinned key only with that key's signature.
     """
-    if not _needs_approval(app_id, pinned, service):
-        return service.developers.get(app_id, b""), listed
-    # Until the change of developer is approved, the file can withdraw all of the releases but cannot alter them.
-    releases = previous if listed else ()
-    return pinned, releases
-
-
-def _needs_approval(app_id: str, pinned: bytes, service: Service) -> bool:
-    """Return True if a file takes an application away from its pinned developer without that developer's signature."""
-    if not pinned:
-        return False
-    listed_key = service.developers.get(app_id)
-    if listed_key is None:  # Any releases that remain in the file would then need no signature.
-        return app_id in service.releases
-    handover = signed_fields("cmkms developer", app_id, listed_key.hex())
-    return listed_key != pinned and not verify(pinned, handover, service.handed_over.get(app_id, b""))
+    listed = service.developers.get(app_id, b"")
+    if not (listed and pinned) or listed == pinned:
+        return listed
+    handover = signed_fields("cmkms developer", app_id, listed.hex())
+    return listed if verify(pinned, handover, service.handed_over.get(app_id, b"")) else pinned
 
 
 class Developers:
@@ -65,66 +47,26 @@ class Developers:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._unpinned_path = path.with_name(_UNPINNED_FILE)
 
-    def accept_config(self, new: Service, last: Service | None) -> Service:
-        """Return the accepted part of a new configuration, and pin its developer keys. May raise `DiskError`."""
+    def accept_config(self, new: Service) -> Service:
+        """Return `new` with the developer keys that this server accepts, and pin them. May raise `DiskError`."""
         already_pinned = self._read()
-        # Unsigned releases that were served before a pin was adopted must not stay while a change awaits approval.
-        signed_releases = {app: last.releases.get(app, ()) for app in last.developers} if last else {}
-        developers: dict[str, bytes] = {}
-        unapproved: dict[str, bytes] = {}
-        releases = dict(new.releases)
-        for app in new.applications:
-            accepted_key, accepted_releases = accept_entry(
-                app,
-                new,
-                pinned=already_pinned.get(app, b""),
-                listed=new.releases.get(app, ()),
-                previous=signed_releases.get(app, ()),
-            )
-            if accepted_key:
-                developers[app] = accepted_key
-            listed_key = new.developers.get(app, b"")
-            if accepted_key != listed_key:
-                unapproved[app] = listed_key
-            if app in releases:
-                releases[app] = accepted_releases
-        pinned = already_pinned | developers
+        accepted = {app: accepted_key(app, new, already_pinned.get(app, b"")) for app in new.developers}
+        unapproved = {app: key for app, key in new.developers.items() if key != accepted[app]}
+        pinned = already_pinned | accepted
         if pinned != already_pinned:
             self._write(pinned)
-        return replace(
-            new, releases=releases, developers=developers, unapproved_developers=unapproved, pinned_developers=pinned
-        )
+        return replace(new, developers=accepted, unapproved_developers=unapproved, pinned_developers=pinned)
 
     def accept(self, app_id: str, key: bytes) -> None:
-        """Pin `key` for an application. An empty key removes the need for signatures. May raise `CmkmsError`."""
-        pinned = self._read()
-        old_or_new_key = pinned.pop(app_id, key)
-        if not old_or_new_key:
-            raise OperatorError(f"{app_id} has no developer key, here or in the configuration file; check the name")
-        if key:
-            pinned[app_id] = key
-        else:
-            unpinned = self._read_unpinned() | {app_id}
-            write_durably(self._unpinned_path, json.dumps(sorted(unpinned)).encode())
-        self._write(pinned)
+        """Pin `key` for an application, in place of any other. May raise `CmkmsError`."""
+        self._write(self._read() | {app_id: key})
 
     def adopt(self, keys: Mapping[str, bytes]) -> None:
         """Pin other key servers' keys, for the applications that never had one here. May raise `CmkmsError`."""
         pinned = self._read()
-        # Operators remove a pin one at a time, so the first must not get it back from those who have yet to.
-        new_apps = keys.keys() - pinned.keys() - self._read_unpinned()
-        if new_apps:
-            self._write(pinned | {app: keys[app] for app in new_apps})
-
-    def _read_unpinned(self) -> set[str]:
-        try:
-            return read_json_as(read_bounded(self._unpinned_path, _MAX_FILE_BYTES), set[str])
-        except FileNotFoundError:
-            return set()
-        except (OSError, ValueError) as error:
-            raise CmkmsError(f"cannot read {self._unpinned_path}: {error}") from None
+        if keys.keys() - pinned.keys():
+            self._write({**keys, **pinned})
 
     def _read(self) -> dict[str, bytes]:
         try:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from enum import StrEnum
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.secrets.config import Service
-from cmkms.secrets.releases import by_image
 
 
 class Edit(StrEnum):
@@ -36,12 +35,6 @@ def changes(old: Service, new: Service) -> Iterator[Difference]:
     yield from differences("key server", old.operators, new.operators)
     for difference in differences("the developer key for", old.developers, new.developers):
         yield replace(difference, is_developer_key=True)
-    for app in sorted({*old.releases, *new.releases}):
-        old_releases = by_image(old.releases.get(app, ()))
-        new_releases = by_image(new.releases.get(app, ()))
-        yield from differences(f"{app}: the release for", old_releases, new_releases)
-        if is_reordered(old_releases, new_releases):
-            yield Difference(f"{app}: the order of the releases", Edit.CHANGED)
     settings: tuple[tuple[str, object, object], ...] = (
         ("the token issuer", old.tokens, new.tokens),
         ("the recovery key", old.recovery_key, new.recovery_key),
@@ -51,11 +44,6 @@ def changes(old: Service, new: Service) -> Iterator[Difference]:
     for subject, before, after in settings:
         if before != after:
             yield Difference(subject, Edit.CHANGED)
-
-
-def is_reordered(old: Collection[str], new: Collection[str]) -> bool:
-    """Return True if the names that are in both collections are not in the same order."""
-    return [name for name in old if name in new] != [name for name in new if name in old]
 
 
 def differences(subject: str, old: Mapping[str, object], new: Mapping[str, object]) -> Iterator[Difference]:

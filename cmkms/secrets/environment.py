@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from io import StringIO
 from typing import Final
 
@@ -23,11 +23,6 @@ _MAX_TOTAL_BYTES: Final = 2 * 1024 * 1024
 _REFERENCE: Final = re.compile(r"\$\{[A-Za-z_][^${}]*[$}]|\$(?P<bare>[A-Za-z_]\w*)")
 _SINGLE_QUOTED: Final = re.compile(r"[^=]*=\s*'")
 _LINE_BREAK: Final = re.compile(r"\r\n?|\n")
-_VARIABLE_LINE: Final = re.compile(r"[ \t]*[A-Za-z_][\w.-]*[ \t]*=|export |[A-Z][A-Z0-9_]+(?:[ \t:]|$)")
-"""Matches an assignment, or a conventional name that has lost its equals sign."""
-_OTHER_FORMAT: Final = re.compile(r"---|<[?!A-Za-z]|\[")
-"""Matches the first line of PEM, a YAML document, XML, an INI or TOML section, or a JSON array."""
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
 
 
 def read_environment(data: bytes) -> dict[str, str]:
@@ -41,58 +36,36 @@ def read_environment(data: bytes) -> dict[str, str]:
     return variables
 
 
-def resembles_variables(data: bytes, names: Iterable[str]) -> bool:
-    """Return True if data that `read_environment` rejects looks like mistyped variables, not another format.
-
-    `names` are the variables that it is expected to define.
-    """
-    text = normalize_utf8(data).decode(errors="replace")
-    if "\N{REPLACEMENT CHARACTER}" in text and _CONTROL.search(text):
-        return False  # Invalid UTF-8 with control characters is binary data, not text in another encoding.
-    if _is_json(text):
-        try:
-            values = read_json(text).values()
-        except ValueError:
-            return True  # It was probably meant to be a JSON object of variables.
-        is_nested = any(isinstance(value, dict | list) for value in values)
-        return not is_nested
-    content_lines = [line for line in text.splitlines() if line.strip() and not line.lstrip().startswith(("#", ";"))]
-    expected_names = tuple(names)
-    if content_lines and _OTHER_FORMAT.match(content_lines[0]):
-        return False
-    return any(_VARIABLE_LINE.match(line) or line.startswith(expected_names) for line in content_lines)
-
-
-def warn_about_references(data: bytes) -> list[str]:
-    """Return a warning if a dotenv file relies on variable expansion, which would change the secrets in other files.
-
-    Many passwords contain a dollar sign, so `$NAME` without braces counts only if the file defines that name.
-    """
+def refuse_references(data: bytes) -> None:
+    """Raise `OperatorError` if a dotenv file relies on variable expansion, because applications do not expand it."""
     try:
         variables = read_environment(data)
         text = normalize_utf8(data).decode()
     except OperatorError:
-        return []
+        return
     if _is_json(text):
-        return []
+        return
     places = [
         f"{_displayable_name(line.key)} (line {_line_number(line)})"
         for line in parse_stream(StringIO(text))
         if line.key and _has_reference(line, variables)
     ]
-    warning = (
-        f"references such as ${{NAME}} are not expanded, so the application gets them literally in {', '.join(places)}"
-        "; write out each value, or put it in single quotes if that is intended"
-    )
-    return [warning] if places else []
+    if places:
+        raise OperatorError(
+            f"references such as ${{NAME}} are not expanded, so the application would get them literally in "
+            f"{', '.join(places)}; write out each value, or put it in single quotes if that is intended"
+        )
 
 
 def _has_reference(line: Binding, variables: Mapping[str, str]) -> bool:
-    """Return True if a line's value, unless single-quoted, contains `${NAME}`, or `$NAME` for a defined variable."""
+    """Return True if a line's value refers to a variable, and is not single-quoted.
+
+    Many passwords contain a dollar sign, so `$NAME` without braces counts only if it is in capitals or in the file.
+    """
     if _SINGLE_QUOTED.match(line.original.string):
         return False
-    references = _REFERENCE.finditer(line.value or "")
-    return any(not reference["bare"] or reference["bare"] in variables for reference in references)
+    bare_names = [reference["bare"] for reference in _REFERENCE.finditer(line.value or "")]
+    return any(name is None or name.isupper() or name in variables for name in bare_names)
 
 
 def check_variables(variables: Mapping[str, str]) -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cache
 from http import HTTPStatus
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import httpx
 from msgspec import Struct
@@ -19,8 +21,6 @@ from cmkms.core.errors import ConfigError, PeerError, UnavailableError
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, signed_reply
 
-_NO_PROXY: Final = dict.fromkeys(("all://localhost", "all://127.0.0.1", "all://[::1]"))
-"""Loopback addresses, which always bypass the proxy."""
 _MAX_RETRY_AFTER_DIGITS: Final = 4
 """Maximum number of digits in a `Retry-After` value. Longer values are ignored."""
 
@@ -55,18 +55,33 @@ class HttpAnswer(Struct, frozen=True):
         return BusyError(reason, max(1, int(retry_after))) if is_seconds else UnavailableError(reason)
 
 
-def new_http(ca_file: Path | None = None, *, proxies: bool = False) -> httpx.AsyncClient:
+def is_authenticated(url: str) -> bool:
+    """Return True if nobody on the network can alter a response from this URL, because it uses TLS or loopback."""
+    return url.lower().startswith("https://") or _is_loopback(url)
+
+
+def _is_loopback(url: str) -> bool:
+    try:
+        host = urlsplit(url).hostname or ""
+        return host == "localhost" or ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def new_http(ca_file: Path | None = None, *, proxied: Collection[str] = ()) -> httpx.AsyncClient:
     """Return a client for use with `fetch`.
 
     Args:
         ca_file: An additional certificate authority to trust.
-        proxies: Whether to use the proxies set in the environment. Loopback addresses never use them.
+        proxied: If given, the URLs that will be requested through the proxies set in the environment. Those on
+            loopback still bypass them, because a proxy could alter the response.
 
     Raises:
         ConfigError: If `ca_file` is unusable.
     """
     context = _tls_context(ca_file)
-    return httpx.AsyncClient(trust_env=proxies, timeout=None, verify=context, mounts=_NO_PROXY)  # noqa: S113 - see `fetch`
+    direct = {f"all://{httpx.URL(url).netloc.decode()}": None for url in proxied if _is_loopback(url)}
+    return httpx.AsyncClient(trust_env=bool(proxied), timeout=None, verify=context, mounts=direct)  # noqa: S113 - see `fetch`
 
 
 @cache

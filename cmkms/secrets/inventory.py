@@ -69,7 +69,7 @@ class Inventory(Struct, frozen=True):
     Attributes:
         digests: The digest of each application's log, if the request names no application.
         log: The application's publications, if the newest is in effect.
-        served: The releases that the application gets, whether they were published or are in the configuration file.
+        served: The releases that the application gets.
         methods: The attestation methods that the server accepts.
         revoked: The application's publications, if the newest is revoked. Earlier releases would serve them if they
             were in `log`.
@@ -84,6 +84,12 @@ class Inventory(Struct, frozen=True):
     revoked: PublicationLog | None = None
     pinned: dict[str, bytes] | None = None
     revoked_numbers: dict[str, tuple[int, ...]] = {}
+
+    @property
+    def number(self) -> int:
+        """The number of the application's newest publication, or 0 if it has none."""
+        log = self.log or self.revoked
+        return log.newest.number if log else 0
 
     def seal(self, public_key: bytes) -> bytes:
         return SealedBox(VerifyKey(public_key).to_curve25519_public_key()).encrypt(msgspec.json.encode(self))
@@ -112,4 +118,4 @@ class InventoryAnswer(Struct, frozen=True):
     @property
     def common(self) -> object:
         version = self.inventory.log.version if self.inventory.log else None
-        return self.inventory.served, version
+        return self.inventory.served, self.inventory.number, version

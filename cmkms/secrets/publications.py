@@ -1,4 +1,4 @@
-"""Releases that a developer publishes directly to the key servers, without involving their operators.
+"""Publications, in which a developer sends an application's releases directly to the key servers.
 
 Each publication replaces the previous one. It carries an increasing number and the signature of the application's known
 developer, so nobody else can modify it, omit part of it or roll back to an earlier publication.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from itertools import pairwise
-from typing import Annotated, Final, Self
+from typing import Annotated, Final
 from urllib.parse import quote
 
 import msgspec
@@ -20,7 +20,7 @@ from cmkms.core.errors import ConfigError
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.access import Access, Published
 from cmkms.secrets.differences import differences
-from cmkms.secrets.encoding import decoded, digest_of, from_base64, signed_fields
+from cmkms.secrets.encoding import decoded, digest_of, signed_fields
 from cmkms.secrets.releases import MAX_NAME, Release, ReleaseFile, by_image
 from cmkms.secrets.toml_tables import read_text
 
@@ -119,24 +119,7 @@ def publish(text: str, number: int, key: bytes) -> Publication:
 
 
 class Revocation(Struct, frozen=True):
-    """The record that a publication has ended.
-
-    If a new developer's release in the configuration file ended it, that release's signed statement is kept as proof
-    for the key servers that never saw the file.
-    """
-
-    statement: str = ""
-    signature: bytes = b""
-
-    @classmethod
-    def by(cls, release: Release) -> Self:
-        return cls(release.statement().decode(), decoded(from_base64, release.signature))
-
-    def is_signed_by(self, key: bytes, app_id: str) -> bool:
-        signed = self.statement.encode()
-        # The statement is a JSON array, whose first two items must be the purpose and this application.
-        prefix = signed_fields("cmkms release", app_id).removesuffix(b"]")
-        return signed.startswith(prefix) and verify(key, signed, self.signature)
+    """The record that a publication has ended. It is stored as an object, whose fields are ignored."""
 
 
 class PublicationLog(Struct, frozen=True, dict=True):
@@ -159,10 +142,15 @@ class PublicationLog(Struct, frozen=True, dict=True):
         """The key that signed the newest publication."""
         return decoded(bytes.fromhex, self.signers[self.newest])
 
+    @property
+    def releases(self) -> tuple[Release, ...]:
+        """The releases of the newest publication, unless it is revoked."""
+        return () if self.revocation else self.newest.parsed
+
     @cached_property
-    def published(self) -> Published[Release]:
-        releases = () if self.revocation else self.newest.parsed
-        return Published(self.newest.number, self.signer, releases, bool(self.revocation))
+    def published(self) -> Published:
+        summaries = tuple(release.summary for release in self.releases)
+        return Published(self.newest.number, self.signer, summaries, bool(self.revocation))
 
     @cached_property
     def version(self) -> str:

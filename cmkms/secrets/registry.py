@@ -18,7 +18,7 @@ from cmkms.core.errors import CmkmsError, ConfigError, UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.secrets.config import Operator
 from cmkms.secrets.encoding import decoded, from_hex
-from cmkms.secrets.http_client import fetch
+from cmkms.secrets.http_client import fetch, is_authenticated
 
 _GET_NODE_INFOS: Final = "0xf05b4526"
 """The function selector: the first four bytes of the Keccak-256 hash of `getNodeInfos()`."""
@@ -38,13 +38,25 @@ def contract_address(text: str) -> str:
     return f"0x{address.hex()}"
 
 
+def endpoints(rpc_urls: str) -> list[str]:
+    """Split the comma-separated `rpc_urls`. Raises `ConfigError` if a response from one could be forged."""
+    urls = [url.strip() for url in rpc_urls.split(",")]
+    for url in urls:
+        if not is_authenticated(url):
+            raise ConfigError(
+                f"--rpc-url (KMS_RPC_URL): {_host(url)} decides who receives shares, so it must be an https URL or on "
+                "loopback"
+            )
+    return urls
+
+
 async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) -> Mapping[str, Operator]:
     """Return the key servers by ID, provided that a majority of the comma-separated `rpc_urls` agree.
 
     Raises:
         UnavailableError: If there is no such majority.
     """
-    urls = [url.strip() for url in rpc_urls.split(",")]
+    urls = endpoints(rpc_urls)
     call = {"to": address, "data": _GET_NODE_INFOS}
     request = {"jsonrpc": "2.0", "id": 1, "method": "eth_call", "params": [call, "latest"]}
 

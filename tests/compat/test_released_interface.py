@@ -56,8 +56,10 @@ REWORDED_EVENTS = {
 
 OBSOLETE_EVENTS = (
     "a change of generation",
+    "accepted an enclave image",
     "another replica asks to lower the watermark",
     "handing over to another relay",
+    "let in on an image of Google",
     "no change of generation begins",
     "the unverified guard accepts a height",
     "this guard answers for",
@@ -65,6 +67,9 @@ OBSOLETE_EVENTS = (
     "this guard was left behind",
 )
 """Prefixes of events whose mechanism has been removed. They can no longer occur."""
+
+REMOVED = {"command cmkms kms-client sign-releases"}
+"""Released names that are gone. The changelog has an upgrade step for each."""
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +101,7 @@ def current_subject(subject, current):
 
 @pytest.mark.parametrize("kind", ["command", "metric", "python", "routes", "settings"])
 def test_released_names_still_exist(current, kind):
-    assert losses(released(kind), current) == []
+    assert [loss for loss in losses(released(kind), current) if loss not in REMOVED] == []
 
 
 @pytest.mark.parametrize(
@@ -139,9 +144,8 @@ def test_no_two_events_share_a_released_value():
 
 def test_log_events_with_computed_text_keep_their_fields(current):
     calls = [set(fields.split()) for fields in current[COMPUTED_EVENTS]]
-    # These have literal text in the current code.
-    literal = ("log GUARD DISABLED", "log accepted an enclave image")
-    calls += [fields for subject, fields in current.items() if subject.startswith(literal)]
+    # This one has literal text in the current code.
+    calls += [fields for subject, fields in current.items() if subject.startswith("log GUARD DISABLED")]
     assert [fields for fields in RELEASED[COMPUTED_EVENTS] if not any(set(fields.split()) <= c for c in calls)] == []
 
 

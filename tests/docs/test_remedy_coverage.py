@@ -56,6 +56,9 @@ TESTED = {
     },
     "realnode/test_cosmos_sdk.py": {"old-signer-runs": "test_cutover_advice_says_to_stop_the_old_signer_first"},
     "secrets/test_deployment.py": {"kms-not-listed": "test_unlisted_server_receives_a_share_once_its_entry_is_added"},
+    "secrets/test_migration.py": {
+        "kms-file-releases": "test_migration_works_once_the_upgraded_servers_have_refused_to_start"
+    },
     "sim/cluster/test_custody.py": {"key-taken": "test_takeover_and_its_remedy_survive_a_restart"},
     "sim/cluster/test_share_remedies.py": {
         "no-share": "test_renewal_replaces_a_lost_share",

@@ -20,7 +20,7 @@ import pytest
         pytest.param("--start whole --seed 0 prepare move-to-kms replace", id="new-host-with-pending-key-in-aws-kms"),
         pytest.param("--start secrets hand-over grow", id="new-key-servers-cannot-verify-a-former-developer"),
         pytest.param("--start secrets grow upgrade", id="histories-diverged-under-an-earlier-release"),
-        pytest.param("--start secrets revoke-by-file upgrade-build", id="revoked-under-an-earlier-release"),
+        pytest.param("--start secrets delist upgrade-build", id="revoked-under-an-earlier-release"),
         pytest.param("--start secrets outlive-revocation", id="revocation-outlives-every-host"),
         pytest.param("--start relay compromise", id="removed-replica-keeps-asking-for-signatures"),
         pytest.param("--start relay import upgrade-build", id="homes-imported-by-an-earlier-release"),

@@ -308,7 +308,14 @@ def test_installer_sets_up_and_upgrades_a_key_server(script, tmp_path):
         wait = ("cmkms", "kms-server", "wait", "--config", "/etc/kms-server/kms.toml", "--timeout", "60")
         assert host.run(*wait) == "All key servers have a share.\n"
         first = host.run("cat", "/run/kms-server.pid")
+        config = host.run("cat", "/etc/kms-server/kms.toml")
+        host.write("/etc/kms-server/kms.toml", f'{config}[[release]]\napp_id = "shop"\nimage_digest = "one"\n')
+        refusal = host.run("sh", "-c", f"! {script} --upgrade 2>&1")
+        assert ("cmkms kms-client migrate" in refusal, host.run("cat", "/run/kms-server.pid")) == (True, first)
+        host.write("/etc/kms-server/kms.toml", config)
+        host.write("/etc/kms-server/environment", "KMS_NODE_ID=1\nKMS_DKG_AT=0\n")
         assert host.run(script, "--upgrade").endswith("All key servers have a share.\n")
+        assert host.run("cat", "/etc/kms-server/environment") == "KMS_NODE_ID=1\n"
         assert host.run("cat", "/run/kms-server.pid") != first
         host.run("systemctl", "stop", "kms-server")
 

@@ -6,6 +6,8 @@ import contextlib
 import os
 import time
 
+import tomlkit
+from msgspec.structs import replace
 from nacl.signing import SigningKey
 
 from cmkms.common.tcp import listen
@@ -17,8 +19,10 @@ from cmkms.secrets.config import DEV_CHAIN, read_service, trial_seed
 from cmkms.secrets.curve import G2
 from cmkms.secrets.developers import Developers
 from cmkms.secrets.http_client import new_http
+from cmkms.secrets.publications import publish
 from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.catch_up import CatchUp
+from cmkms.secrets.server.existing_key import ExistingKey
 from cmkms.secrets.server.master_key import KEY_NAME, MasterKey
 from cmkms.secrets.server.published import PublishedReleases
 from cmkms.secrets.server.token_keys import TokenKeys
@@ -55,6 +59,7 @@ class FakeKeyServer:
         )
         self.master = MasterKey(self.id, self.service.operators, store, ports, 60)
         self.trouble = None
+        self.existing_key = ExistingKey(config, is_ordered=False)
         self.http = new_http()
         self.token_keys = TokenKeys(self.http)
         self.published = PublishedReleases(home.releases_file)
@@ -68,9 +73,18 @@ class FakeKeyServer:
         return self.service
 
 
-def holders(folder, config=None, chain_id=DEV_CHAIN, master=MASTER):
+def holders(folder, config=None, chain_id=DEV_CHAIN, master=MASTER, releases=""):
+    """Return three key servers, on which the `[[release]]` tables in `releases` have been published."""
     epochs = split_key(G2, master, 2, ["1", "2", "3"])
-    return [FakeKeyServer(folder, epochs[str(number)], number, config, chain_id) for number in (1, 2, 3)]
+    servers = [FakeKeyServer(folder, epochs[str(number)], number, config, chain_id) for number in (1, 2, 3)]
+    tables = tomlkit.parse(releases).unwrap().get("release", [])
+    developers = {table["app_id"]: bytes(SigningKey(bytes(32)).verify_key) for table in tables}
+    for app in developers:
+        text = tomlkit.dumps({"release": [table for table in tables if table["app_id"] == app]})
+        for server in servers:
+            server.service = replace(server.service, developers=developers, has_developers_table=True)
+            server.published.accept(publish(text, 1, bytes(32)), server.service)
+    return servers
 
 
 @contextlib.contextmanager

@@ -20,12 +20,13 @@ from cmkms.cli.commands.secrets.server import kms_server
 from cmkms.config.home import Home
 from cmkms.monitoring.logs import Log
 from cmkms.secrets.config import trial_seed
+from cmkms.secrets.curve import G2
 from cmkms.secrets.developers import hand_over
 from cmkms.secrets.encoding import statement, to_base64
 from cmkms.secrets.publications import publish
-from cmkms.secrets.releases import sign_releases
 from cmkms.secrets.server.key_server import Options, Server
-from tests.secrets.key_servers import holders, served
+from cmkms.signing.shares.epoch import split_key
+from tests.secrets.key_servers import MASTER, FakeKeyServer, served
 
 APP = "shop"
 DEVELOPERS = ("ann", "bob", "eve")
@@ -33,15 +34,16 @@ KEYS = ("leaked", "current")
 IMAGES = ("first-image", "second-image")
 LEAKED = ("first-image", "leaked", "old")
 CURRENT = ("second-image", "current", "new")
+"""Each release is an image, a key and a value that stands for secrets."""
 
 
 class File(NamedTuple):
-    """What a file says about the application. Each release is an image, a key and a value that stands for secrets."""
+    """What a file says about the application. Without a developer, `[developers]` is empty or, in a copy, missing."""
 
     developer: str = ""
-    releases: tuple = ()
     handed_over_by: str = ""
     settings: str = ""
+    is_copy: bool = False
 
 
 def seed(name):
@@ -55,7 +57,7 @@ def public(name):
 class OperatedServer(ExitStack):
     def __init__(self, folder, file):
         super().__init__()
-        holders(folder)
+        FakeKeyServer(folder, split_key(G2, MASTER, 1, ["1"])["1"], 1)
         self.folder = folder
         self.file = file
         self.url = "http://127.0.0.1:1"
@@ -76,9 +78,9 @@ class OperatedServer(ExitStack):
     def write(self, file, name="new.toml"):
         path = self.folder / name
         key = to_base64(bytes(SigningKey(trial_seed(1)).verify_key))
-        path.write_text(text := _tables(file.releases))
+        text = "" if file.is_copy else "[developers]\n"
         if file.developer:
-            text = f'{sign_releases(path, seed(file.developer))}[developers]\n{APP} = "{public(file.developer)}"\n'
+            text += f'{APP} = "{public(file.developer)}"\n'
         if file.handed_over_by:
             signature = hand_over(APP, seed(file.handed_over_by), bytes(SigningKey(seed(file.developer)).verify_key))
             text += f'[handed_over]\n{APP} = "{signature}"\n'
@@ -97,8 +99,8 @@ class OperatedServer(ExitStack):
         run(kms_server, "accept-developer", APP, "--config", self.config, "--home", self.home)
         self.install(self.file)
 
-    def publish(self, developer, *releases):
-        new = publish(_tables(releases), next(self._numbers), seed(developer))
+    def publish(self, developer, *releases, more=""):
+        new = publish(tables(releases) + more, next(self._numbers), seed(developer))
         fields = {name: getattr(new, name) for name in new.__struct_fields__}
         return self.http.post("/releases", json=fields).is_success
 
@@ -119,18 +121,13 @@ class OperatedServer(ExitStack):
         answers = {who: self.ask(*who) for who in product(IMAGES, KEYS)}
         return {who: answer["public_env"]["VALUE"] for who, answer in answers.items() if "error" not in answer}
 
-    def default_images(self):
-        """Return the image whose release each key gets if it names none."""
-        answers = {key: self.ask("", key) for key in KEYS}
-        return {key: answer["image_digest"] for key, answer in answers.items() if "error" not in answer}
-
     def check(self, file):
         result = run(kms_server, "check", "--config", self.write(file), "--against", self.config)
         assert result.exit_code == 0
         return result.stdout
 
-    def wait(self, file, *options):
-        return run(kms_server, "wait", "--config", self.write(file), "--timeout", 0, *options)
+    def wait(self, file):
+        return run(kms_server, "wait", "--config", self.write(file), "--timeout", 0)
 
     def doctor(self, file):
         return run(kms_server, "doctor", "--config", self.write(file))
@@ -139,23 +136,17 @@ class OperatedServer(ExitStack):
         return run(kms_client, "history", "--config", self.config, "--app-id", APP)
 
 
-def predicted(output, about=APP):
-    """Return the effects that `check` has printed, as an image (or "" if it is not named), a key and a verb."""
-    found = re.findall(rf"(?m)^\w+ +{about}: (?:image (\S+)|an image .*) with key (\S+)\.\.\. (\w+)", output)
+def predicted(output):
+    """Return the effects that `check` has printed, as an image, a key and a verb."""
+    found = re.findall(rf"(?m)^\w+ +{APP}: image (\S+) with key (\S+)\.\.\. (\w+)", output)
     return sorted((image, key, verb) for image, start, verb in found for key in KEYS if public(key).startswith(start))
-
-
-def predicted_defaults(output, about=APP):
-    """Return the image, by key, that `check` says a request without one will get from now on."""
-    found = re.findall(rf"(?m)^\w+ +{about}: a request with key (\S+)\.\.\. .* for image (\S+) from now on", output)
-    return {key: image for start, image in found for key in KEYS if public(key).startswith(start)}
 
 
 def run(group, *words):
     return CliRunner().invoke(group, [*map(str, words)], catch_exceptions=False)
 
 
-def _tables(releases):
+def tables(releases):
     return "".join(
         f'[[release]]\napp_id = "{APP}"\nimage_digest = "{image}"\nkeys = ["{public(key)}"]\n'
         f'public_env = {{ VALUE = "{value}" }}\n'

@@ -39,7 +39,7 @@ def images(server):
 
 
 def configure(server, **changes):
-    server.service = replace(server.service, **changes)
+    server.service = replace(server.service, has_developers_table=True, **changes)
     server.published.apply_config(server.service)
     server.published.save()
 

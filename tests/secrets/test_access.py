@@ -5,64 +5,51 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.errors import UnavailableError
+from cmkms.core.errors import ConfigError, UnavailableError
+from cmkms.monitoring.logs import configure_logging
 from cmkms.secrets import KMSClient
 from cmkms.secrets.access import MAX_APPS_PER_REQUEST
 from cmkms.secrets.config import TokenRules
-from cmkms.secrets.releases import Release
 from cmkms.secrets.server.audit import predict_access, verify_access
 from tests.secrets.key_servers import holders, served
-from tests.secrets.operated import (
-    APP,
-    CURRENT,
-    LEAKED,
-    File,
-    OperatedServer,
-    predicted,
-    public,
-)
+from tests.secrets.operated import APP, CURRENT, LEAKED, File, OperatedServer, predicted, public, tables
 from tests.secrets.publishing import accept, configure, pinned_servers
+
+COPY = File(is_copy=True)
+JWT = '[jwt]\njwks = "jwks.json"\nissuer = "issuer"\naudience = "kms"\n'
 
 
 @pytest.fixture
 def server(tmp_path):
-    """A server on which a publication has locked out the leaked key that the file still lists."""
-    with OperatedServer(tmp_path, File("ann", (LEAKED,))) as server:
+    with OperatedServer(tmp_path, File("ann")) as server:
         assert server.publish("ann", CURRENT)
         yield server
 
 
-def test_check_warns_that_signing_the_file_again_readmits_a_leaked_key(server):
-    output = server.check(File("bob", (LEAKED,), "ann"))
-    assert predicted(output) == [("first-image", "leaked", "gains"), ("second-image", "current", "loses")]
-    assert "warning shop: this file permanently revokes the publication" in output
-    assert "nobody gains or loses access" in server.check(File("bob", (), "ann"))
+def test_check_warns_of_a_revocation_but_not_of_a_hand_over(server):
+    output = server.check(File())
+    assert (predicted(output), "permanently revokes" in output) == ([("second-image", "current", "loses")], True)
+    assert "nobody gains or loses access" in server.check(File("bob", "ann"))
 
 
-def test_leftover_release_is_reported_as_keeping_the_application_served(server):
-    output = server.check(leftover := File("", (LEAKED,)))
-    assert ("still serve the publication" in output, "revokes" in output) == (True, False)
-    server.install(leftover)
-    for result in (server.wait(leftover), server.doctor(leftover)):
-        assert (result.exit_code, "remove its [[release]] tables too" in result.output) == (1, True)
-
-
-def test_check_warns_that_editing_an_overridden_release_has_no_effect(server):
-    assert "have no effect" in server.check(File("ann", (("second-image", "leaked", "new"),)))
-
-
-@pytest.mark.parametrize(
-    ("file", "revokes"),
-    [(File(), True), (File("bob", (LEAKED,), "ann"), True), (File("", (LEAKED,)), False), (File("ann"), False)],
-)
+@pytest.mark.parametrize(("file", "revokes"), [(File(), True), (File("bob", "ann"), False), (COPY, False)])
 def test_check_allows_for_a_publication_if_the_servers_are_unreachable(server, file, revokes):
     server.close()
     output = server.check(file)
-    assert ("only the files are compared" in output, "revokes any publication" in output) == (True, revokes)
-    assert "nobody gains" not in output
+    assert ("the effect is unknown" in output, "revokes any publication" in output) == (True, revokes)
 
 
-@pytest.mark.parametrize("file", [File("bob", (), "ann"), File("bob", (LEAKED,), "ann")])
+@pytest.mark.parametrize(
+    "file",
+    [
+        File(),
+        File("bob", "ann"),
+        File("ann", settings=f'recovery = "{"09" * 32}"'),
+        File("ann", settings="renew_seconds = 3600"),
+        File("ann", settings='trusted_proxies = ["10.0.0.0/8"]'),
+    ],
+    ids=["removal", "hand-over", "recovery-key", "interval", "proxies"],
+)
 def test_wait_and_doctor_fail_until_the_file_is_installed(server, file):
     for result in (server.wait(file), server.doctor(file)):
         assert (result.exit_code, "install it on every key server" in result.output) == (1, True)
@@ -70,79 +57,78 @@ def test_wait_and_doctor_fail_until_the_file_is_installed(server, file):
     assert (server.wait(file).exit_code, "install it" in server.doctor(file).output) == (0, False)
 
 
-def test_wait_only_warns_about_a_clients_copy_but_doctor_fails(server):
-    unnamed = server.wait(File())
-    assert (unnamed.exit_code, "still granted to 1 application" in unnamed.stderr) == (0, True)
-    named = server.wait(File(), "--against", server.config)
-    assert named.exit_code == 0
-    assert "shop: secrets that this file does not allow still go to image second-image" in named.stderr
-    assert server.doctor(File()).exit_code == 1
-    server.install(File())
-    assert server.wait(File()).stderr == ""
-
-
-@pytest.mark.parametrize(
-    ("installed", "has_published"),
-    [(File("ann"), True), (File("ann"), False), (File("ann", (LEAKED,)), False), (File("", (LEAKED,)), False)],
-    ids=["publication", "developer-only", "signed-release", "unsigned-release"],
-)
-def test_wait_and_doctor_fail_until_the_last_application_is_removed(tmp_path, installed, has_published):
-    emptied = File(settings="[developers]")
-    with OperatedServer(tmp_path, installed) as server:
-        if has_published:
-            assert server.publish("ann", CURRENT)
-        for result in (server.wait(emptied), server.wait(emptied, "--against", server.config), server.doctor(emptied)):
-            assert (result.exit_code, "install it on every key server" in result.output) == (1, True)
-            assert "client's copy" not in result.output
-
-        server.install(emptied)
-        assert server.served() == {}
-        assert server.wait(emptied).exit_code == 0
-        assert "install it" not in server.doctor(emptied).output
-
-
-def test_wait_fails_if_a_file_with_other_applications_has_not_revoked_this_one(server):
-    assert server.wait(File(settings=f'[developers]\nbank = "{public("bob")}"')).exit_code == 1
-
-
-@pytest.mark.parametrize(
-    ("file", "warning"),
-    [
-        (File("", (LEAKED, CURRENT)), "still refused to image second-image"),
-        (File("", (LEAKED, ("second-image", "leaked", "new"))), "still refused to image second-image"),
-        (File("", (LEAKED,), settings=f'recovery = "{"09" * 32}"'), "differs from this file"),
-        (File("", (LEAKED,), settings="renew_seconds = 3600"), "differs from this file"),
-    ],
-    ids=["release", "release-with-the-same-key", "recovery-key", "interval"],
-)
-def test_wait_warns_until_an_addition_is_installed(tmp_path, file, warning):
-    with OperatedServer(tmp_path, File("", (LEAKED,))) as server:
-        result = server.wait(file)
-        assert (result.exit_code, warning in result.stderr) == (0, True)
+@pytest.mark.parametrize("file", [File("ann"), COPY._replace(settings="renew_seconds = 3600")])
+def test_wait_fails_until_a_new_service_has_its_first_change(tmp_path, file):
+    with OperatedServer(tmp_path, COPY) as server:
+        assert (server.wait(COPY).exit_code, server.wait(file).exit_code) == (0, 1)
         server.install(file)
-        assert server.wait(file).stderr == ""
+        assert server.wait(file).exit_code == 0
 
 
-@pytest.mark.parametrize(("key", "exit_code"), [("leaked", 1), ("current", 0)])
-def test_order_of_releases_counts_only_if_they_share_a_key(tmp_path, key, exit_code):
-    releases = LEAKED, ("second-image", key, "new")
-    reordered = File("", releases[::-1])
-    with OperatedServer(tmp_path, File("", releases)) as server:
-        assert "the order of the releases: changed" in server.check(reordered)
-        assert server.wait(reordered).exit_code == exit_code
-        assert ("in a different order" in server.doctor(reordered).output) == bool(exit_code)
+def test_wait_fails_until_a_new_developer_key_is_approved(server):
+    server.install(File("bob"))
+    assert "accept-developer" in server.wait(File("bob")).stderr
+    assert (server.wait(File("bob")).exit_code, server.served()) == (1, {CURRENT[:2]: "new"})
+    server.approve()
+    assert server.wait(File("bob")).exit_code == 0
 
 
-def test_wait_accepts_a_copy_without_the_signed_releases_but_says_so(tmp_path):
-    with OperatedServer(tmp_path, File("ann", (LEAKED,))) as server:
-        result = server.wait(copy := File("ann", settings='releases = "signed.toml"'))
-        assert (result.exit_code, "are not verified" in result.stderr) == (0, True)
-        assert server.wait(copy._replace(developer="bob")).exit_code == 1
-        (tmp_path / "signed.toml").touch()
-        assert server.wait(copy).exit_code == 1
+def test_wait_fails_while_the_token_issuer_is_not_in_effect(server):
+    server.install(File("ann", settings=JWT))
+    assert (server.wait(server.file).exit_code, server.ask(*CURRENT[:2])["public_env"]) == (1, {"VALUE": "new"})
+    assert "[jwt] differs" in server.wait(File("ann", settings=JWT.replace("jwks.json", "other.json"))).stderr
 
 
-@pytest.mark.parametrize("files", [[File()], [File(), File("ann")], [File("bob", (LEAKED,), "ann")]])
+def test_wait_does_not_compare_a_clients_copy_but_doctor_does(server):
+    waited = server.wait(COPY)
+    assert (waited.exit_code, "client's copy" in waited.stderr, server.doctor(COPY).exit_code) == (0, True, 1)
+    assert server.wait(COPY._replace(settings="renew_seconds = 600")).exit_code == 1
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_clients_copy_admits_nobody_but_revokes_nothing(server, restarts):
+    server.install(COPY)
+    if restarts:
+        server.restart()
+    assert (server.served(), "is suspended" in server.ask(*CURRENT[:2])["error"]) == ({}, True)
+    for result in (server.wait(COPY), server.doctor(COPY)):
+        assert (result.exit_code, "has no [developers] table" in result.output) == (1, True)
+    assert "cannot retrieve" in server.http.get("/").text
+    server.install(File("ann"))
+    assert (server.served(), server.wait(File("ann")).exit_code) == ({CURRENT[:2]: "new"}, 0)
+
+
+def test_empty_table_after_a_clients_copy_revokes_for_good(server):
+    for file in (COPY, File(), File("ann")):
+        server.install(file)
+    assert server.served() == {}
+
+
+@pytest.mark.parametrize("leftover", [tables([LEAKED]), 'releases = "signed.toml"'], ids=["table", "signed-file"])
+def test_leftover_releases_do_not_defeat_a_lock_out_and_stop_the_next_start(server, leftover):
+    file = File(settings=leftover)
+    for command in (server.check, server.wait, server.doctor):
+        with pytest.raises(ConfigError, match="cmkms kms-client migrate"):
+            command(file)
+    server.install(file)
+    assert (server.served(), "file has releases" in server.http.get("/status").text) == ({}, True)
+    assert KMSClient(config=server.config).get_pubkey()
+    with pytest.raises(ConfigError, match="cmkms kms-client migrate"):
+        server.restart()
+
+
+@pytest.mark.parametrize(("claims", "is_named"), [("", True), ("claims = {}", False)])
+def test_check_and_the_log_name_a_stored_release_without_claims(server, capfd, claims, is_named):
+    assert server.publish("ann", CURRENT, more=claims)
+    server.install(File("ann", settings=JWT))
+    configure_logging("info", "json")
+    server.restart()
+    for text in (capfd.readouterr().err, server.check(server.file)):
+        assert bool(re.search("second-image.*accepts no token|accepts no token.*second-image", text)) == is_named
+    assert server.served() == {CURRENT[:2]: "new"}
+
+
+@pytest.mark.parametrize("files", [[File()], [File(), File("ann")], [File(), File("bob", "ann")]])
 def test_revocation_is_reported_with_a_way_back_that_works(server, files):
     for file in files:
         server.install(file)
@@ -158,11 +144,10 @@ def test_revocation_is_reported_with_a_way_back_that_works(server, files):
     assert "revoked" not in server.doctor(server.file).output
 
 
-def test_report_names_no_other_application_and_no_unpublished_image(server):
-    for apps, private in (([], APP), ([APP], "first-image"), ([APP], public("current")), ([APP], "VALUE")):
-        assert (
-            private not in server.http.post("/access", json={"apps": apps, "nonce": "0" * 32}).raise_for_status().text
-        )
+def test_report_names_no_other_application_and_no_whole_key(server):
+    for apps, private in (([], APP), ([APP], public("current")), ([APP], "VALUE")):
+        report = server.http.post("/access", json={"apps": apps, "nonce": "0" * 32}).raise_for_status()
+        assert private not in report.text
 
 
 def errors(reports, service):
@@ -177,48 +162,36 @@ def test_one_server_that_missed_the_file_is_named(tmp_path):
         configure(server, developers={})
     service = servers[0].service
     with served(servers) as urls:
-        assert errors(KMSClient(urls).get_access(service.applications), service) == ["access (key server 3)"]
+        assert errors(KMSClient(urls).get_access([]), service) == ["access (key server 3)"]
     assert errors({urls[2]: UnavailableError("no response")}, service) == ["access"]
 
 
 RULES = TokenRules(jwks="jwks.json", issuer="issuer", audience="kms")
-OPEN = Release(app_id=APP, image_digest="one")
 
 
 @pytest.mark.parametrize(
-    "change",
+    ("tokens", "text"),
     [
-        {"tokens": None},
-        {"tokens": RULES.model_copy(update={"audience": "other"})},
-        {"releases": {APP: (Release(app_id=APP, image_digest="one", claims={"project": "ours"}),)}},
+        (None, "any claims) loses access"),
+        (RULES.model_copy(update={"audience": "other"}), "any claims) loses access"),
+        (RULES.model_copy(update={"jwks": "other.json"}), "whoever controls"),
+        (RULES.model_copy(update={"jwks": "next/jwks.json"}), "nobody gains"),
     ],
-    ids=["no-issuer", "audience", "claims"],
+    ids=["no-issuer", "audience", "other-keys", "other-directory"],
 )
-def test_tokens_count_as_access(tmp_path, change):
-    server, *_ = holders(tmp_path)
-    configure(server, tokens=RULES, releases={APP: (OPEN,)})
-    new = replace(server.service, **change)
+def test_check_reports_a_change_of_token_issuer(tmp_path, tokens, text):
+    server, *_ = holders(tmp_path, releases=f'[[release]]\napp_id = "{APP}"\nimage_digest = "one"\nclaims = {{}}')
+    configure(server, tokens=RULES)
     with served([server]) as urls:
         reports = KMSClient(urls).get_access([APP])
-    assert (errors(reports, server.service), errors(reports, new)) == ([], [APP])
-    assert next(predict_access(reports, None, new)).text.endswith("any claims) loses access")
-
-
-@pytest.mark.parametrize(("jwks", "text"), [("next/jwks.json", "nobody gains"), ("other.json", "whoever controls")])
-def test_check_warns_about_another_source_of_token_keys(tmp_path, jwks, text):
-    server, *_ = holders(tmp_path)
-    configure(server, tokens=RULES, releases={APP: (OPEN,)})
-    new = replace(server.service, tokens=RULES.model_copy(update={"jwks": jwks}))
-    with served([server]) as urls:
-        [finding] = predict_access(KMSClient(urls).get_access([APP]), server.service, new)
-    assert finding.text.startswith(text)
+    assert text in next(predict_access(reports, server.service, replace(server.service, tokens=tokens))).text
 
 
 @pytest.mark.parametrize("count", [MAX_APPS_PER_REQUEST, MAX_APPS_PER_REQUEST + 1])
 def test_all_applications_are_verified_however_many_requests_that_takes(tmp_path, count):
     server, *_ = holders(tmp_path)
-    configure(server, releases={f"app-{n}": (Release(app_id=f"app-{n}", image_digest="one"),) for n in range(count)})
+    configure(server, developers={f"app-{number}": bytes(32) for number in range(count)})
     with served([server]) as urls:
-        reports = KMSClient(urls).get_access(server.service.applications)
+        reports = KMSClient(urls).get_access(list(server.service.developers))
     assert errors(reports, server.service) == []
-    assert len(errors(reports, replace(server.service, releases={}))) == count
+    assert len(errors(reports, replace(server.service, developers={}))) == count

@@ -35,6 +35,19 @@ ISSUER = ec.generate_private_key(ec.SECP256R1())
 SEALING = (
     rsa.generate_private_key(65537, 2048).public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
 )
+PROJECT = '"submods.gce.project_id"'
+SUPPORT = '"submods.confidential_space.support_attributes"'
+CLAIMS = {
+    "bare": "",
+    "anyone": "claims = {}",
+    "only-stable": f'claims = {{ {SUPPORT} = "STABLE" }}',
+    "only-software": 'claims = { swname = "CONFIDENTIAL_SPACE" }',
+    "empty-list": f"claims = {{ {PROJECT} = [] }}",
+    "empty-value": 'claims = { sub = "" }',
+    "outdated": f'claims = {{ {PROJECT} = "shop-1", {SUPPORT} = "USABLE" }}',
+    "empty-support": f'claims = {{ {PROJECT} = "shop-1", {SUPPORT} = [] }}',
+}
+"""The claims of further applications with the same image."""
 
 
 def token(nonce, issuer=ISSUER, **changes):
@@ -57,16 +70,16 @@ def operators(tmp_path_factory):
         for number in (1, 2, 3)
     )
     config = folder / "kms.toml"
-    config.write_text(
-        f'{listed}[[release]]\napp_id = "shop"\nimage_digest = "{DIGEST}"\nencrypted_env = "{env}"\n'
-        f'public_env = {{ REGION = "north" }}\nclaims = {{ "submods.gce.project_id" = ["shop-1", "shop-2"] }}\n'
-        f'keys = ["{to_base64(bytes(CALLER.verify_key))}"]\n[[release]]\napp_id = "bare"\nimage_digest = "{DIGEST}"\n'
-        'claims = { "submods.confidential_space.support_attributes" = "STABLE" }\n'
-        '[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "kms"\n'
+    config.write_text(f'{listed}[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "kms"\n')
+    releases = (
+        f'[[release]]\napp_id = "shop"\nimage_digest = "{DIGEST}"\nencrypted_env = "{env}"\n'
+        f'public_env = {{ REGION = "north" }}\nclaims = {{ {PROJECT} = ["shop-1", "shop-2"] }}\n'
+        f'keys = ["{to_base64(bytes(CALLER.verify_key))}"]\n'
+        f'[[release]]\napp_id = "shop"\nimage_digest = "{NEXT}"\npublic_env = {{ REGION = "south" }}\nclaims = {{}}\n'
     )
-    with config.open("a") as file:
-        file.write(f'[[release]]\napp_id = "shop"\nimage_digest = "{NEXT}"\npublic_env = {{ REGION = "south" }}\n')
-    with served(holders(folder, config, CHAIN)) as urls:
+    for app, claims in CLAIMS.items():
+        releases += f'[[release]]\napp_id = "{app}"\nimage_digest = "{DIGEST}"\n{claims}\n'
+    with served(holders(folder, config, CHAIN, releases=releases)) as urls:
         yield urls, config
 
 
@@ -147,12 +160,12 @@ def damaged_key():
 DAMAGED, DAMAGED_NONCE = damaged_key()
 
 
-def space(*support):
+def space(*support, **changes):
     """Return a Confidential Space token with the given support attributes."""
     container = {"image_digest": DIGEST}
     gce = {"project_id": "shop-1"}
     submods = {"container": container, "gce": gce, "confidential_space": {"support_attributes": [*support]}}
-    return token(NONCE, swname="CONFIDENTIAL_SPACE", submods=submods)
+    return token(NONCE, **{"swname": "CONFIDENTIAL_SPACE", "submods": submods} | changes)
 
 
 @pytest.mark.parametrize(
@@ -186,8 +199,19 @@ def space(*support):
         ({"attestation": lambda: token(NONCE, image_digest="AB" * 32)}, 200, ""),
         ({"attestation": lambda: token(NONCE, iat=time.time() + 30, nbf=time.time() + 30)}, 200, ""),
         ({"attestation": lambda: space("LATEST", "STABLE", "USABLE")}, 200, ""),
-        ({"attestation": lambda: space("USABLE")}, 200, ""),
-        ({"attestation": lambda: space("USABLE"), "app_id": "bare"}, 403, "support_attributes does not match STABLE"),
+        ({"attestation": lambda: space("USABLE")}, 403, "support_attributes does not match STABLE"),
+        ({"attestation": lambda: space("EXPERIMENTAL"), "app_id": "anyone"}, 403, "does not match STABLE"),
+        ({"attestation": space}, 403, "does not match STABLE"),
+        ({"attestation": lambda: token(NONCE, swname="GCE")}, 403, "does not match STABLE"),
+        ({"attestation": lambda: space("STABLE", dbgstat=None)}, 403, "debugging is not disabled"),
+        ({"attestation": lambda: space("USABLE"), "app_id": "outdated"}, 200, ""),
+        ({"attestation": lambda: space("USABLE"), "app_id": "empty-support"}, 403, "an empty value"),
+        ({"app_id": "anyone"}, 200, ""),
+        ({"app_id": "bare"}, 403, "its claims do not say whose"),
+        ({"attestation": lambda: space("STABLE"), "app_id": "only-stable"}, 403, "its claims do not say whose"),
+        ({"attestation": lambda: space("STABLE"), "app_id": "only-software"}, 403, "its claims do not say whose"),
+        ({"app_id": "empty-list"}, 403, "an empty value"),
+        ({"attestation": lambda: token(NONCE, sub=""), "app_id": "empty-value"}, 403, "an empty value"),
     ],
 )
 def test_attestation_is_validated_and_refusal_gives_the_reason(operators, changes, status, reason):

@@ -77,6 +77,22 @@ def test_https_accepts_custom_certificate_authority(tmp_path):
             KMSClient([one, other]).get_pubkey()
 
 
+def test_master_public_key_alone_is_not_used_over_plain_http_to_another_host():
+    client = KMSClient(["http://kms.invalid"], pubkey=G2.base(MASTER).hex())
+    assert client.encrypt("test-app", b"This needs no request.")
+    for request in (client.retrieve_secrets, client.get_history):
+        with pytest.raises(OperatorError, match="cannot authenticate a key server's response over plain HTTP"):
+            request("test-app")
+
+
+def test_loopback_address_bypasses_the_proxy(tmp_path, monkeypatch):
+    with web(lambda *_: (502, b"")) as proxy, served(holders(tmp_path), host="") as urls:
+        monkeypatch.setenv("http_proxy", proxy)
+        monkeypatch.setenv("no_proxy", "")
+        client = KMSClient([url.replace("127.0.0.1", "127.0.0.2") for url in urls], pubkey=G2.base(MASTER).hex())
+        assert client.retrieve_secrets("test-app").app_private_key == KEY
+
+
 def test_rate_limit_is_per_client_behind_a_trusted_proxy(tmp_path):
     with httpx.Client(trust_env=False) as http:
 

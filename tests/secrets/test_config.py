@@ -1,19 +1,15 @@
-"""Key server configuration: parsing and validating `kms.toml`, defaults, and signed releases."""
+"""Key server configuration: parsing and validating `kms.toml`, its defaults, and releases files."""
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from typer.main import get_command
 
 from cmkms.cli.commands.secrets.server import kms_server
 from cmkms.core.errors import ConfigError
-from cmkms.secrets.config import DEV_CHAIN, read_service
-from cmkms.secrets.encoding import to_base64
-from cmkms.secrets.releases import sign_releases
+from cmkms.secrets.config import DEV_CHAIN, check_service, read_service
+from cmkms.secrets.publications import read_releases
+from cmkms.secrets.releases import check_distinct
 from cmkms.secrets.server.key_server import Options
 
 DIGEST = "ab" * 32
@@ -56,24 +52,24 @@ def read(folder, text):
 
 
 def test_utf16_file_is_accepted(tmp_path):
-    (tmp_path / "kms.toml").write_text(release("shop", DIGEST), encoding="utf-16")
-    assert "shop" in read_service(tmp_path / "kms.toml", DEV_CHAIN).releases
+    (tmp_path / "kms.toml").write_text("renew_seconds = 77", encoding="utf-16")
+    assert read_service(tmp_path / "kms.toml", DEV_CHAIN).interval == 77
 
 
 def release(app, digest, more=""):
     return f'[[release]]\napp_id = "{app}"\nimage_digest = "{digest}"\n{more}\n'
 
 
-def test_application_can_have_several_releases(tmp_path):
-    service = read(tmp_path, release("shop", DIGEST.upper()) + release("shop", "sha256:" + "cd" * 32))
-    assert [release.image_digest for release in service.releases["shop"]] == [f"sha256:{DIGEST}", "sha256:" + "cd" * 32]
+def test_application_can_have_several_releases():
+    releases = read_releases(release("shop", DIGEST.upper()) + release("shop", "sha256:" + "cd" * 32))
+    assert [release.image_digest for release in releases] == [f"sha256:{DIGEST}", "sha256:" + "cd" * 32]
     with pytest.raises(ConfigError, match="two releases of shop have the same image_digest"):
-        read(tmp_path, release("shop", DIGEST) + release("shop", f"sha256:{DIGEST}"))
+        check_distinct([*releases, *read_releases(release("shop", f"sha256:{DIGEST}"))], accepts_tokens=False)
 
 
-def test_single_brackets_for_array_of_tables_are_explained(tmp_path):
+def test_single_brackets_for_array_of_tables_are_explained():
     with pytest.raises(ConfigError, match=r"release: expected a list .* each start with \[\[ \]\]"):
-        read(tmp_path, release("shop", DIGEST).replace("[[release]]", "[release]"))
+        read_releases(release("shop", DIGEST).replace("[[release]]", "[release]"))
 
 
 @pytest.mark.parametrize("url", ["http://[::1", "http://localhost:abc", "http://", "ftp://a", "\u00e9"])
@@ -82,37 +78,32 @@ def test_invalid_url_is_rejected_with_its_location(tmp_path, url):
         read(tmp_path, f'[[operator]]\nid = 1\nurl = "{url}"\n')
 
 
-def test_applications_with_same_digest_need_different_claims(tmp_path):
-    rules = '[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "kms"\n'
-    with pytest.raises(ConfigError, match="shop and bank have the same image_digest, so their claims must differ"):
-        read(tmp_path, release("shop", DIGEST) + release("bank", DIGEST) + rules)
-    apart = release("bank", DIGEST, 'claims = { "submods.gce.project_id" = ["bank-1", "bank-2"] }')
-    assert {*read(tmp_path, release("shop", DIGEST) + apart + rules).releases} == {"shop", "bank"}
+def test_one_token_must_not_match_two_applications():
+    def check(*claims):
+        releases = [read_releases(release(app, DIGEST, more))[0] for app, more in zip("ab", claims, strict=True)]
+        check_distinct(releases, accepts_tokens=True)
+
+    check("claims = {}", 'claims = { project = "b" }')
+    check("", "")
+    with pytest.raises(ConfigError, match="a and b have the same image_digest, so their claims must differ"):
+        check("claims = {}", "claims = {}")
 
 
-def test_releases_must_be_signed_by_their_developer(tmp_path):
-    developer = Ed25519PrivateKey.generate()
-    (tmp_path / "key.pem").write_bytes(developer.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-    (tmp_path / "key.pem").chmod(0o600)
-    public = to_base64(developer.public_key().public_bytes_raw())
-    own = f'releases = "copied.toml"\n[developers]\nshop = "{public}"\n'
-    plain = tmp_path / "plain.toml"
-    signed = tmp_path / "copied.toml"
-    plain.write_text("# by hand\n" + release("shop", DIGEST, 'encrypted_env = "..."') + release("shop", "cd" * 32))
+def read_with_jwks(folder, jwks):
+    return read(folder, f'[jwt]\njwks = "{jwks}"\nissuer = "issuer"\naudience = "kms"\n')
 
-    command = ["kms-client", "sign-releases", plain, "--key-file", tmp_path / "key.pem", "--output", signed]
-    subprocess.run([sys.executable, "-m", "cmkms", *command], check=True)
-    assert len(read(tmp_path, own).releases["shop"]) == 2
-    before = signed.read_text()
-    assert (sign_releases(signed, developer.private_bytes_raw()), before[:9]) == (before, "# by hand")
-    signed.write_text(before, encoding="utf-16", newline="\r\n")  # as a Windows editor would
-    signed.write_text(sign_releases(signed, developer.private_bytes_raw()))
-    assert len(read(tmp_path, own).releases["shop"]) == 2
-    signed.write_text(before.replace('"..."', '"...."'))
-    with pytest.raises(ConfigError, match=r"shop: the release for .* is not signed by its developer"):
-        read(tmp_path, own)
-    with pytest.raises(ConfigError, match=r"shop: the release for .* is not signed by its developer"):
-        read(tmp_path, own.replace('releases = "copied.toml"\n', "") + release("shop", DIGEST))
-    signed.write_text(before + release("bank", DIGEST))
-    with pytest.raises(ConfigError, match=r"bank: .* has no \[developers\] key for this application"):
-        read(tmp_path, own)
+
+@pytest.mark.parametrize(
+    "url",
+    ["http://192.0.2.7/k", "HTTP://a.example", "http://localhost.example", "http://127.0.0.1@a.example", "ftp://a"],
+)
+def test_token_keys_must_not_cross_the_network_unauthenticated(tmp_path, url):
+    with pytest.raises(ConfigError, match="use an https URL or a local file"):
+        check_service(read_with_jwks(tmp_path, url), tmp_path)
+
+
+@pytest.mark.parametrize("jwks", ["https://a.example/k", "http://127.0.0.2:8/k", "http://[::1]/k", "jwks.json"])
+def test_token_keys_may_come_over_tls_from_loopback_or_from_a_file(tmp_path, jwks):
+    service = read_with_jwks(tmp_path, jwks)
+    check_service(service, tmp_path)
+    assert service.tokens.source == jwks

@@ -14,6 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from cmkms.core.errors import CmkmsError
 from cmkms.secrets import KMSClient
+from cmkms.secrets.encoding import to_base64
+from tests.secrets.publishing import DEVELOPER
 from tests.support.certificates import certify
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until, within
@@ -93,8 +95,7 @@ class Service:
         for number, key in self.keys.items():
             address = f"https://{self.hosts[number]}:{self.ports[number][0]}"
             text += f'[[operator]]\nid = {number}\nurl = "{address}"\npublic_key = "{key}"\n'
-        for digest, env in self.releases.items():
-            text += f'[[release]]\napp_id = "shop"\nimage_digest = "{digest}"\nencrypted_env = "{env}"\n'
+        text += f'[developers]\nshop = "{to_base64(bytes(DEVELOPER.verify_key))}"\n'
         text += '[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "kms"\n'
         new = self.config.with_suffix(".new")
         new.write_text(text)
@@ -104,11 +105,19 @@ class Service:
     def release(self, digest, env):
         sealed = self.run("kms-client", "encrypt", "--app-id", "shop", "--data", env)
         self.releases[digest] = sealed.stdout.strip()
-        self.write()
+        self.publish()
 
     def withdraw(self, digest):
         del self.releases[digest]
-        self.write()
+        self.publish(remove=["*"])
+
+    def publish(self, **options):
+        text = "".join(
+            f'[[release]]\napp_id = "shop"\nimage_digest = "{digest}"\nencrypted_env = "{env}"\nclaims = {{}}\n'
+            for digest, env in self.releases.items()
+        )
+        KMSClient(config=self.config, ca_file=self.authority).publish(text, bytes(DEVELOPER), **options)
+        assert self.run("kms-server", "wait").returncode == 0
 
     def wait(self, what):
         """Wait until the result of `kms-server status` satisfies the predicate `what`."""

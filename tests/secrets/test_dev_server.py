@@ -1,41 +1,64 @@
 """Local development with `kms-server dev`, `kms-client run` and `kms-client watch`, and `.env` parsing."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import time
+from contextlib import contextmanager
 
 import pytest
 
 from cmkms.core.errors import OperatorError
-from cmkms.secrets.environment import read_environment, warn_about_references
+from cmkms.secrets import KMSClient
+from cmkms.secrets.config import trial_seed
+from cmkms.secrets.environment import read_environment, refuse_references
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until, within
 
 CMKMS = [sys.executable, "-m", "cmkms"]
 
 
-@pytest.fixture
-def service(tmp_path):
-    """Yield a function that starts a program with the secrets from `.env`, in a new account."""
-    (tmp_path / ".env").write_text("PASSWORD=swordfish\n")
-    served = [*CMKMS, "kms-server", "dev", "--port", str(free_port())]
-    process = subprocess.Popen(
-        served, cwd=tmp_path, env=os.environ | {"HOME": str(tmp_path)}, stderr=subprocess.DEVNULL
-    )
-    config = tmp_path / ".cmkms-kms" / "dev" / "kms.toml"
+@contextmanager
+def dev_server(account):
+    """Yield a function that starts a program with the secrets from the account's `.env`."""
+    served = [*CMKMS, "kms-server", "dev", "--port", str(port := free_port())]
+    process = subprocess.Popen(served, cwd=account, env=os.environ | {"HOME": str(account)}, stderr=subprocess.DEVNULL)
+    config = account / ".cmkms-kms" / "dev" / "kms.toml"
 
     def run(*program, command=("run",), **more):
         client = [*CMKMS, "kms-client", *command, "--config", config, "--app-id", "app"]
         return subprocess.Popen([*client, *program], text=True, stdout=subprocess.PIPE, **more)
 
     try:
-        wait_until(config.exists)
+        wait_until(lambda: config.exists() and f":{port}" in config.read_text())
         yield run
     finally:
         process.terminate()
         assert process.wait(within(20)) == 0
+
+
+@pytest.fixture
+def service(tmp_path):
+    (tmp_path / ".env").write_text("PASSWORD=swordfish\n")
+    with dev_server(tmp_path) as run:
+        yield run
+
+
+def test_only_the_generated_key_gets_the_current_secrets_even_after_a_restart(tmp_path):
+    config = tmp_path / ".cmkms-kms" / "dev" / "kms.toml"
+    for env in (b"PASSWORD=swordfish\n", b"OTHER=1\n"):
+        (tmp_path / ".env").write_bytes(env)
+        with dev_server(tmp_path):
+            assert KMSClient(config=config).retrieve_secrets("app").env == env
+            copy = shutil.copy(config, tmp_path)
+            for key in (None, bytes(32), trial_seed(1)):
+                with pytest.raises(OperatorError, match=r"only on chain 31337|does not list this public_key"):
+                    KMSClient(config=copy, key=key).retrieve_secrets("app")
+        [key_file] = config.parent.glob("*.pem")
+        assert key_file.stat().st_mode & 0o077 == 0
+        key_file.unlink()
 
 
 def test_run_passes_secrets_signals_and_exit_code(service, tmp_path):
@@ -104,12 +127,15 @@ def test_error_names_the_faulty_line(line_break, before, faulty):
         read_environment(f"{before}{faulty}\nC=3\n".replace("\n", line_break).encode())
 
 
-@pytest.mark.parametrize("value", ["${A}", '"swordfish ${HOME}"', "${swordfish:-1}", "${C:-${A}}", "$A/swordfish"])
-def test_reference_gets_a_warning_that_reveals_no_value(value):
-    [warning] = warn_about_references(f"A=1\n\nB={value}".encode())
-    assert ("in B (line 3);" in warning, "swordfish" in warning) == (True, False)
+@pytest.mark.parametrize(
+    "value", ["${a}", '"swordfish ${HOME}"', "${swordfish:-1}", "${C:-${a}}", "$a/swordfish", "$HOME"]
+)
+def test_reference_is_refused_without_revealing_a_value(value):
+    with pytest.raises(OperatorError, match=r"in B \(line 3\);") as refused:
+        refuse_references(f"a=1\n\nB={value}".encode())
+    assert "swordfish" not in str(refused.value)
 
 
 @pytest.mark.parametrize("text", ["A='${B}'", "A=sword$fish", "A=1 # ${B}", '{"A": "${B}"}', "not ${variables}"])
-def test_literal_dollar_sign_gets_no_warning(text):
-    assert warn_about_references(text.encode()) == []
+def test_literal_dollar_sign_is_accepted(text):
+    assert refuse_references(text.encode()) is None

@@ -34,12 +34,9 @@ def operators(tmp_path_factory):
     folder = tmp_path_factory.mktemp("operators")
     env = KMSClient(["https://a.example"], pubkey=G2.base(MASTER).hex()).encrypt("shop", b"DATABASE=ours")
     config = folder / "kms.toml"
-    config.write_text(
-        "".join(f'[[operator]]\nid = {number}\nurl = "http://127.0.0.1"\n' for number in (1, 2, 3))
-        + f'[[release]]\napp_id = "shop"\nimage_digest = "{DIGEST}"\nencrypted_env = "{env}"\n'
-        'public_env = { REGION = "north" }\n'
-    )
-    with served(holders(folder, config)) as urls:
+    config.write_text("".join(f'[[operator]]\nid = {number}\nurl = "http://127.0.0.1"\n' for number in (1, 2, 3)))
+    release = f'[[release]]\napp_id = "shop"\nimage_digest = "{DIGEST}"\nencrypted_env = "{env}"\n'
+    with served(holders(folder, config, releases=release + 'public_env = { REGION = "north" }')) as urls:
         yield urls, config
 
 

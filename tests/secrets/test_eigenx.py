@@ -26,13 +26,11 @@ OAEP = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
 @pytest.fixture(scope="module")
 def urls(tmp_path_factory):
     folder = tmp_path_factory.mktemp("operators")
-    config = folder / "kms.toml"
-    listed = "".join(f'[[operator]]\nid = {number}\nurl = "http://127.0.0.1"\n' for number in (1, 2, 3))
-    config.write_text(
-        f'{listed}[[release]]\napp_id = "shop"\nimage_digest = "sha256:{"ab" * 32}"\n'
+    release = (
+        f'[[release]]\napp_id = "shop"\nimage_digest = "sha256:{"ab" * 32}"\n'
         'encrypted_env = "sealed"\npublic_env = { REGION = "north" }\n'
     )
-    with served(holders(folder, config)) as found:
+    with served(holders(folder, releases=release)) as found:
         yield found
 
 

@@ -105,7 +105,7 @@ def develop_locally(account, guide):
 
 
 def start_service(accounts, guide):
-    """Follow the quick start, and return the key servers' entries and the first release."""
+    """Follow the quick start, and return the key servers' entries."""
     entries = ""
     first = accounts[0]
     for number, account in enumerate(accounts, 1):
@@ -115,11 +115,14 @@ def start_service(accounts, guide):
         account.write("kms.toml", entries)
         account.run(guide["enable --now"])
     assert first.run(guide["kms-server wait"]) == "All key servers have a share.\n"
-    key, encrypted = first.run(guide["-out app.pem"]).split()
-    release = guide["the public key of app.pem"].replace('["..."]', f'["{key}"]').replace('"..."', f'"{encrypted}"')
-    distribute(accounts, entries + release)
-    assert first.run("/opt/cmkms/bin/python", guide["retrieve_secrets"].encode()) == "b'PASSWORD=swordfish'\n"
-    return entries, release
+    first.run(guide[">app.pem"])
+    config = first.run("cat kms.toml")
+    for account in accounts:
+        account.write("kms.toml", config)
+        account.run(guide["enable --now"])
+    first.run(guide["kms-client release"])
+    assert first.run(guide["printenv PASSWORD"]) == "swordfish\n"
+    return entries
 
 
 def recover(accounts, guide, config):
@@ -141,39 +144,41 @@ def test_both_guides_work_as_written(accounts, archive):
     developers = Guide("DEVELOPERS.md", archive)
     me = accounts[0]
     develop_locally(me, developers)
-    entries, release = start_service(accounts, operators)
+    me.run("rm .env")
+    entries = start_service(accounts, operators)
+    assert me.run("/opt/cmkms/bin/python", developers["load_pem_private_key"].encode()) == "b'PASSWORD=swordfish\\n'\n"
     printed = accounts[2].run("cmkms shares recovery-key --out recovery.key")
     recovery = f'recovery = "{re.search("[0-9a-f]{64}", printed)[0]}"\n'
 
     def new_key():
-        return me.run(developers["-out developer.pem"]).strip()
+        return me.run(developers[">developer.pem"]).strip()
 
-    def publish(password):
+    def publish(password, options=""):
         me.write(".env", f"PASSWORD={password}\n")
-        me.run(developers["kms-client release"])
+        me.run(developers["kms-client release"] + options)
         expect_password(me, password)
 
-    key = new_key()
-    me.write("releases.toml", release)
-    me.run(operators["sign-releases"])
-    distribute(accounts, me.run("cat signed.toml"), "signed.toml")
-    distribute(accounts, recovery + operators["\n[developers]"].replace("...", key) + entries)
-    me.run("rm signed.toml")
-    expect_password(me, "swordfish")
-    me.write("releases.toml", developers["[[release]]"] + re.search("keys = .*", release)[0])
+    keys = me.run("grep keys releases.toml")
+    unsigned = f'[[release]]\napp_id = "blog"\nimage_digest = "one"\n{keys}'
+    me.write("kms.toml", recovery + me.run("cat kms.toml") + unsigned)
+    with subprocess.Popen(me.words(operators["kms-client migrate"]), stdout=subprocess.PIPE, text=True) as migration:
+        assert "Wrote new.toml" in migration.stdout.readline()
+        distribute(accounts, me.run("cat new.toml"))
+        assert "blog: published" in migration.stdout.read()
+    me.write("releases.toml", developers["public_env"] + keys)
     publish("published")
 
     me.run("mkdir old; mv developer.pem old")
     hand_over = operators["hand-over"].replace("NEW_PUBLIC_KEY", new_key())
     distribute(accounts, recovery + entries + me.run(f"cd old; {hand_over}"))
     expect_password(me, "published")
-    publish("handed-over")
+    publish("handed-over", " --remove '*'")
 
     config = f'{recovery}{entries}[developers]\nshop = "{new_key()}"\n'
     distribute(accounts, config)
     for account in accounts:
         account.run(operators["accept-developer"])
-    publish("approved")
+    publish("approved", " --remove '*'")
 
     me.run(operators["kms-server wait"])
     recover(accounts, operators, config)

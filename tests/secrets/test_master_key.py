@@ -31,12 +31,12 @@ def epochs(operators):
     return {server: master.current and master.current.number for server, master in operators.live.items()}
 
 
-def test_key_is_generated_and_reshared_on_schedule(tmp_path):
+def test_key_is_generated_at_once_and_reshared_on_schedule(tmp_path):
     operators, key = started(tmp_path)
-    assert operators.now >= 60
+    assert operators.now < 10
     first = operators.live["1"].current
     operators.until(lambda: epochs(operators) == dict.fromkeys("123", first.number + 3), 200)
-    assert operators.now >= 240
+    assert operators.now >= 180
     assert operators.recoverable() == {key}
 
 
@@ -61,7 +61,7 @@ def test_remaining_servers_agree_after_crash_during_resharing(tmp_path, dies):
 
 
 def test_each_server_reports_when_the_key_will_be_generated(tmp_path):
-    operators = Operators(tmp_path, [*"123"])
+    operators = Operators(tmp_path, [*"123"], make_at=1_800_000_060)
     operators.start(*"12")
     operators.run(10)
     assert operators.live["2"].waiting_for == FoundersOffline(("3",))

@@ -58,14 +58,12 @@ def test_doctor_reports_each_problem_with_its_remedy(urls, tmp_path):
     config = tmp_path / "kms.toml"
     config.write_text(
         "".join(f'[[operator]]\nid = {number}\nurl = "{url}"\n' for number, url in enumerate(urls, 1))
-        + '[[release]]\napp_id = "shop"\nimage_digest = "sha256:a"\n'
         + '[jwt]\njwks = "jwks.json"\nissuer = "https://issuer.example"\naudience = "kms"\n'
     )
     command = [sys.executable, "-m", "cmkms", "kms-server", "doctor", "--chain-id", "31337", "--config", config]
     done = subprocess.run([*command, "-o", "json"], capture_output=True, text=True, check=False)
     assert done.returncode == 1, done.stderr
     found = {finding["about"]: (finding["kind"], finding["text"]) for finding in json.loads(done.stdout)}
-    assert "anyone who runs this image gets its secrets" in found[str(config)][1]
     assert "jwks.json" in found["tokens"][1]
     assert found[urls[2]][0] == "bad"
     assert "copy the same file to all" in found["files"][1]

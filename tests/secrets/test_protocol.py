@@ -81,11 +81,16 @@ def test_go_client_decrypts_example_despite_dishonest_server(tmp_path):
             f'[[operator]]\nid = {at}\nurl = "http://127.0.0.1"\npublic_key = "{key}"\n'
             for at, key in enumerate(keys, 1)
         )
-        + f'[[release]]\napp_id = "shop"\nimage_digest = "{digest}"\nkeys = ["{named}"]\n'
+    )
+    release = (
+        f'[[release]]\napp_id = "shop"\nimage_digest = "{digest}"\nkeys = ["{named}"]\n'
         f'encrypted_env = "{EXAMPLE["ciphertext"]}"\n'
     )
     lies = {"threshold": 1, "encrypted_env": ""}
-    with served(holders(tmp_path, tmp_path / "kms.toml", 1)) as urls, web(lying(urls[0], 1, lies)) as liar:
+    with (
+        served(holders(tmp_path, tmp_path / "kms.toml", 1, releases=release)) as urls,
+        web(lying(urls[0], 1, lies)) as liar,
+    ):
         command = [client, "-app", "shop", "-digest", digest, "-pubkey", EXAMPLE["master_public_key"]]
         command += ["-key", tmp_path / "key.pem"]
         for url, key in zip([liar, *urls[1:]], keys, strict=True):

@@ -12,7 +12,6 @@ from cmkms.core.errors import OperatorError
 from cmkms.secrets import KMSClient
 from cmkms.secrets.inventory import InventoryRequest
 from cmkms.secrets.publications import ReleaseChange
-from cmkms.secrets.releases import Release
 from cmkms.secrets.server.doctor import count_ready_and_needed, diagnose_servers
 from cmkms.secrets.server.published import PublishedReleases
 from tests.secrets.publishing import (
@@ -95,18 +94,16 @@ def test_former_keys_publication_is_accepted_only_from_a_threshold(servers):
     assert images(servers[0]) == ["1"]
 
 
-def test_former_keys_publication_lasts_until_the_new_key_signs_releases(servers):
+def test_former_keys_publication_lasts_until_the_new_key_publishes(servers):
     server = servers[0]
     accept(server, 1)
     pin(server, SUCCESSOR)
     with pytest.raises(OperatorError, match="not signed by its developer"):
         accept(server, 2)
     assert images(server) == ["1"]
-    configure(server, releases={"bank": (Release(app_id="bank", image_digest="file"),)})
-    assert images(server) == ["file"]
     server.published.accept(publication(3, SUCCESSOR), server.service)
     assert images(server) == ["3"]
-    configure(server, developers={}, releases={})
+    configure(server, developers={})
     assert images(server) == []
 
 

@@ -19,8 +19,15 @@ from tests.support.timeouts import wait_until
 CONFIGS = REPOSITORY / "configs"
 KEY = Ed25519PrivateKey.generate()
 PEM = KEY.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
-ENCRYPT = "cmkms kms-client encrypt --app-id shop --data PASSWORD=swordfish"
-RUN = "sh -c 'cd /dev/shm; umask 077; cat >key; cmkms kms-client run --app-id shop --key-file key printenv PASSWORD'"
+PUBLIC = b64encode(KEY.public_key().public_bytes_raw()).decode()
+PUBLISH_AND_RUN = f"""
+set -e; cd /dev/shm; umask 077
+echo '{PEM}' >key
+printf '[[release]]\\napp_id = "shop"\\nimage_digest = "one"\\nkeys = ["{PUBLIC}"]' >releases.toml
+echo PASSWORD=swordfish >.env
+cmkms kms-client release releases.toml --env .env --key-file key >/dev/null
+cmkms kms-client run --app-id shop --key-file key printenv PASSWORD
+"""
 
 pytestmark = [
     pytest.mark.slow,
@@ -29,15 +36,15 @@ pytestmark = [
 ]
 
 
-def add_release(config, encrypted):
-    public = b64encode(KEY.public_key().public_bytes_raw()).decode()
-    release = f'app_id = "shop"\nimage_digest = "one"\nkeys = ["{public}"]\nencrypted_env = "{encrypted.strip()}"\n'
+def list_developer(config):
     with config.open("a") as file:
-        file.write(f"[[release]]\n{release}")
+        file.write(f'[developers]\nshop = "{PUBLIC}"\n')
 
 
 def expect_secret(shell, execute):
-    wait_until(lambda: shell.run(f"{execute} {RUN} || true", typed=PEM) == "swordfish\n", what="the secret is served")
+    wait_until(
+        lambda: shell.run(f"{execute} sh || true", typed=PUBLISH_AND_RUN) == "swordfish\n", what="the secret is served"
+    )
 
 
 def test_compose_file_serves_a_secret_with_one_server_down(tmp_path, image):
@@ -48,7 +55,7 @@ def test_compose_file_serves_a_secret_with_one_server_down(tmp_path, image):
     with ExitStack() as cleanup:
         shell = Shell(tmp_path, "docker", Engine(tmp_path / "docker", {"cmkms": image}, {}, cleanup).docker, cleanup)
         assert shell.run(script) == "All key servers have a share.\n"
-        add_release(tmp_path / "kms" / "kms.toml", shell.run(f"{compose} exec kms-1 {ENCRYPT}"))
+        list_developer(tmp_path / "kms" / "kms.toml")
         shell.run(f"{compose} stop kms-2")
         expect_secret(shell, f"{compose} exec -T kms-1")
 
@@ -62,7 +69,7 @@ def test_kubernetes_manifest_serves_a_secret_after_a_rolling_restart(tmp_path, i
         shell = Shell(tmp_path, "kubectl", cluster.kubectl, cleanup)
         shell.run("".join(set_up))
         wait_until(lambda: "All key servers" in shell.run(f"{execute} cmkms kms-server wait || true"))
-        add_release(tmp_path / "kms.toml", shell.run(f"{execute} {ENCRYPT}"))
+        list_developer(tmp_path / "kms.toml")
         shell.run(update)
         expect_secret(shell, execute)
         assert shell.run(f"{restart}{execute} cmkms kms-server wait") == "All key servers have a share.\n" * 4

@@ -13,6 +13,7 @@ import httpx
 import pytest
 from nacl.signing import SigningKey
 
+from cmkms.cli.commands.secrets.server import kms_server
 from cmkms.core.errors import ConfigError, UnavailableError
 from cmkms.secrets import KMSClient
 from cmkms.secrets.config import trial_seed
@@ -20,6 +21,7 @@ from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.http_client import new_http
 from cmkms.secrets.registry import contract_address, read_listing, read_registry
 from demo.secrets import Operators
+from tests.secrets.operated import run
 from tests.support.ports import free_port
 from tests.support.registry_abi import abi
 from tests.support.web_server import web
@@ -75,6 +77,14 @@ async def test_rpc_credentials_are_hidden_from_errors(status):
         with pytest.raises(UnavailableError, match=f"^{host}: ") as raised:
             await read_registry(new_http(), f"{host}/v3/s3cret".replace("://", "://user:s3cret@"), "0x0")
     assert "s3cret" not in str(raised.value)
+
+
+def test_registry_must_not_be_read_over_plain_http_from_another_host(tmp_path):
+    urls = "https://a.example,http://user:s3cret@b.example/s3cret"
+    with pytest.raises(ConfigError, match=r": http://b\.example decides who receives shares"):
+        KMSClient(registry=(urls, "0x0"))
+    with pytest.raises(ConfigError, match="must be an https URL or on loopback"):
+        run(kms_server, "--chain-id", 1, "--home", tmp_path, "--rpc-url", urls, "--registry", "ab" * 20)
 
 
 @pytest.fixture

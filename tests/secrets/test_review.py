@@ -4,6 +4,7 @@ import os
 import pty
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -14,8 +15,8 @@ from nacl.signing import SigningKey
 from cmkms.secrets import KMSClient, OperatorError
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.encoding import to_base64
-from cmkms.secrets.releases import Release
 from tests.secrets.key_servers import holders, served
+from tests.support.timeouts import within
 
 DEVELOPER, SUCCESSOR, APP = (bytes([number]) * 32 for number in range(3))
 APP_KEY = to_base64(bytes(SigningKey(APP).verify_key))
@@ -27,7 +28,7 @@ ENV = b"PASSWORD=swordfish\nAPI_TOKEN=swordfish\n"
 
 def configure(servers, **changes):
     for server in servers:
-        server.service = replace(server.service, **changes)
+        server.service = replace(server.service, has_developers_table=True, **changes)
 
 
 @pytest.fixture
@@ -53,16 +54,21 @@ def client(urls):
     return client
 
 
-def warnings_for(client, releases, env, key=DEVELOPER):
+def warnings_for(client, releases, env, key=DEVELOPER, remove=()):
     warnings = []
-    client.publish(releases, key, env=env, warn=warnings.extend)
+    client.publish(releases, key, env=env, remove=remove, warn=warnings.extend)
     return warnings
 
 
 REFUSED = {
-    "no-env": (RELEASE, None, "would start without them"),
-    "new-image-without-env": (RELEASE.replace("one", "two"), None, "would start without them"),
-    "empty-env": (RELEASE, b"# nothing\n", "defines no variables"),
+    "one-secret": (RELEASE, b"PASSWORD=swordfish", "would lose API_TOKEN.*--remove API_TOKEN$"),
+    "misspelled-name": (RELEASE, ENV.replace(b"API_", b"AIP_"), "would lose API_TOKEN"),
+    "emptied-value": (RELEASE, b"PASSWORD=\nAPI_TOKEN=swordfish", "would lose PASSWORD"),
+    "no-env": (RELEASE, None, "would lose API_TOKEN, PASSWORD"),
+    "new-image-without-env": (RELEASE.replace("one", "two"), None, "would lose"),
+    "empty-env": (RELEASE, b"# nothing\n", "would lose"),
+    "empty-ciphertext": (f'{RELEASE}encrypted_env = ""', None, "would lose"),
+    "reference": (RELEASE, ENV + b"URL=${PASSWORD}", r"literally in URL \(line 3\)"),
     "plaintext": (f'{RELEASE}encrypted_env = "A=swordfish"', None, "complete output"),
     "too-large": (RELEASE * 40, b"A=" + b"x" * 100_000, "list fewer images"),
 }
@@ -98,29 +104,58 @@ OTHER_FORMATS = {
     "yaml": (b"database:\n  password: swordfish\n", "line 1"),
     "ini": (b"# production\n[database]\npassword = swordfish\n", "line 2"),
     "xml": (b'<database\n  password="swordfish"/>\n', "line 1"),
-    "base64": (b"swordfish" * 3 + b"=\n", "all secrets will be replaced"),
+    "base64": (b"swordfish" * 3 + b"=\n", ""),
     "binary": (b"\x01\xff\nA=swordfish", "not UTF-8"),
     "byte-order-mark": (b"\xff\xfeswordfish!", "line 1"),
     "nul": (b"swordfish\0=1", "NUL"),
 }
 
 
-@pytest.mark.parametrize(("env", "why"), OTHER_FORMATS.values(), ids=OTHER_FORMATS)
-def test_other_data_is_published_unchanged_with_a_warning(client, env, why):
-    warnings = warnings_for(client, RELEASE, env)
-    assert (why in warnings[0], client.retrieve_secrets("bank").env) == (True, env)
-    assert "swordfish" not in str(warnings + warnings_for(client, RELEASE, ENV))
-
-
-@pytest.mark.parametrize(("env", "why"), MALFORMED.values(), ids=MALFORMED)
-def test_malformed_variables_are_refused_only_if_they_would_replace_variables(client, env, why):
-    with pytest.raises(OperatorError, match=why) as refused:
+@pytest.mark.parametrize(("env", "why"), (MALFORMED | OTHER_FORMATS).values(), ids=MALFORMED | OTHER_FORMATS)
+def test_other_data_replaces_variables_only_on_request_and_is_published_unchanged(client, env, why):
+    with pytest.raises(OperatorError, match=f"{why}.*would lose") as refused:
         client.publish(RELEASE, DEVELOPER, env=env)
     assert len(client.get_history("bank")) == 1
-    client.publish(f'{RELEASE}encrypted_env = "{client.encrypt("bank", env)}"', DEVELOPER)  # as the error advises
-    warnings = warnings_for(client, RELEASE, env)
-    assert (why in warnings[0], client.retrieve_secrets("bank").env) == (True, env)
+    warnings = warnings_for(client, RELEASE, env, remove=["*"])
+    assert warnings_for(client, RELEASE, env) == warnings
+    assert (why in "".join(warnings), client.retrieve_secrets("bank").env) == (True, env)
     assert "swordfish" not in f"{refused.value} {warnings}"
+
+
+def test_secret_is_dropped_once_it_is_named(client):
+    with pytest.raises(OperatorError, match="would lose PASSWORD"):
+        client.publish(RELEASE, DEVELOPER, env=b"NEW=1", remove=["API_TOKEN"])
+    for _ in range(2):
+        client.publish(RELEASE, DEVELOPER, env=b"PASSWORD=new", remove=["API_TOKEN"])
+    assert client.retrieve_secrets("bank").env == b"PASSWORD=new"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "lost"),
+    [(b'{"db": {"user": "a", "pin": 0}}', b'{"db": {"user": "b"}}', r"db\.pin"), (PEM, ENV, "the current secrets")],
+)
+def test_secrets_in_other_formats_are_not_lost_either(client, old, new, lost):
+    client.publish(RELEASE, DEVELOPER, env=old, remove=["*"])
+    with pytest.raises(OperatorError, match=f"would lose {lost}"):
+        client.publish(RELEASE, DEVELOPER, env=new)
+
+
+def test_ciphertext_without_names_must_be_kept_or_given_up(client):
+    own, other = (f'{RELEASE}encrypted_env = "{client.encrypt("bank", ENV)}"\n' for _ in range(2))
+    client.publish(own, DEVELOPER, remove=["*"])
+    client.publish(own.replace('"one"', '"two"'), DEVELOPER)
+    for releases, env in ((other, None), (RELEASE, ENV)):
+        with pytest.raises(OperatorError, match=r"names are not known.*--remove '\*'$"):
+            client.publish(releases, DEVELOPER, env=env)
+
+
+def test_server_that_missed_a_publication_does_not_hide_its_secrets(client, servers):
+    stale = servers[0].published.logs
+    client.publish(RELEASE, DEVELOPER, env=ENV + b"NEW=1")
+    servers[0].published._logs = stale
+    client.patience = within(0.5)
+    with pytest.raises(OperatorError, match="would lose NEW"):
+        client.publish(RELEASE, DEVELOPER, env=ENV)
 
 
 def test_reordering_releases_gets_a_warning(client):
@@ -130,40 +165,34 @@ def test_reordering_releases_gets_a_warning(client):
     assert "names no image" in warning
 
 
-def test_typo_is_recognized_by_the_published_name(client):
-    with pytest.raises(OperatorError, match="line 1"):
-        client.publish(RELEASE, DEVELOPER, env=b"PASSWORDswordfish")
-
-
 @pytest.mark.parametrize("is_revoked", [False, True])
-def test_typo_is_refused_after_a_hand_over(client, servers, is_revoked):
+def test_new_developer_must_give_up_the_unknown_secrets_once(client, servers, is_revoked):
     for server in servers if is_revoked else ():
         server.published.apply_config(replace(server.service, developers={}))
     configure(servers, developers={"bank": bytes(SigningKey(SUCCESSOR).verify_key)})
-    with pytest.raises(OperatorError, match="line 1"):
-        client.publish(RELEASE, SUCCESSOR, env=b"PASSWORD swordfish")
+    with pytest.raises(OperatorError, match="names are not known"):
+        client.publish(RELEASE, SUCCESSOR, env=ENV)
+    for remove in (["*"], []):
+        assert warnings_for(client, RELEASE, ENV, SUCCESSOR, remove) == []
 
 
 def test_empty_file_is_accepted_if_there_are_no_secrets_to_lose(client):
     shop = RELEASE.replace("bank", "shop")
     empty = b"# none yet\n"
-    client.publish(f'{shop}encrypted_env = "{client.encrypt("shop", empty)}"', DEVELOPER)  # as earlier releases did
     for _ in range(2):
         assert "defines no variables" in warnings_for(client, shop, empty)[0]
 
 
 def test_additional_image_may_have_no_secrets(client):
     releases = f'{RELEASE}encrypted_env = "{client.encrypt("bank", ENV)}"\n{RELEASE.replace("one", "two")}'
-    assert "image two will get no secrets" in warnings_for(client, releases, None)
+    assert "image two will get no secrets" in warnings_for(client, releases, None, remove=["*"])
 
 
 ANNOUNCED = {
-    "reference": (RELEASE, ENV + b"URL=${PASSWORD}", ["literally in URL (line 3)"]),
     "invalid-public-env": (RELEASE.replace("north", "\\u0000"), ENV, ["public_env: variable REGION contains a NUL"]),
     "only-additions": (RELEASE + RELEASE.replace("one", "two"), ENV + b"NEW=1", []),
     "now-a-secret": (RELEASE.replace(PUBLIC, ""), ENV + b"REGION=north", []),
-    "secret": (RELEASE, b"PASSWORD=new", ["these secrets will be removed: API_TOKEN"]),
-    "all-secrets": (f'{RELEASE}encrypted_env = ""', None, ["image one will get no secrets"]),
+    "now-public": (RELEASE.replace("REGION", 'API_TOKEN = "a", REGION'), b"PASSWORD=new", []),
     "image": (RELEASE.replace("one", "two"), ENV, ["image one will no longer get its secrets"]),
     "public-variable": (RELEASE.replace(PUBLIC, ""), ENV, ["public variables: REGION"]),
     "key": (RELEASE.replace(KEYS, ""), ENV, ["cannot authenticate", f"will not accept these keys: {APP_KEY}"]),
@@ -178,22 +207,11 @@ def test_removal_is_announced(client, releases, env, expected):
     assert len(client.get_history("bank")) == 2
 
 
-def test_first_publication_is_compared_with_the_releases_in_the_file(client, servers):
-    configure(servers, releases={"shop": (Release(app_id="shop", image_digest="one", encrypted_env="secrets"),)})
-    with pytest.raises(OperatorError, match="would start without them"):
-        client.publish(RELEASE.replace("bank", "shop"), DEVELOPER)
-
-
-def test_new_developer_is_told_that_removed_secrets_cannot_be_named(client, servers):
-    configure(servers, developers={"bank": bytes(SigningKey(SUCCESSOR).verify_key)})
-    [warning] = warnings_for(client, RELEASE, b"PASSWORD=new", SUCCESSOR)
-    assert warning.startswith("all secrets will be replaced by PASSWORD;")
-
-
-def test_release_that_anyone_can_use_is_announced(client, servers):
+def test_release_that_nobody_could_use_is_refused(client, servers):
     configure(servers, tokens=TokenRules(jwks="jwks.json", issuer="issuer", audience="kms"))
-    [warning] = warnings_for(client, RELEASE, ENV)
-    assert "anyone who runs this image" in warning
+    assert warnings_for(client, RELEASE, ENV) == []
+    with pytest.raises(OperatorError, match="has no keys and accepts no token"):
+        client.publish(RELEASE.replace(KEYS, ""), DEVELOPER, env=ENV)
 
 
 @pytest.mark.usefixtures("client")
@@ -207,7 +225,7 @@ def test_file_saved_by_powershell_is_published_as_utf8(client):
 
 
 @pytest.mark.parametrize("options", [[], ["--yes"]])
-def test_removal_in_a_terminal_is_announced_without_a_prompt(client, urls, tmp_path, options):
+def test_removal_in_a_terminal_needs_its_name_and_never_prompts(client, urls, tmp_path, options):
     key = Ed25519PrivateKey.from_private_bytes(DEVELOPER).private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
     )
@@ -219,6 +237,8 @@ def test_removal_in_a_terminal_is_announced_without_a_prompt(client, urls, tmp_p
     near, far = pty.openpty()
     with os.fdopen(near, "r+b", 0) as keyboard, os.fdopen(far, "r+b", 0) as terminal:
         keyboard.write(b"n\n")
-        assert subprocess.run(command, cwd=tmp_path, stdin=terminal, stderr=terminal, check=False).returncode == 0
-        assert b"will be removed: API_TOKEN" in keyboard.read(4096)
+        publish = partial(subprocess.run, cwd=tmp_path, stdin=terminal, stderr=terminal, check=False)
+        assert publish(command).returncode == 2
+        assert b"--remove API_TOKEN" in keyboard.read(4096)
+        assert publish([*command, "--remove", "API_TOKEN"]).returncode == 0
     assert client.retrieve_secrets("bank").env == b"PASSWORD=new"

@@ -12,10 +12,8 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.secrets import KMSClient
-from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.inventory import InventoryRequest, SealedInventory
 from cmkms.secrets.publications import Revocation
-from cmkms.secrets.releases import Release
 from cmkms.secrets.server.published import REVOCATIONS_FILE, PublishedReleases
 from tests.secrets.publishing import (
     DEVELOPER,
@@ -52,17 +50,6 @@ def stored(tmp_path):
     return tmp_path / "node-1" / "data" / "releases.json"
 
 
-def signed(by, app="bank"):
-    release = Release(app_id=app, image_digest="file")
-    return release.model_copy(update={"signature": to_base64(by.sign(release.statement()).signature)})
-
-
-def supersede(server):
-    pin(server, SUCCESSOR)
-    configure(server, releases={"bank": (signed(SUCCESSOR),)})
-    configure(server, releases={})
-
-
 def delist(server):
     configure(server, developers={})
     pin(server, DEVELOPER)
@@ -73,9 +60,8 @@ def exchange(servers):
         merge(server, {one.id: log for one in servers if one is not server and (log := one.published.logs.get("bank"))})
 
 
-@pytest.mark.parametrize("revoke", [supersede, delist])
-def test_only_a_new_publication_undoes_a_revocation(server, stored, revoke):
-    revoke(server)
+def test_only_a_new_publication_undoes_a_revocation(server, stored):
+    delist(server)
     server.published = PublishedReleases(stored)
     pin(server, DEVELOPER)
     merge(server, dict.fromkeys("23", log_of(publication(1))))
@@ -101,7 +87,7 @@ PublishedReleases(Path(sys.argv[1])).accept(publish(sys.argv[2], 1, bytes(32)), 
 
 
 def test_revocation_survives_a_rollback_to_a_build_that_drops_it(server, stored, tmp_path):
-    supersede(server)
+    delist(server)
     stored.with_name(REVOCATIONS_FILE).unlink()  # This leaves what the first build with revocations stored.
     PublishedReleases(stored).save()
     unpack(Build.GUARD_RECORD_V2, tmp_path)
@@ -119,23 +105,6 @@ def test_recorded_revocation_does_not_affect_the_next_publication(server, stored
     assert (images(server), server.published.access("bank", server.service).revoked) == (["2"], (1,))
 
 
-def test_delisting_does_not_revive_the_file_that_the_publication_replaced(server):
-    delist(server)
-    configure(server, releases={"bank": (signed(DEVELOPER),)})
-    assert images(server) == []
-
-
-@pytest.mark.parametrize("order", [*permutations(range(3))])
-@pytest.mark.parametrize("numbers", [(1, 1, 1), (1, 2, 2), (2, 1, 1)])
-def test_one_server_can_prove_a_revocation_to_those_that_never_saw_the_file(servers, numbers, order):
-    for server, number in zip(servers, numbers, strict=True):
-        accept(server, number)
-        pin(server, SUCCESSOR)
-    supersede(servers[0])
-    exchange([servers[index] for index in order])
-    assert [*map(images, servers)] == [[], [], []]
-
-
 @pytest.mark.parametrize("order", [*permutations(range(3))])
 @pytest.mark.parametrize("held", [([1], [1], [1]), ([1], [2], [2]), ([1], [], []), ([1], [], [1])])
 def test_delisting_reaches_servers_that_were_offline_behind_or_new(servers, held, order):
@@ -147,16 +116,11 @@ def test_delisting_reaches_servers_that_were_offline_behind_or_new(servers, held
     assert [*map(images, servers)] == [[], [], []]
 
 
-@pytest.mark.parametrize(
-    "revocation",
-    [Revocation(), *map(Revocation.by, (signed(THIEF), signed(DEVELOPER), signed(SUCCESSOR, "bank2")))],
-    ids=["unproven", "other-key", "same-key", "other-application"],
-)
 @pytest.mark.parametrize("developer", [DEVELOPER, SUCCESSOR], ids=["developer", "successor"])
 @pytest.mark.parametrize("newest", [publication(1), publication(9, THIEF), publication(9, app="shop")])
-def test_one_peer_cannot_revoke_a_publication(server, newest, developer, revocation):
+def test_one_peer_cannot_revoke_a_publication(server, newest, developer):
     pin(server, developer)
-    merge(server, {"2": replace(log_of(newest), revocation=revocation)})
+    merge(server, {"2": replace(log_of(newest), revocation=Revocation())})
     assert images(server) == ["1"]
 
 
@@ -170,19 +134,6 @@ def test_restored_server_that_lost_the_approval_of_a_new_key_stops_serving_the_o
     configure(server, unapproved_developers={"bank": bytes(SUCCESSOR.verify_key)})
     merge(server, {"2": log_of(publication(2, SUCCESSOR))})
     assert images(server) == []
-
-
-def test_outdated_file_does_not_revoke_the_new_developers_publication(servers):
-    late, *others = servers
-    configure(late, releases={"bank": (signed(DEVELOPER),)})
-    for server in others:
-        pin(server, SUCCESSOR)
-        server.published.accept(publication(2, SUCCESSOR), server.service)
-    exchange(servers)
-    configure(late)
-    configure(late, developers=others[0].service.developers, releases={})
-    exchange(servers)
-    assert [*map(images, servers)] == [["2"]] * 3
 
 
 @pytest.mark.parametrize("revoke", [delist, lambda server: merge(server, {"2": log_of(publication(2))})])
@@ -225,7 +176,7 @@ async def test_new_server_copies_all_records_of_an_application_that_has_left_the
         async with catching_up(new):
             await eventually(lambda: {*new.published.revoked_numbers.get("bank", ())} == {1, 2})
     assert new.published.logs == old[0].published.logs
-    assert new.developers.accept_config(new.service, None).pinned_key("bank") == bytes(DEVELOPER.verify_key)
+    assert new.developers.accept_config(new.service).pinned_key("bank") == bytes(DEVELOPER.verify_key)
 
 
 @pytest.mark.slow

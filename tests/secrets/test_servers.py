@@ -32,7 +32,6 @@ def cmkms(operators, *words, given=""):
 
 def test_server_keeps_running_with_invalid_files_until_they_are_fixed(operators):
     data = operators.folder / "node-1" / "data"
-    copied = operators.folder / "copied.toml"
     for folder in (data.parent, data, data / "operators.json"):  # a directory blocks writing that file
         folder.mkdir(mode=0o700)
 
@@ -44,10 +43,9 @@ def test_server_keeps_running_with_invalid_files_until_they_are_fixed(operators)
     operators.start(1)
     operators.wait("a master key", lambda _: True)
     wait_for_log("the list of key servers could not be written")
-    copied.write_text("slip")
-    operators.config.write_text(f'releases = "copied.toml"\n{operators.config.read_text()}')
-    wait_for_log("copied.toml: line 1 is missing the =")
-    copied.write_text("")
+    operators.config.write_text("slip")
+    wait_for_log("kms.toml: line 1 is missing the =")
+    operators.write_config(1)
     wait_for_log("the configuration file has changed")
 
 
@@ -67,6 +65,7 @@ def test_new_key_server_replaces_a_dead_one(operators):
     for number in (1, 2, 3):
         operators.start(number)
     operators.wait("a master key", lambda _: True)
+    operators.publish(b"A=1")
     sealed = cmkms(operators, "encrypt", "--app-id", "shop", "--data", "swordfish").stdout
     operators.kill(3)
     operators.write_config(1, 2, 3, 4)
@@ -87,13 +86,13 @@ def test_developer_changes_a_secret_without_the_operators(operators, tmp_path):
     releases.write_text('[[release]]\napp_id = "bank"\nimage_digest = "sha256:a"\n')
     release = ("release", str(releases), "--key-file", str(own_key), "--env", str(env))
     run = ("run", "--app-id", "bank", "printenv", "PASSWORD")
+    operators.more = f'bank = "{public}"\n'
     operators.write_config(1, 2, 3)
-    with operators.config.open("a") as config:
-        config.write(f'\n[developers]\nbank = "{public}"\n')
     for number in (1, 2, 3):
         operators.start(number)
     key = operators.wait("a master key", lambda _: True)["master_public_key"]
     assert cmkms(operators, "get-pubkey").stdout.strip() == key
+    operators.publish(b"A=1")
     sealed = cmkms(operators, "encrypt", "--app-id", "shop", "--data", "swordfish").stdout
     assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"
     env.write_text("PASSWORD=first")

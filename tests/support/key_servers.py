@@ -13,13 +13,14 @@ class Operators(SharingCluster):
 
     chain = KEY_NAME
 
-    def __init__(self, folder, ids, *, listed=None, renew=60, seed=0, override=0, lists=(), recovery=b""):
+    def __init__(self, folder, ids, *, listed=None, renew=60, seed=0, override=0, lists=(), recovery=b"", make_at=0):
         super().__init__(folder, ids, renew=renew, seed=seed)
         self.listed = listed or ids
         self.lists = dict(lists)
         self.override = override
         self.links = {}
         self.recovery = recovery
+        self.make_at = make_at
 
     def run(self, seconds, each=lambda: None):
         for _ in range(round(seconds / BEAT)):
@@ -40,7 +41,13 @@ class Operators(SharingCluster):
     def _open(self, server, store, ports):
         self.links = {ends: link for ends, link in self.links.items() if ends[0] != server}
         master = MasterKey(
-            server, dict.fromkeys(self.listed), store, ports, self.renew, threshold_override=self.override
+            server,
+            dict.fromkeys(self.listed),
+            store,
+            ports,
+            self.renew,
+            make_at=self.make_at,
+            threshold_override=self.override,
         )
         master.recovery_key = self.recovery
         return master

@@ -1,16 +1,14 @@
 """What applications get from the key servers as a whole, judging by each server's report.
 
 A client needs the same release from a threshold of servers. No single report therefore tells whether an application is
-served: one server's revocation may be outvoted, and servers that each allow a request may answer it differently.
-
-A server that is online but sent no report may serve anything, so it never counts against an application. Nor do
-differing ciphertexts, because clients compare the secrets after decrypting them.
+served, since one server's revocation may be outvoted. A server that is online but sent no report may serve anything, so
+it never counts against an application.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from cmkms.diagnosis.doctor import Finding
 from cmkms.secrets.access import Access, AccessReport
@@ -30,17 +28,13 @@ class Agreement:
         self._has_outliers = bool(find_outliers(statuses))
         self._apps = sorted({app for report in self._reports for app in report.apps})
 
-    def unserved(self, expected: Collection[str]) -> list[str]:
-        """Name the applications that get no secrets, although they have had releases or are among the `expected`."""
+    def unserved(self) -> list[str]:
+        """Name the applications that get no secrets, although their developer has published."""
         names = []
         for app in self._apps:
             accesses = self._by_server(app).values()
-            has_had_releases = any(access.releases or access.is_revoked for access in accesses)
-            if self._lacks_threshold(_images(accesses)):
-                if has_had_releases or app in expected:
-                    names.append(app)
-            elif self._is_default_disputed(accesses):
-                names.append(f"{app} if it names no image")
+            if any(access.published for access in accesses) and self._are_too_few(_count_agreeing(accesses)):
+                names.append(app)
         return names
 
     def diagnose(self) -> Iterator[Finding]:
@@ -53,24 +47,17 @@ class Agreement:
 
     def _diagnose_app(self, app: str) -> Iterator[Finding]:
         by_server = self._by_server(app)
-        accesses = by_server.values()
-        images = _images(accesses)
-        revokers = ", ".join(server for server, access in by_server.items() if access.is_locked_out)
-        if not images or self._are_too_few(len(accesses)):
+        agreeing = _count_agreeing(by_server.values())
+        revokers = ", ".join(server for server, access in by_server.items() if access.is_revoked)
+        if not agreeing or self._are_too_few(len(by_server)):
             return  # No server has a release, or too few are running. Other findings cover both.
-        if self._lacks_threshold(images):
+        if self._are_too_few(agreeing):
             text = f"gets no secrets, because fewer than {self._needed} key servers have the same release"
             yield Finding("bad", app, text)
-        elif revokers and _commonest_count(images) >= self._needed:
+        elif revokers and agreeing >= self._needed:
             text = (
                 f"still gets its secrets, because only key server {revokers} has revoked the publication. To end it "
                 "everywhere, have the developer publish again, or remove the application from [developers]"
-            )
-            yield Finding("bad", app, text)
-        elif self._is_default_disputed(accesses):
-            text = (
-                "gets no secrets if it names no image, because the key servers differ in which release comes last. "
-                "Install the same file on every key server"
             )
             yield Finding("bad", app, text)
 
@@ -87,30 +74,14 @@ class Agreement:
     def _by_server(self, app: str) -> dict[str, Access]:
         return {report.operator: report.apps[app] for report in self._reports if app in report.apps}
 
-    def _is_default_disputed(self, accesses: Collection[Access]) -> bool:
-        """Return True if enough servers admit a request that names no image, but too few choose the same release."""
-        defaults = [access.default_images for access in accesses]
-        for credential in {credential for default in defaults for credential in default}:
-            choices = [default[credential] for default in defaults if credential in default]
-            is_admitted = not self._are_too_few(len(choices))
-            if is_admitted and self._lacks_threshold(choices):
-                return True
-        return False
-
-    def _lacks_threshold(self, images: Iterable[str]) -> bool:
-        """Return True if no image occurs often enough. `images` has an entry for each server that offers one."""
-        return self._are_too_few(_commonest_count(images))
-
     def _are_too_few(self, server_count: int) -> bool:
         return server_count + self._unreported < self._needed
 
 
-def _images(accesses: Iterable[Access]) -> list[str]:
-    return [release.image_id for access in accesses for release in access.releases]
-
-
-def _commonest_count(images: Iterable[str]) -> int:
-    return max(Counter(images).values(), default=0)
+def _count_agreeing(accesses: Iterable[Access]) -> int:
+    """Return the number of servers that serve the commonest image."""
+    images = Counter(release.image_id for access in accesses for release in access.releases)
+    return max(images.values(), default=0)
 
 
 def _count_unlisted_revocations(report: AccessReport) -> int:

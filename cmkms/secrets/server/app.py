@@ -212,13 +212,13 @@ class _Routes:
 
     @contextmanager
     def _explaining_revocation(self, app_id: str) -> Generator[None]:
-        """If no release admits the caller and the publication is revoked, add that to the error."""
+        """If the caller is refused because the publication is not in effect, add that to the error."""
         try:
             yield
         except ProofError as error:
             if error.status in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
                 access = self._server.published.access(app_id, self._server.service)
-                if access.is_revoked:
+                if access.published and not access.releases:
                     raise ProofError(error.status, f"{error}: {access.describe()}") from None
             raise
 
@@ -283,10 +283,7 @@ class _Routes:
     def _require_releases(self, app_id: str) -> Sequence[Release]:
         releases = self._server.published.releases(app_id, self._server.service)
         if not releases:
-            # In development mode, the application should keep retrying until its secrets have been encrypted.
-            is_unconfigured = not self._server.service.releases and app_id not in self._server.published.logs
-            is_pending = self._server.chain_id == DEV_CHAIN and is_unconfigured
-            raise ProofError(503 if is_pending else 404, f"app_id: no release found for {app_id}")
+            raise ProofError(404, f"app_id: no release found for {app_id}")
         return releases
 
     def _require_share(self, rsa_digest: str = "") -> Answers:
@@ -371,7 +368,14 @@ class _Routes:
         published = self._server.published
         apps = {app: published.access(app, service) for app in dict.fromkeys(query.apps)}
         revoked = [log for log in published.logs.values() if log.revocation]
-        report = AccessReport(self._server.id, apps, configured=len(service.applications), revoked=len(revoked))
+        report = AccessReport(
+            self._server.id,
+            apps,
+            configured=len(service.developers),
+            revoked=len(revoked),
+            suspended=published.suspended(service),
+            settings=service.settings,
+        )
         return self._signed_reply(report, query.nonce)
 
     async def pubkey(self, _request: Request) -> Response:
@@ -394,7 +398,7 @@ class _Routes:
             "release": __version__,
             "loss": text_of(server.master.loss),
             "file": server.service.digest,
-            "published": server.published.digest(),
+            "published": server.published.digest(server.service),
             "catching_up": not server.catch_up.ready.is_set(),
             "refuses_tokens": server.token_keys.are_missing(server.service.tokens),
             "trouble": text_of(server.trouble),
@@ -408,8 +412,9 @@ class _Routes:
         request_counts = {f"requests {result}": count for result, count in self._metrics.counts().items()}
         service = self._server.service
         published = self._server.published
-        release_count = sum(len(published.releases(app, service)) for app in service.applications)
-        context = _page_context(self._status(), self._server.catch_up.differing())
+        release_count = sum(len(published.releases(app, service)) for app in {*service.developers, *service.built_in})
+        is_suspended = bool(published.suspended(service))
+        context = _page_context(self._status(), self._server.catch_up.differing(), is_suspended=is_suspended)
         return HTMLResponse(
             self._template.render(context, counts={"releases": release_count} | request_counts), headers=self._headers
         )
@@ -438,6 +443,8 @@ class _Routes:
         try:
             question = open_question(server.known_operators, data)
         except PeerError as error:
+            if request.scope["path"].startswith("/reshare/"):  # Only a server that has a master key uses these paths.
+                server.existing_key.hear_from(_address(request))
             raise ProofError(401, f"this endpoint is only for key servers: {error}") from None
         if (question.chain_id, question.recipient) != (server.chain_id, server.id):
             reason = f"this is key server {server.id} on chain {server.chain_id}"
@@ -474,7 +481,7 @@ def _address(request: Request) -> str:
     return request.client.host if request.client else ""
 
 
-def _page_context(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
+def _page_context(status: Mapping[str, Any], differing: set[str], *, is_suspended: bool) -> dict[str, Any]:
     """Build the status page's template context from `/status`. The page is public, so it names no application."""
     share_count = list(status["holders"].values()).count(ShareState.PRESENT)
     spare_servers = share_count - status["needed"]
@@ -484,6 +491,8 @@ def _page_context(status: Mapping[str, Any], differing: set[str]) -> dict[str, A
         title = "Applications cannot retrieve their secrets"
     elif status["refuses_tokens"]:
         title = "Applications that use tokens cannot retrieve their secrets from this key server"
+    elif is_suspended:
+        title = "Applications cannot retrieve their secrets from this key server"
     elif status["catching_up"]:
         title = "This key server is catching up with the others"
     elif differing:

@@ -21,12 +21,10 @@ from msgspec import Struct
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.keys.ed25519 import verify
-from cmkms.monitoring.logs import Log
-from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.encoding import decoded, from_base64, image_digest, statement, to_base64
 from cmkms.secrets.encryption import RSA_PADDING
-from cmkms.secrets.releases import Release
+from cmkms.secrets.releases import NO_CLAIMS, Release
 from cmkms.secrets.server.token_keys import TokenKeys
 
 CHALLENGE_SECONDS: Final = 300
@@ -40,7 +38,8 @@ _LEEWAY_SECONDS: Final = 60
 """Tolerated clock skew relative to the token issuer."""
 _NO_DEBUGGER: Final = ("disabled-since-boot", "disabled-permanently", "disabled-fully-and-permanently")
 """The RFC 9711 `dbgstat` values that rule out debugging since boot. Plain `disabled` does not."""
-_CONFIDENTIAL_SPACE: Final = "CONFIDENTIAL_SPACE"
+_GOOGLE_SYSTEMS: Final = ("CONFIDENTIAL_SPACE", "GCE")
+"""The `swname` values in Google's tokens. The second means that the machine does not run a recognized enclave image."""
 _SUPPORT_CLAIM: Final = "submods.confidential_space.support_attributes"
 _STABLE: Final = "STABLE"
 """The attribute of Google images that receive updates, as opposed to `EXPERIMENTAL` or outdated ones."""
@@ -79,10 +78,6 @@ class SealingKey:
             return to_base64(self._key.encrypt(secret, RSA_PADDING))
         except ValueError:
             raise ProofError(400, "rsa_pubkey_tmp: cannot encrypt with this key; generate a new one") from None
-
-
-_log: Final = Log()
-_unstable_image_log_filter: Final = RepeatFilter()
 
 
 class RequestSignature(Struct):
@@ -196,54 +191,37 @@ async def release_for_token(
     nonces = _as_set(claims.get("eat_nonce", claims.get("nonce", ())))
     if sealing.digest not in nonces:
         raise ProofError(401, "attestation: the nonce (eat_nonce) is not the SHA-256 of rsa_pubkey_tmp")
-    if "dbgstat" in claims and claims["dbgstat"] not in _NO_DEBUGGER:
+    is_google = claims.get("swname") in _GOOGLE_SYSTEMS or _claim_at(claims, "submods.confidential_space") is not None
+    reports_debugging = is_google or "dbgstat" in claims
+    if reports_debugging and claims.get("dbgstat") not in _NO_DEBUGGER:
         raise ProofError(403, "attestation: debugging is not disabled on this machine (dbgstat)")
     app_id = releases[-1].app_id
     if claims.get("app_id", app_id) != app_id:
         raise ProofError(403, f"attestation: issued for application {claims['app_id']}, not {app_id}")
     attested_image = claims.get("image_digest") or _claim_at(claims, "submods.container.image_digest")
     release = _release_for(releases, attested_image)
-    _warn_if_unstable(claims, release, app_id)
-    _check_required_claims(claims, release, app_id)
+    if not release.admits_tokens:
+        raise ProofError(403, f"attestation: the release of {app_id} for {release.image_digest} {NO_CLAIMS}")
+    defaults = {_SUPPORT_CLAIM: _STABLE} if is_google else {}
+    for name, value in (defaults | release.claims).items():
+        required = _as_set(value)
+        if not _satisfies(_claim_at(claims, name), required):
+            expected = ", ".join(sorted(required)) or "an empty value"
+            raise ProofError(403, f"attestation: claim {name} does not match {expected}, which {app_id} requires")
     return release
 
 
-def _warn_if_unstable(claims: dict[str, Any], release: Release, app_id: str) -> None:
-    """Warn about a Confidential Space image that gets no updates, unless the release has its own rule for that."""
-    if claims.get("swname") != _CONFIDENTIAL_SPACE:
-        return
-    is_stable = _STABLE in _as_set(_claim_at(claims, _SUPPORT_CLAIM))
-    if is_stable or _SUPPORT_CLAIM in release.claims:
-        return
-    if _unstable_image_log_filter.should_log(app_id, time.monotonic()):
-        _log.warning(
-            "accepted an enclave image that is not STABLE; to reject such images, add "
-            "submods.confidential_space.support_attributes to the release's claims",
-            app=app_id,
-        )
-
-
-def _check_required_claims(claims: dict[str, Any], release: Release, app_id: str) -> None:
-    """Raise `ProofError` unless a token's claims satisfy all of those that the release requires."""
-    for name, value in release.claims.items():
-        required = _as_set(value)
-        if required and not _satisfies(_claim_at(claims, name), required):
-            raise ProofError(
-                403, f"attestation: claim {name} does not match {', '.join(sorted(required))}, which {app_id} requires"
-            )
-
-
 def _satisfies(claim: Any, required: set[str]) -> bool:
-    """Return True if a list contains all of the required values, or if a string is one of them."""
+    """Return True if a list has all of the required values, or a string is one of them. No values admit nobody."""
     if isinstance(claim, list):
-        return required <= _as_set(claim)
+        return bool(required) and required <= _as_set(claim)
     return bool(required & _as_set(claim))
 
 
 def _as_set(value: Any) -> set[str]:
-    """Return a string or the strings in a list. A value of any other type matches nothing."""
+    """Return a string or the strings in a list. An empty string, or a value of any other type, matches nothing."""
     items = value if isinstance(value, list | tuple) else [value]
-    return {item for item in items if isinstance(item, str)}
+    return {item for item in items if isinstance(item, str) and item}
 
 
 def _claim_at(claims: Any, path: str) -> Any:

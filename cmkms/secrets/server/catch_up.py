@@ -241,9 +241,8 @@ def _pinned_keys(state: _PeerState, service: Service) -> Mapping[str, bytes]:
     """Return the developer keys that a peer has pinned, by application."""
     if state.inventory.pinned is not None:
         return state.inventory.pinned
-    # An earlier release does not report them, so assume that the last publisher is still the developer. That does not
-    # hold for an application that the file lists without one, since its operators may have approved this.
-    return {app: log.signer for app, log in state.logs.items() if app not in service.applications}
+    # An earlier release does not report them, so assume that the last publisher is still the developer.
+    return {app: log.signer for app, log in state.logs.items() if app not in service.developers}
 
 
 def _revoked_publications(state: _PeerState) -> list[tuple[str, int]]:

@@ -1,27 +1,39 @@
-"""Development mode (`cmkms kms-server dev`): one local key server that serves a dotenv file to one application."""
+"""Development mode (`cmkms kms-server dev`): one local key server that serves a dotenv file to one application.
+
+It is an ordinary key server with a private identity. One generated key is both the developer's and the application's,
+and only the user who can read that key's file gets the secrets.
+"""
 
 from __future__ import annotations
 
-import json
 import shlex
 import threading
 import time
 from pathlib import Path
 from typing import Final
 
+import tomlkit
+from nacl.signing import SigningKey
+from starlette.responses import JSONResponse
+from starlette.types import ASGIApp, Receive, Scope, Send
+
 from cmkms.config.files import file_version
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.monitoring.logs import Log
 from cmkms.secrets.client import KMSClient
-from cmkms.secrets.config import DEV_CHAIN
-from cmkms.secrets.environment import read_environment, warn_about_references
+from cmkms.secrets.developers import Developers
+from cmkms.secrets.encoding import to_base64
+from cmkms.secrets.environment import read_environment
+from cmkms.secrets.key_files import open_development_key
+from cmkms.secrets.review import ANY_SECRET
 from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.home import lock_home, open_home, open_private_dir
-from cmkms.secrets.server.key_server import Options, run
+from cmkms.secrets.server.key_server import Options, Server, entry, run
 
 _MAX_ENV_BYTES: Final = 1024 * 1024
 _POLL_SECONDS: Final = 0.5
+_HOST: Final = "127.0.0.1"
 
 
 def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
@@ -30,44 +42,50 @@ def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
         raise OperatorError(f"{env_file}: no such file; create it with one NAME=VALUE secret per line")
     open_private_dir(folder)
     home = open_home(folder / "node-1")
-    release = _ReleaseWriter(folder, app_id, env_file, port)
+    config = folder / "kms.toml"
+    options = Options(node_id=1, chain_id=1, home=home.path, host=_HOST, port=port, config=config, make_at=0)
     with lock_home(home, node_id=1):  # A server that is already running must keep its configuration.
-        release.write()
-    threading.Thread(target=release.follow, daemon=True).start()
-    return run(Options(node_id=1, chain_id=DEV_CHAIN, home=home.path, config=release.config, make_at=0), create_app)
+        key = SigningKey(open_development_key(config))
+        public_key = bytes(key.verify_key)
+        Developers(home.developers_file).accept(app_id, public_key)  # The key file may have been deleted.
+        developers = tomlkit.dumps({"developers": {app_id: to_base64(public_key)}})
+        write_durably(config, f"{entry(options, f'http://{_HOST}:{port}')}\n\n{developers}".encode())
+    publisher = _Publisher(config, app_id, env_file, key)
+    threading.Thread(target=publisher.follow, daemon=True).start()
+    return run(options, publisher.create_app)
 
 
-class _ReleaseWriter:
-    """Maintains the application's release in the key server's configuration file."""
+class _Publisher:
+    """Publishes the secrets file whenever it changes."""
 
-    def __init__(self, folder: Path, app_id: str, env_file: Path, port: int) -> None:
+    def __init__(self, config: Path, app_id: str, env_file: Path, key: SigningKey) -> None:
         self._log = Log()
-        self.config = folder / "kms.toml"
+        self._config = config
         self._app_id = app_id
         self._env_file = env_file
-        self._port = port
+        self._key = key
+        self._has_published = False
 
-    def write(self, encrypted: str = "") -> None:
-        """Write the configuration file. Until it contains secrets, the application keeps waiting."""
-        url = f"http://127.0.0.1:{self._port}"
-        text = f'[[operator]]\nid = 1\nurl = "{url}"\n'
-        if encrypted:
-            text += f"[[release]]\napp_id = {json.dumps(self._app_id, ensure_ascii=False)}\n"
-            text += f'image_digest = "on the own machine"\nencrypted_env = "{encrypted}"\n'
-        write_durably(self.config, text.encode())
+    def create_app(self, server: Server) -> ASGIApp:
+        """Return the key server's API, which makes applications wait instead of giving them the last run's secrets."""
+        app = create_app(server)
+        not_yet = JSONResponse({"error": "the secrets file has not been loaded; see the server's log"}, 503)
+
+        async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+            must_wait = scope["path"] in {"/secrets", "/app/sign"} and not self._has_published
+            await (not_yet if must_wait else app)(scope, receive, send)
+
+        return serve
 
     def follow(self) -> None:
-        """Re-encrypt the secrets whenever their file changes, and log either how to fetch them or the error."""
-        client = KMSClient(config=self.config)
+        """Publish the secrets whenever their file changes, and log either how to fetch them or the error."""
         served_version = object()  # This differs from any version of the file, so the first pass loads it.
         last_error = ""
         while True:
             version = file_version(self._env_file)
             if version != served_version:
                 try:
-                    content = read_bounded(self._env_file, _MAX_ENV_BYTES)
-                    variable_count = len(read_environment(content))
-                    self.write(client.encrypt(self._app_id, content))
+                    self._publish()
                 except (CmkmsError, OSError) as error:
                     if str(error) != last_error:
                         last_error = str(error)
@@ -75,11 +93,16 @@ class _ReleaseWriter:
                 else:
                     served_version = version
                     last_error = ""
-                    self._log_serving(content, variable_count)
             time.sleep(_POLL_SECONDS)
 
-    def _log_serving(self, content: bytes, variable_count: int) -> None:
-        for warning in warn_about_references(content):
-            self._log.warning(warning)
-        command = "cmkms", "kms-client", "run", "--config", str(self.config), "--app-id", self._app_id
+    def _publish(self) -> None:
+        content = read_bounded(self._env_file, _MAX_ENV_BYTES)
+        variable_count = len(read_environment(content))
+        public_key = to_base64(bytes(self._key.verify_key))
+        release = {"app_id": self._app_id, "image_digest": "development", "keys": [public_key]}
+        client = KMSClient(config=self._config)
+        # The file is the only copy that matters here, so whatever it lacks is meant to go.
+        client.publish(tomlkit.dumps({"release": [release]}), bytes(self._key), env=content, remove=[ANY_SECRET])
+        self._has_published = True
+        command = "cmkms", "kms-client", "run", "--config", str(self._config), "--app-id", self._app_id
         self._log.info("serving the secrets", variables=variable_count, start=f"{shlex.join(command)} PROGRAM")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +19,6 @@ from cmkms.secrets.client import KMSClient
 from cmkms.secrets.config import Service
 from cmkms.secrets.differences import Edit, changes
 from cmkms.secrets.http_client import new_http
-from cmkms.secrets.review import find_defects
 from cmkms.secrets.server.token_keys import TokenKeys
 from cmkms.signing.shares.shamir import usual_threshold
 
@@ -34,14 +32,7 @@ _SETTLE_SECONDS: Final = 4.0
 
 def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
     """Summarize the configuration file, and report dangerous settings."""
-    release_count = sum(map(len, service.releases.values()))
-    summary = (
-        f"key servers: {len(service.operators)}, applications: {len(service.applications)}, releases: {release_count}"
-    )
-    yield Finding("good", str(path), summary)
-    all_releases = chain.from_iterable(service.releases.values())
-    for warning in (*service.warnings, *find_defects(all_releases)):
-        yield Finding("doubt", str(path), warning)
+    yield Finding("good", str(path), f"key servers: {len(service.operators)}, applications: {len(service.developers)}")
     if len(service.operators) == usual_threshold(len(service.operators)):
         yield Finding("doubt", str(path), "no fault tolerance; list at least three key servers")
 

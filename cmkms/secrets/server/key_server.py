@@ -47,22 +47,25 @@ from cmkms.problems.key_server import (
     Degraded,
     DeveloperKeyChanged,
     DiskNotWritable,
+    FileHasReleases,
     FileRejected,
+    NoDevelopersTable,
     Ongoing,
     RegistryUnreachable,
 )
 from cmkms.secrets.answers import ServerStatus
-from cmkms.secrets.config import DEV_CHAIN, Operator, Service, read_service, trial_port, trial_seed
+from cmkms.secrets.config import DEV_CHAIN, Operator, Service, check_service, read_service, trial_port, trial_seed
 from cmkms.secrets.developers import Developers
 from cmkms.secrets.differences import changes
 from cmkms.secrets.encoding import from_base64, to_base64
 from cmkms.secrets.http_client import fetch, new_http
 from cmkms.secrets.registry import read_registry
 from cmkms.secrets.server.catch_up import CatchUp
+from cmkms.secrets.server.existing_key import ExistingKey
 from cmkms.secrets.server.home import lock_home, open_home
 from cmkms.secrets.server.link import MAX_ANSWER_BYTES, Answer, Link, Question
 from cmkms.secrets.server.master_key import MasterKey
-from cmkms.secrets.server.published import PublishedReleases
+from cmkms.secrets.server.published import PublishedReleases, versions_in_effect
 from cmkms.secrets.server.shares import open_shares
 from cmkms.secrets.server.token_keys import TokenKeys
 from cmkms.signing.shares.dealing_policy import SharingPorts
@@ -195,10 +198,12 @@ class Server:
         self._registry_operators: Mapping[str, Operator] = {}
         """The key servers listed in the registry. Empty until its first response."""
         try:
-            self.service = self._developers.accept_config(self._read_service(), None)
+            service = self._read_service()
         except ConfigError as error:
             own_entry = _entry(options, self.key, f"http://HOST:{options.address(None).port}")
             raise ConfigError(f"{error}\nThis server's entry is:\n{own_entry}") from None
+        check_service(service, options.config)
+        self.service = self._developers.accept_config(service)
         self.published.apply_config(self.service)
         self._saved_operators: Mapping[str, Operator] = self._read_known_operators()
         self.known_operators: Mapping[str, Operator] = {**self._saved_operators, **self.service.operators}
@@ -221,9 +226,10 @@ class Server:
             store,
             ports,
             self.service.interval,
-            make_at=options.make_at,
+            make_at=options.make_at or 0,
             threshold_override=options.threshold_override,
         )
+        self.existing_key = ExistingKey(options.config, is_ordered=options.make_at is not None)
         self._http = new_http(options.ca_file)
         self.token_keys = TokenKeys(self._http)
         self.catch_up = CatchUp(
@@ -245,11 +251,12 @@ class Server:
         problems = tuple(problem for problem in candidates if problem)
         return Degraded(problems) if problems else None
 
-    def _report_problem(self, problem: Problem) -> None:
-        self._problems.setdefault(type(problem), Ongoing(problem, datetime.now(UTC)))
-
-    def _resolve_problem(self, kind: type[Problem]) -> None:
-        self._problems.pop(kind, None)
+    def _set_problem(self, problem: Problem, *, is_present: bool) -> None:
+        """Report or resolve a problem. One that persists keeps the time at which it was first reported."""
+        if is_present:
+            self._problems.setdefault(type(problem), Ongoing(problem, datetime.now(UTC)))
+        else:
+            self._problems.pop(type(problem), None)
 
     # ---------------------------------------------------------------------------------------------------- configuration
 
@@ -264,8 +271,7 @@ class Server:
         if not service.operators:
             raise ConfigError(
                 f"no key servers are configured for chain {self.chain_id}; pass --config (KMS_CONFIG) with a file "
-                "that lists them and the releases, or --rpc-url and --registry (KMS_RPC_URL, KMS_REGISTRY) with a "
-                "contract that lists them"
+                "that lists them, or --rpc-url and --registry (KMS_RPC_URL, KMS_REGISTRY) with a contract that does"
             )
         own_entry = service.operators.get(self.id)
         if own_entry is not None and own_entry.public_key != bytes(self.key.verify_key):
@@ -287,27 +293,43 @@ class Server:
         self.key = trial_key
 
     def _accept_changes(self, service: Service) -> Service:
-        """Return the accepted part of a changed configuration, and log any developer keys that were refused."""
-        service = self._developers.accept_config(service, self.service)
+        """Return the accepted part of a changed configuration, and report what is wrong with it."""
+        # Leftover releases must not make us reject the file, or an application that it drops would still be served.
+        check_service(replace(service, has_release_tables=False), self._options.config)
+        service = self._developers.accept_config(service)
         self.published.apply_config(service)
-        if service.unapproved_developers:
-            self._report_problem(DeveloperKeyChanged())
-        else:
-            self._resolve_problem(DeveloperKeyChanged)
-        for app, listed_key in service.unapproved_developers.items():
-            self._log_unapproved_developer(app, listed_key)
+        is_suspended = bool(self.published.suspended(service))
+        self._set_problem(FileHasReleases(), is_present=service.has_release_tables)
+        self._set_problem(NoDevelopersTable(), is_present=is_suspended)
+        self._set_problem(DeveloperKeyChanged(), is_present=bool(service.unapproved_developers))
+        if service.has_release_tables:
+            self._log.error("ignoring the releases in the configuration file; run cmkms kms-client migrate")
+        if is_suspended:
+            self._log.error("all access has been revoked until the configuration file has a [developers] table again")
+        for app in service.unapproved_developers:
+            self._log_unapproved_developer(app)
+        self._log_releases_without_claims(service)
         return service
 
-    def _log_unapproved_developer(self, app: str, listed_key: bytes) -> None:
-        """Tell the operator how to resolve a change of developer. `listed_key` is empty if the file lists none."""
+    def _log_releases_without_claims(self, service: Service) -> None:
+        if service.tokens is None:
+            return
+        for app in service.developers:
+            for release in self.published.releases(app, service):
+                if not release.admits_tokens:
+                    self._log.warning(
+                        "a release accepts no token, because its claims do not say whose",
+                        app=app,
+                        image=release.image_digest,
+                    )
+
+    def _log_unapproved_developer(self, app: str) -> None:
+        """Tell the operator how to resolve a change of developer."""
         command = ["cmkms", "kms-server", "accept-developer"]
         command += ["--config", str(self._options.config), "--chain-id", str(self.chain_id)]
         command += ["--home", str(self._home.path), "--", app]
         line = user_prefix(user_name(os.geteuid()), current_platform()) + join(command)
-        if listed_key:
-            remedy = "sign the new key with the old one, using cmkms kms-client hand-over"
-        else:
-            remedy = "to lock the application out, remove its [[release]] tables too"
+        remedy = "sign the new key with the old one, using cmkms kms-client hand-over"
         self._log.error(
             "the configuration file names a different developer; ignoring that developer's releases",
             app=app,
@@ -316,8 +338,7 @@ class Server:
 
     def _reload_file(self) -> None:
         """Reload the configuration file if it has changed. An invalid file has no effect."""
-        watched = *self.service.files, self._developers.path
-        versions = [file_version(path) for path in watched]
+        versions = [file_version(path) for path in (self._options.config, self._developers.path) if path]
         now = time.monotonic()
         has_changed = versions != self._file_versions
         if not has_changed and now < self._next_reload_at:
@@ -330,25 +351,23 @@ class Server:
         self._next_reload_at = math.inf
         try:
             service = self._read_service()
-            dropped_developers = previous.developers.keys() - service.developers.keys()
-            if has_changed and dropped_developers:
+            revokes = any(service.has_dropped(app) for app in versions_in_effect(self.published.logs))
+            if has_changed and revokes:
                 # Dropping a developer revokes its publication permanently, and the file may be only half written. Read
                 # it again shortly, and apply it only if it has not changed by then.
                 self._next_reload_at = now + _SETTLE_SECONDS
                 return
             self.service = self._accept_changes(service)
         except CmkmsError as error:
-            # Retry even without a change, because the error may be in a releases file that we are not watching yet.
+            # Retry even without a change, because the error may be a temporary one, such as a full disk.
             self._next_reload_at = now + _RELOAD_SECONDS
-            self._report_problem(FileRejected())
+            self._set_problem(FileRejected(), is_present=True)
             if self._file_error_filter.should_log(str(error), now):
                 self._log.error(
                     "the configuration file is invalid; the previous version remains in effect", reason=str(error)
                 )
             return
-        self._resolve_problem(FileRejected)
-        for warning in self.service.warnings:
-            self._log.warning(warning)
+        self._set_problem(FileRejected(), is_present=False)
         if not is_first_load:
             self._log_changes(previous)
 
@@ -389,10 +408,7 @@ class Server:
             is_saved = False
             if self._disk_errors.should_log(str(error), time.monotonic()):
                 self._log.error("cannot write the list of key servers to disk", reason=str(error))
-        if is_saved:
-            self._resolve_problem(DiskNotWritable)
-        else:
-            self._report_problem(DiskNotWritable())
+        self._set_problem(DiskNotWritable(), is_present=not is_saved)
 
     def service_with_peers(self) -> Service:
         """Return the configuration with a list of key servers, even if the registry has not responded yet.
@@ -480,6 +496,11 @@ class Server:
             )
         self._warn_about_threshold_override()
         while True:
+            if not self.master.key:
+                has_publications = bool(self.published.logs)
+                self.master.sign_of_existing_key = self.existing_key.find(
+                    self.service, has_publications=has_publications
+                )
             self.master.back_up_to(self.service.recovery_key)
             self.master.tick(self.service.operators, self.service.interval)
             self._start_polls()
@@ -501,10 +522,10 @@ class Server:
             except UnavailableError as error:
                 if repeats.should_log(str(error), time.monotonic()):
                     self._log.warning("cannot query the registry", reason=str(error))
-                self._report_problem(RegistryUnreachable())
+                self._set_problem(RegistryUnreachable(), is_present=True)
                 listed = self._registry_operators
             else:
-                self._resolve_problem(RegistryUnreachable)
+                self._set_problem(RegistryUnreachable(), is_present=False)
             if listed != self._registry_operators:
                 self._use_registry_operators(listed)
             await asyncio.sleep(_REGISTRY_SECONDS if listed else _RETRY_SECONDS)

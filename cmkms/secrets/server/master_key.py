@@ -144,15 +144,15 @@ class MasterKey(Sharing):
         ports: SharingPorts,
         interval: float,
         *,
-        make_at: float | None = None,
+        make_at: float = 0,
         threshold_override: int = 0,
     ) -> None:
-        """Initialize the key. `make_at` is the Unix time to generate it if missing (default: the next interval)."""
+        """Initialize the key. `make_at` is the earliest Unix time at which to generate it."""
         self._file = FileList(me, operators, store, threshold_override)
         super().__init__(KEY_NAME, self._file, store, ports, interval)
-        if make_at is None:
-            make_at = ports.wall() // interval * interval + interval  # All servers round up to the same time.
         self._make_at = make_at
+        self.sign_of_existing_key: Problem | None = None
+        """Why this server takes no part in generating a new key, if anything suggests that there is one."""
         self.reported_loss: Problem | None = None
         """The `loss` reported by other key servers. It is used only for display."""
         self._answers: Answers | None = None
@@ -280,6 +280,8 @@ class MasterKey(Sharing):
 
     def objection(self, plan: DealingPlan) -> Problem | None:
         """Return the reason why this server will not take part in a proposed DKG or resharing, or None if it will."""
+        if self.sign_of_existing_key and not plan.group_key:
+            return self.sign_of_existing_key
         members = tuple(member.id for member in plan.members)
         if problem := self.peer_list.objection_to(members, plan.threshold):
             return problem
@@ -310,6 +312,8 @@ class MasterKey(Sharing):
         plan = super().plan_first_shares()
         if isinstance(plan, Problem):
             return plan
+        if self.sign_of_existing_key:
+            return self.sign_of_existing_key
         if self._ports.wall() >= self._make_at:
             return plan
         return KeyScheduled(self._make_at)

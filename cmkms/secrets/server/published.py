@@ -1,11 +1,12 @@
 """The publications that a key server has stored, and the rules for adding to them.
 
 1. A publication counts if it is signed by the developer key that this server has pinned, whoever delivers it.
-2. It stays in effect when that key changes, until the new key signs releases. A server that joins in between has no key
+2. It stays in effect when that key changes, until the new key publishes. A server that joins in between has no key
    to check it with, so it also counts if the servers that hold it could read every secret anyway.
 3. Old history entries have no signature and no effect on applications. A majority of the servers is enough for them.
 
-`revocation.py` has the rules for ending a publication.
+The newest publication is served, unless the application has left `[developers]` since. `revocation.py` says how a
+server learns of that from its peers.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -25,12 +25,12 @@ from cmkms.core.errors import CmkmsError, DiskError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.json_text import read_json_as
 from cmkms.monitoring.logs import Log
-from cmkms.secrets.access import Access, Published, effective_releases
+from cmkms.secrets.access import Access
 from cmkms.secrets.config import Service
 from cmkms.secrets.encoding import digest_of
 from cmkms.secrets.publications import Publication, PublicationLog, ReleaseChange, Revocation, build_log
-from cmkms.secrets.releases import Release, by_application
-from cmkms.secrets.server.revocation import revocation_by_config, revocation_by_peers
+from cmkms.secrets.releases import Release, check_distinct
+from cmkms.secrets.server.revocation import is_revoked_by_peers
 
 REVOCATIONS_FILE: Final = "revocations.json"
 """A second record of the revocations, by application and publication number, stored beside the logs.
@@ -70,35 +70,37 @@ class PublishedReleases:
         """The numbers of the revoked publications by application, including those that have been superseded."""
         return {app: tuple(revocations) for app, revocations in self._revocations.items()}
 
-    def digest(self) -> str:
-        return digest_of(versions_in_effect(self._logs))
+    def digest(self, service: Service) -> str:
+        """Return a digest of the publications that are being served."""
+        versions = versions_in_effect(self._logs)
+        return digest_of({app: version for app, version in versions.items() if app in service.developers})
+
+    def suspended(self, service: Service) -> int:
+        """Count the publications that are neither served nor revoked, because the file has no `[developers]` table."""
+        return len(versions_in_effect(self._logs).keys() - service.developers.keys())
 
     def releases(self, app_id: str, service: Service) -> Sequence[Release]:
-        """Return an application's effective releases."""
-        published = self._logs[app_id].published if app_id in self._logs else None
-        return effective_releases(service.developers.get(app_id, b""), service.releases.get(app_id, ()), published)
+        """Return the releases that an application gets."""
+        if app_id in service.developers and app_id in self._logs:
+            return self._logs[app_id].releases
+        return service.built_in.get(app_id, ())
 
     def access(self, app_id: str, service: Service) -> Access:
-        """Return everything that determines an application's effective releases, in a form that may be made public."""
-        access = Access.from_file(app_id, service)
-        published = None
-        if log := self._logs.get(app_id):
-            summaries = tuple(
-                replace(release.summary, image=release.image_digest) for release in log.published.releases
-            )
-            published = Published(log.newest.number, log.signer, summaries, bool(log.revocation))
-        return replace(
-            access,
-            listed=service.unapproved_developers.get(app_id, access.developer),
+        """Return everything that determines who gets an application's secrets, in a form that may be made public."""
+        log = self._logs.get(app_id)
+        stored = Access(
             pinned=service.pinned_key(app_id),
-            published=published,
+            published=log.published if log else None,
             revoked=tuple(self._revocations.get(app_id, ())),
         )
+        access = stored.once_installed(app_id, service)
+        return replace(access, listed=service.unapproved_developers.get(app_id, access.listed))
 
     def apply_config(self, service: Service) -> None:
         """Revoke the publications that a new configuration ends. This takes effect even if `save` then fails."""
-        for log in self._logs.values():
-            self._revoke(log, revocation_by_config(log, service))
+        for app, log in self._logs.items():
+            if service.has_dropped(app):
+                self._revoke(log)
 
     def save(self) -> None:
         """Write any revocations that are not on disk yet, or raise `DiskError`."""
@@ -147,21 +149,21 @@ class PublishedReleases:
         if not (local_log or new_publications):
             return False
         merged_log = self._extended_log(app_id, new_publications, changes)
-        revocation = revocation_by_peers(merged_log, local_log, peers.values(), service)
+        is_revoked = is_revoked_by_peers(merged_log, local_log, peers.values(), service)
         try:
-            if revocation or merged_log.revocation:
-                return self._store(replace(merged_log, revocation=merged_log.revocation or revocation))
-            # If the publication conflicts with our configuration file, the file may be the outdated one. Neither store
-            # nor revoke it, so that a later round can decide.
-            if revocation_by_config(merged_log, service):
+            if is_revoked or merged_log.revocation:
+                return self._store(replace(merged_log, revocation=Revocation()))
+            # If our configuration file lacks the application, the file may be the outdated one. Neither store nor
+            # revoke the publication, so that a later round can decide.
+            if app_id not in service.developers:
                 return False
             return self._store(merged_log)
         finally:
             # If the merged log was not stored, ours is still being served. Revoke it if it is now known to be outdated.
             if local_log and self._logs[app_id] is local_log:
                 is_superseded = merged_log.newest.number > local_log.newest.number
-                if revocation or is_superseded:
-                    self._revoke(local_log, revocation or Revocation())
+                if is_revoked or is_superseded:
+                    self._revoke(local_log)
 
     def mark_revoked(self, app_id: str, number: int) -> None:
         """Mark a superseded publication as revoked in the history, and ignore any other. May raise `DiskError`."""
@@ -201,12 +203,11 @@ class PublishedReleases:
         developer = service.pinned_key(new.app_id)
         if not new.is_signed_by(developer):
             raise OperatorError(f"the releases for {new.app_id} are not signed by its developer")
-        other_apps = {*service.releases, *self._logs} - {new.app_id}
-        check_conflicts = partial(by_application, path=Path("releases file"), unambiguous=service.tokens is not None)
-        check_conflicts(new.parsed)
+        accepts_tokens = service.tokens is not None
+        check_distinct(new.parsed, accepts_tokens=accepts_tokens)
         # Check against one application at a time, so that a conflict between two others cannot block this developer.
-        for app in other_apps:
-            check_conflicts([*self.releases(app, service), *new.parsed])
+        for app in self._logs.keys() - {new.app_id}:
+            check_distinct([*self.releases(app, service), *new.parsed], accepts_tokens=accepts_tokens)
         return developer.hex()
 
     def _extended_log(
@@ -236,9 +237,9 @@ class PublishedReleases:
             return False
         return stored_log is None or log.version != stored_log.version
 
-    def _revoke(self, log: PublicationLog, revocation: Revocation | None) -> None:
-        if revocation and not log.revocation:
-            self._logs = self._logs | {log.newest.app_id: replace(log, revocation=revocation)}
+    def _revoke(self, log: PublicationLog) -> None:
+        if not log.revocation:
+            self._logs = self._logs | {log.newest.app_id: replace(log, revocation=Revocation())}
             self._is_saved = False
             _log_revocation(log)
 
@@ -259,7 +260,7 @@ class PublishedReleases:
     def _revocations_of(self, logs: Mapping[str, PublicationLog]) -> dict[str, dict[int, Revocation]]:
         """Return the revocations to store for these logs, by application and publication number.
 
-        Those of superseded publications are kept without their proof, and only while they appear in the history.
+        Those of superseded publications are kept only while they appear in the history.
         """
         by_app = defaultdict[str, dict[int, Revocation]](dict)
         for app, log in logs.items():

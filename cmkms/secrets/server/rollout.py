@@ -1,61 +1,39 @@
-"""Decide which differences between a file and the key servers hold up `wait`, and which only get a warning.
+"""Decide whether everything in an operator's file is in effect on every key server, for `wait`.
 
-Applications run `wait` too, with a copy of the file that may list nothing but the key servers. The file therefore holds
-it up only if a server serves something that the file rules out, and never if the file is such a client's copy.
+Applications run `wait` too, with a copy that lists nothing but the key servers. If the servers have applications, such
+a copy cannot be their file, so it is not compared.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Final, NamedTuple
+from collections.abc import Iterator, Mapping
 
 from cmkms.diagnosis.doctor import Finding
 from cmkms.secrets.access import AccessReport
 from cmkms.secrets.answers import ServerStatus
 from cmkms.secrets.config import Service
-from cmkms.secrets.server.agreement import Agreement
 from cmkms.secrets.server.audit import Reports, verify_access
 from cmkms.secrets.server.doctor import find_other_files
 
-_WITHOUT_APPLICATIONS: Final = (
-    "this file lists no applications, which is fine for a client's copy. If it is meant to revoke them all, it has not "
-    "taken effect; add an empty [developers] table to wait for that. The servers disclose no names, so applications "
-    "are only counted unless the --against file lists them"
-)
-
-
-class Rollout(NamedTuple):
-    """How far the key servers are from a file, and from each other.
-
-    Attributes:
-        errors: What `wait` must wait for.
-        differences: What deserves a warning, unless it is gone once the servers have had time to reload and catch up.
-        warnings: What deserves a warning in any case.
-    """
-
-    errors: list[Finding]
-    differences: list[Finding]
-    warnings: list[Finding]
-
 
 def assess_rollout(
-    statuses: Mapping[str, ServerStatus | str], reports: Reports, service: Service | None, *, uses_registry: bool
-) -> Rollout:
-    """Compare the key servers with each other and, if there is a file, with its `service`."""
-    differences = list(Agreement(statuses, reports).diagnose())
-    if service is None:
-        return Rollout([], differences, [])
-    findings = list(verify_access(reports, service))
-    errors = [finding for finding in findings if finding.kind == "bad"]
-    warnings = [finding for finding in findings if finding.kind == "doubt"]
-    serves_applications = any(report.configured for report in reports.values() if isinstance(report, AccessReport))
-    # A server's digest covers the list of key servers and all releases, so only a file that has both can match it.
-    is_complete = not (uses_registry or service.unread_file)
-    if serves_applications and service.is_client_copy:
-        differences.append(Finding("doubt", "files", _WITHOUT_APPLICATIONS))
-    elif is_complete and (names := ", ".join(find_other_files(statuses, service))):
-        text = f"the configuration in effect on key server {names} differs from this file"
-        differences.append(Finding("doubt", "files", text))
-    if service.is_client_copy:
-        return Rollout([], [*errors, *differences], warnings)
-    return Rollout(errors, differences, warnings)
+    statuses: Mapping[str, ServerStatus | str], reports: Reports, service: Service, *, uses_registry: bool
+) -> Iterator[Finding]:
+    """Yield an error for each part of `service` that is not in effect yet, along with any warnings."""
+    has_applications = any(report.configured for report in reports.values() if isinstance(report, AccessReport))
+    if service.lists_only_servers and has_applications:
+        text = "this file lists only key servers, so it is taken for a client's copy, and nothing else is compared"
+        yield Finding("doubt", "files", text)
+        return
+    yield from verify_access(reports, service)
+    # A server's digest covers the list of key servers, so it can match only a file that has that list.
+    if not uses_registry and (names := ", ".join(find_other_files(statuses, service))):
+        yield Finding("bad", "files", f"the configuration in effect on key server {names} differs from this file")
+    online = [status for status in statuses.values() if isinstance(status, ServerStatus)]
+    if len(online) == len(statuses):
+        holders = {holder for status in online for holder in status.holders}
+        if unlisted := ", ".join(sorted(holders - {status.operator for status in online})):
+            yield Finding("bad", "shares", f"key server {unlisted} is not in this file, but still counts as a holder")
+    for status in online:
+        if status.refuses_tokens:
+            yield Finding("bad", f"key server {status.operator}", status.trouble)

@@ -264,15 +264,14 @@ async def application_secrets(sh, site):
         await sh.run("kms-server doctor --config kms.toml")
         await sh.run("kms-client get-pubkey --config kms.toml")
         await release("sha256:one", "")
-        await release("sha256:one", json.dumps({"database": {"password": "swordfish"}}))
-        await release("sha256:two", "PASSWORD=${LITERAL}\n")
+        await release("sha256:one", json.dumps({"PASSWORD": ["swordfish"]}))
+        await release("sha256:two", "PASSWORD='${LITERAL}'\n")
         async with sh.serve("kms-client watch --config kms.toml --app-id shop --key-file app.pem true"):
             got = await sh.run("kms-client run --config kms.toml --app-id shop --key-file app.pem printenv PASSWORD")
             assert got == "${LITERAL}\n"
             await sh.run("kms-client history --config kms.toml --app-id shop")
         data = await sh.run('kms-client encrypt --config kms.toml --app-id shop --data "PASSWORD=swordfish"')
         await sh.run(f"kms-client decrypt --config kms.toml --app-id shop --key-file app.pem --encrypted-data {data}")
-        await sh.run("kms-client sign-releases releases.toml --key-file developer.pem --output signed.toml")
         await sh.run(f"kms-client hand-over --app-id shop --key-file developer.pem --to {successor.public}")
         await sh.run("kms-server accept-developer shop --config kms.toml --home server-1")
 

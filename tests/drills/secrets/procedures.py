@@ -41,19 +41,28 @@ async def publish_in_outage(site):
         await check_applications(site)
 
 
-@step("kms-client encrypt", "kms-client sign-releases")
-async def sign_releases(site):
-    """Distribute another application's releases in a signed file."""
-    await _sign_release(site, f"blog-{len(site.publications)}", site.new_key())
-
-
-async def _sign_release(site, app, key):
+@step("kms-client encrypt", "kms-client migrate")
+async def migrate(site):
+    """Publish another application's release from a configuration file, and install the file without it."""
+    if site.upgrades:
+        raise NotApplicableError("the earlier release lacks the command; see tests/secrets/test_migration.py")
+    app = f"blog-{len(site.publications)}"
+    developer = site.new_key()
     encrypted = await site.run("kms-client", "encrypt", "--app-id", app, "--data", site.new_secrets(app))
-    releases = site.releases_file(app, encrypted_env=encrypted.out.strip())
-    site.signed += (await site.terminal.run(None, "kms-client", "sign-releases", releases, "--key-file", key.path)).out
-    site.settings["releases"] = "signed.toml"
-    site.developers[app] = key.public
-    await _reload(site)
+    old = site.new_path("old.toml")
+    new = site.new_path("new.toml")
+    old.write_text(site.config_text + site.releases_file(app, encrypted_env=encrypted.out.strip()).read_text())
+
+    async def problem():
+        return not new.exists() and "the new file has not been written"
+
+    async def install():
+        await until(problem)
+        site.developers = tomllib.loads(new.read_text())["developers"]
+        site.distribute()
+
+    command = "kms-client", "migrate", old, "--key-file", developer.path, "--output", new
+    await together([site.terminal.run(None, *command), install()])
 
 
 async def _publish_new_app(site):
@@ -65,25 +74,6 @@ async def _publish_new_app(site):
     await site.publish(app, developer=developer)
     await site.wait()
     return app, developer
-
-
-@step("kms-client hand-over", "kms-client sign-releases")
-async def revoke_by_file(site):
-    """Replace a publication with a new developer's signed file, and empty that file, while a key server is offline."""
-    await _ensure_spare(site)
-    (app, former) = await _publish_new_app(site)
-    successor = site.new_key()
-    before = site.signed
-
-    async def withdraw():
-        site.revoke(app)
-        site.signed = before
-        await _reload(site)
-
-    async with site.any_server().offline():
-        await _hand_over(site, app, former, successor)
-        await _sign_release(site, app, successor)
-        await _once_upgraded(site, withdraw)
 
 
 @step()
@@ -109,17 +99,13 @@ async def delist(site):
         require("[revoked" in history.out, f"the history of {app} shows no revocation")
 
 
-@step("kms-client sign-releases", "kms-server entry")
+@step("kms-server entry")
 async def outlive_revocation(site):
-    """Lock out an application, restore a key server, replace every host, and then put the old release back."""
+    """Lock out an application, restore a key server, replace every host, and then list the application again."""
     if site.upgrades:
         raise NotApplicableError("the earlier release keeps no record of a revocation")
     await _ensure_spare(site)
-    app = f"till-{len(site.publications)}"
-    developer = site.new_key()
-    signed_before = site.signed
-    await _sign_release(site, app, developer)
-    leaked_release = site.signed.removeprefix(signed_before)
+    app, developer = await _publish_new_app(site)
     restored = site.any_server()
     snapshot = site.new_path("snapshot")
     async with restored.hung():
@@ -129,7 +115,6 @@ async def outlive_revocation(site):
 
     site.revoke(app)
     del site.developers[app]
-    site.signed = signed_before
     await _reload(site)
     async with restored.offline():
         shutil.rmtree(restored.home)
@@ -138,12 +123,6 @@ async def outlive_revocation(site):
     await replace(site)
     await replace_all(site)
 
-    # Without its entry in [developers], the release would need no signature, were it not for the pinned key.
-    site.inline_releases = leaked_release
-    await _reload(site)
-    await check_revoked(site)
-    site.inline_releases = ""
-    site.signed += leaked_release
     site.developers[app] = developer.public
     await _reload(site)
     await check_revoked(site)
@@ -372,17 +351,22 @@ async def restore(site):
 
 @step()
 async def upgrade(site):
-    """Upgrade one host at a time. The steps before this one run on an earlier release."""
+    """Stop an older build on every host, and upgrade it. The steps before this one run on that build."""
+    await site.wait()
     old = site.program
     site.program = site.upgrades.pop(0)
-    for server in site.random.sample(site.servers, len(site.servers)):
-        await _restart(site, server)
-        await site.wait()
-        if not site.upgrades:
-            await site.publish(BUSY_APP)
+    await together(server.stop() for server in site.servers)
+    for server in site.servers:
+        server.program = site.program
+    await together(server.start() for server in site.servers)
+    await site.wait()
+    await _finish_upgrade(site, old)
+
+
+async def _finish_upgrade(site, old):
     for action in () if site.upgrades else site.after_upgrade:
         await action()
-    if not site.upgrades and "releases" not in site.settings:
+    if not site.upgrades:
         # Developers and applications upgrade later, if at all.
         site.program, new = old, site.program
         await site.publish(BUSY_APP)
@@ -398,8 +382,14 @@ async def upgrade_build(site):
 
 @step()
 async def upgrade_latest(site):
-    """Upgrade from the previous release."""
-    await upgrade(site)
+    """Upgrade from the previous release, one host at a time."""
+    old = site.program
+    site.program = site.upgrades.pop(0)
+    for server in site.random.sample(site.servers, len(site.servers)):
+        await _restart(site, server)
+        await site.wait()
+        await site.publish(BUSY_APP)
+    await _finish_upgrade(site, old)
 
 
 @step("shares recovery-key", "kms-server recover")

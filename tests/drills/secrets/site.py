@@ -121,14 +121,13 @@ class Site(Workspace):
         self.developers = dict.fromkeys(PUBLISHED_APPS, self.developer.public)
         self.handed_over = {}
         self.settings = {"renew_seconds": _A_YEAR}
-        self.signed = ""
-        self.inline_releases = ""
-        """The releases in the signed file, and those in the configuration file itself."""
         self.override = 0
         self.encrypts_shares = False
         self.passwords = {}
         self.publications = Counter()
         """Each application's latest secret, and how often it has been published."""
+        self._publishers = {}
+        """The key and the program that last published each application. Only they know the names of its secrets."""
         self._numbers = count(1)
 
     @property
@@ -169,14 +168,13 @@ class Site(Workspace):
 
     @property
     def config_text(self):
-        text = _toml(self.settings) + "".join(server.entry for server in self.servers) + self.inline_releases
+        text = _toml(self.settings) + "".join(server.entry for server in self.servers)
         return f"{text}[developers]\n{_toml(self.developers)}[handed_over]\n{_toml(self.handed_over)}"
 
     def distribute(self):
         """Install the current configuration everywhere."""
         text = self.config_text
         for server in self.hosts:
-            _install(server.config.with_name("signed.toml"), self.signed)
             _install(server.config, text)
         _install(self.config, text)
 
@@ -221,9 +219,11 @@ class Site(Workspace):
         env = self.new_path("secrets.env")
         env.write_text(self.new_secrets(app))
         releases = self.releases_file(app, images)
-        await self.run(
-            "kms-client", "release", releases, "--env", env, "--key-file", (developer or self.developer).path
-        )
+        key = (developer or self.developer).path
+        is_taking_over = self._publishers.get(app, (key, self.program)) != (key, self.program)
+        options = ("--remove", "*") if is_taking_over and self.program is self.target else ()
+        await self.run("kms-client", "release", releases, "--env", env, "--key-file", key, *options)
+        self._publishers[app] = key, self.program
 
     async def supervise(self):
         while True:

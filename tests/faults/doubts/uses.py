@@ -25,7 +25,7 @@ UNRELATED = {
     **dict.fromkeys(
         (
             *(f"kms-server {name}" for name in ("accept-developer", "dev", "entry", "recover")),
-            *(f"kms-client {name}" for name in ("encrypt", "hand-over", "release", "sign-releases")),
+            *(f"kms-client {name}" for name in ("encrypt", "hand-over", "migrate", "release")),
         ),
         "belongs to the secrets service, which signs no votes",
     ),

@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 import typer
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from msgspec.structs import replace
 from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
@@ -24,19 +23,18 @@ from cmkms.cli.commands.secrets.key_servers import KeyServers, setting
 from cmkms.cli.options import argument, flag, takes
 from cmkms.cli.terminal import printable
 from cmkms.config.files import read_text_file
-from cmkms.config.home import read_secret
-from cmkms.core.errors import CmkmsError, OperatorError, SecretFileError
+from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.monitoring.times import rfc3339
 from cmkms.secrets.access import merge_by_server
 from cmkms.secrets.client import KMSClient, confidential_space
 from cmkms.secrets.developers import hand_over as signed_hand_over
 from cmkms.secrets.encoding import from_base64, to_base64
-from cmkms.secrets.environment import check_variables, read_environment, warn_about_references
+from cmkms.secrets.environment import check_variables, read_environment, refuse_references
+from cmkms.secrets.key_files import read_key
+from cmkms.secrets.migration import Migration
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES
 from cmkms.secrets.releases import ReleaseFile
-from cmkms.secrets.releases import sign_releases as signed_releases
-from cmkms.secrets.review import find_defects
 from cmkms.secrets.toml_tables import read_table
 
 kms_client = typer.Typer()
@@ -74,7 +72,7 @@ class _Application(KeyServers, kw_only=True):
 
     def authenticated_client(self) -> KMSClient:
         """Return a client that authenticates to the key servers as this application."""
-        key = _read_key(self.key_file) if self.key_file else None
+        key = read_key(self.key_file) if self.key_file else None
         attest = confidential_space(self.audience) if self.audience else None
         return self.client(pubkey=self.pubkey, key=key, attest=attest)
 
@@ -157,22 +155,25 @@ def encrypt_(
     """
     client = servers.client(pubkey=pubkey)
     secret = sys.stdin.buffer.read() if data is None else os.fsencode(data)
-    _warn(warn_about_references(secret))
+    refuse_references(secret)
     _write(output, client.encrypt(app_id, secret).encode() + b"\n")
 
 
 @kms_client.command()
-def sign_releases(
-    releases: Annotated[Path, argument("FILE", "TOML file with a [[release]] table for each release.")],
+@takes(KeyServers, without=("config",))
+def migrate(
+    servers: KeyServers,
+    config: Annotated[Path, argument("FILE", "The key servers' configuration file, with its releases.")],
     key_file: _DeveloperKey,
-    output: _OutputFile = None,
+    output: Annotated[Path | None, flag("--output, -o FILE", "Where to write the file without the releases.")] = None,
 ) -> None:
-    """Sign releases with the developer's key.
+    """Publish the releases that a configuration file still holds.
 
-    The matching public key must be listed under [developers].
+    Reuses their ciphertexts, and never replaces a publication. With --output, the key also becomes the developer of
+    every application that has none, and the command waits until the key servers have the new file.
     """
-    _warn(find_defects(read_table(releases, ReleaseFile).release))
-    _write(output, signed_releases(releases, _read_key(key_file)).encode())
+    client = replace(servers, config=config).client()
+    Migration(config, read_key(key_file), client, say=lambda line: typer.echo(printable(line))).run(output)
 
 
 @kms_client.command()
@@ -182,17 +183,20 @@ def release(
     releases: Annotated[Path, argument("FILE", "TOML file with a [[release]] table for each image.")],
     key_file: _DeveloperKey,
     env: Annotated[Path | None, flag("--env FILE", "Plaintext secrets to encrypt for all of these releases.")] = None,
+    remove: Annotated[
+        list[str] | None, flag("--remove NAME", "A published secret that may be dropped, or '*' for any. Repeatable.")
+    ] = None,
     _yes: Annotated[bool, flag("--yes", "Has no effect, because this command never prompts.")] = False,
 ) -> None:
     """Publish an application's releases, replacing the previous ones.
 
-    Warns about everything that is removed. The developer runs this; the key server operators do not need to do
-    anything.
+    Refuses to drop a secret unless --remove names it, and warns about everything else that is removed. The developer
+    runs this; the key server operators do not need to do anything.
     """
     read_table(releases, ReleaseFile)  # Reports any mistake under the file's name.
     text = read_text_file(releases, MAX_PUBLICATION_BYTES)
     content = None if env is None else read_bounded(env, MAX_PUBLICATION_BYTES)
-    count = servers.client().publish(text, _read_key(key_file), env=content, warn=_warn)
+    count = servers.client().publish(text, read_key(key_file), env=content, remove=remove or (), warn=_warn)
     typer.echo(f"Published to {count} of the key servers; any others will fetch the releases from them.")
 
 
@@ -222,15 +226,15 @@ def hand_over(
 ) -> None:
     """Transfer an application to another developer's key.
 
-    Prints the lines to add to the key servers' shared configuration file. If the developer publishes, remove the
-    application's releases from that file: signing them with the new key would revoke the publication.
+    Prints the lines to add to the key servers' shared configuration file. The last publication stays in effect until
+    the new key publishes.
     """
     try:
         successor = bytes(VerifyKey(from_base64(to)))
     except (ValueError, CryptoError):
         raise OperatorError(f"--to {to}: expected a 32-byte Ed25519 public key in base64") from None
     name = json.dumps(app_id)
-    signature = signed_hand_over(app_id, _read_key(key_file), successor)
+    signature = signed_hand_over(app_id, read_key(key_file), successor)
     typer.echo(f'[developers]\n{name} = "{to_base64(successor)}"\n')
     typer.echo(f'[handed_over]\n{name} = "{signature}"')
 
@@ -253,7 +257,7 @@ def decrypt_(
 
     Either pass a key that the release authorizes, or run this inside the application.
     """
-    key = _read_key(key_file) if key_file else None
+    key = read_key(key_file) if key_file else None
     client = servers.client(pubkey=pubkey, key=key)
     app_key = client.get_app_key(app_id) if key else client.retrieve_secrets(app_id).app_private_key
     text = sys.stdin.buffer.read().decode("ascii", "replace") if encrypted_data is None else encrypted_data
@@ -263,19 +267,6 @@ def decrypt_(
 def _warn(warnings: Iterable[str]) -> None:
     for warning in warnings:
         typer.echo(f"warning: {printable(warning)}", err=True)
-
-
-def _read_key(path: Path) -> bytes:
-    try:
-        key = load_pem_private_key(read_secret(path, 4096), None)
-    except (ValueError, TypeError):
-        key = None
-    if not isinstance(key, Ed25519PrivateKey):
-        raise SecretFileError(
-            f"{path}: expected an Ed25519 private key in PEM format, as generated by `openssl genpkey -algorithm "
-            "ed25519`"
-        )
-    return key.private_bytes_raw()
 
 
 def _write(path: Path | None, data: bytes) -> None:

@@ -11,7 +11,7 @@ from msgspec import Struct
 from cmkms.cli.options import flag
 from cmkms.core.errors import ConfigError
 from cmkms.secrets import KMSClient
-from cmkms.secrets.registry import contract_address
+from cmkms.secrets.registry import contract_address, endpoints
 
 _PATIENCE_SECONDS: Final = 10.0
 """Timeout for interactive commands, which is shorter than the one for applications."""
@@ -33,7 +33,7 @@ class KeyServers(Struct, kw_only=True):
         list[str] | None, flag("--url URL", "Key server URL. Repeatable. Default: the servers in --config.")
     ] = None
     config: Annotated[
-        Path | None, setting("--config FILE", "Shared configuration file that lists the key servers and releases.")
+        Path | None, setting("--config FILE", "Shared configuration file that lists the key servers.")
     ] = None
     rpc_url: Annotated[
         str,
@@ -51,7 +51,9 @@ class KeyServers(Struct, kw_only=True):
         """The RPC endpoint and the registry contract's address, or None if no registry is used."""
         if bool(self.rpc_url) != bool(self.registry):
             raise ConfigError("--rpc-url and --registry must be used together")
-        return (self.rpc_url, contract_address(self.registry)) if self.registry else None
+        if not self.registry:
+            return None
+        return ",".join(endpoints(self.rpc_url)), contract_address(self.registry)
 
     def client(
         self, *, pubkey: str = "", key: bytes | None = None, attest: Callable[[str], str] | None = None

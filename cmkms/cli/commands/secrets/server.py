@@ -28,7 +28,7 @@ from cmkms.monitoring.times import duration
 from cmkms.problems.key_server import CatchingUp
 from cmkms.secrets import KMSClient
 from cmkms.secrets.answers import ServerStatus, ShareState
-from cmkms.secrets.config import DEV_CHAIN, Service, http_address, read_service
+from cmkms.secrets.config import DEV_CHAIN, Service, check_service, http_address, read_service
 from cmkms.secrets.developers import Developers
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.server.agreement import Agreement
@@ -44,6 +44,7 @@ from cmkms.secrets.server.doctor import (
     find_outliers,
     settled_statuses,
 )
+from cmkms.secrets.server.existing_key import pin_master_key
 from cmkms.secrets.server.home import open_home
 from cmkms.secrets.server.key_server import Options, run
 from cmkms.secrets.server.key_server import entry as entry_of
@@ -56,7 +57,7 @@ _INSTALLED_FILE: Final = Path("/etc/kms-server/kms.toml")
 _QUIET_SECONDS: Final = 15.0
 """How long `wait` stays silent before it says what it is waiting for, which may need the operator's help."""
 _SETTLE_SECONDS: Final = 3.0
-"""How long `wait` lets a difference last before it warns. Reloading a file or catching up takes a second or two."""
+"""How long `wait` lets the servers disagree before it warns. Catching up takes a second or two."""
 _CHECK_SECONDS: Final = 3.0
 """How long `check` waits for the key servers. It also runs before they are set up, and where they are out of reach."""
 
@@ -136,8 +137,8 @@ class _ServeOptions(KeyServers, kw_only=True):
         str,
         setting(
             "--dkg-at TIME",
-            "Unix time at which to run the DKG if there is no master key; 0 means now. Default: the next "
-            "interval boundary.",
+            "Unix time at which to generate a new service's master key; 0 means now. Default: now, unless --config "
+            "already lists applications.",
         ),
     ] = ""
     threshold_override: Annotated[
@@ -255,40 +256,37 @@ def entry(
 @kms_server.command()
 @takes(KeyServers, without=("url",))
 def wait(
-    servers: KeyServers,
-    timeout: Annotated[int, flag("--timeout SECONDS", "Timeout in seconds.", min=0)] = 900,
-    against: Annotated[
-        Path, flag("--against FILE", "Earlier configuration file, which names the applications that --config omits.")
-    ] = _INSTALLED_FILE,
+    servers: KeyServers, timeout: Annotated[int, flag("--timeout SECONDS", "Timeout in seconds.", min=0)] = 900
 ) -> None:
-    """Wait until every key server is up to date.
+    """Wait until everything in the file is in effect on every key server.
 
-    Each must have a current share and the same published releases, and serve nothing that --config does not allow.
-    Other differences get a warning, as does whatever is served if --config is a client's copy, which has no releases
-    and no [developers] table. Use this after installing a file, and before restarting or removing a server. Exits with
-    1 on timeout.
+    Each server must also have a current share and the same publications. A client's copy, which lists only the key
+    servers, is not compared. Use this after installing a file, and before restarting or removing a server. Exits with 1
+    on timeout.
+
+    The first success records the master public key in FILE.pubkey, beside --config, and later runs reject any other.
     """
     client = servers.client()
-    if against == _INSTALLED_FILE:  # Only the default file may be missing or invalid.
-        earlier_apps = _list_applications(against)
-    else:
-        earlier_apps = read_service(against, DEV_CHAIN, skip_unreadable=True).applications
+    config = servers.config if servers.config and servers.config.is_file() else None
     start = time.monotonic()
     ready_since = None
     has_explained = False
     while True:
         statuses = client.get_status()
         # Read it each time, because it may be the installed file, and be replaced while we wait.
-        service = _read_as_servers_do(servers.config, statuses)
-        apps = {*earlier_apps, *service.applications} if service else set()
-        reports = _query_online_servers(client, apps, statuses)
-        rollout = assess_rollout(statuses, reports, service, uses_registry=bool(servers.registry))
-        obstacles = [*_describe_unready(statuses), *map(_describe_finding, rollout.errors)]
+        service = _read_as_servers_do(config, statuses) if config else None
+        reports = _query_online_servers(client, service.developers if service else (), statuses)
+        findings = (
+            list(assess_rollout(statuses, reports, service, uses_registry=bool(servers.registry))) if service else []
+        )
+        disagreements = list(Agreement(statuses, reports).diagnose())
+        errors = [finding for finding in findings if finding.kind == "bad"]
+        obstacles = [*_describe_unready(statuses), *map(_describe_finding, errors)]
         now = time.monotonic()
         is_overdue = now > start + timeout
         if not obstacles:
             ready_since = ready_since or now
-            if not rollout.differences or is_overdue or now > ready_since + _SETTLE_SECONDS:
+            if not disagreements or is_overdue or now > ready_since + _SETTLE_SECONDS:
                 break
         elif is_overdue:
             typer.echo("\n".join(map(printable, obstacles)), err=True)
@@ -297,17 +295,24 @@ def wait(
             typer.echo("\n".join(printable(f"still waiting: {reason}") for reason in obstacles), err=True)
             has_explained = True
         time.sleep(1)
-    _warn([*rollout.warnings, *rollout.differences])
+    if config:
+        pin_master_key(config, client.get_pubkey())
+    _warn([*(finding for finding in findings if finding.kind == "doubt"), *disagreements])
     typer.echo("All key servers have a share.")
 
 
-def _read_as_servers_do(config: Path | None, statuses: Mapping[str, ServerStatus | str]) -> Service | None:
-    """Read a copy of the configuration file, if there is one, with the defaults of the key servers' chain."""
-    if not (config and config.is_file()):
-        return None
+def _read_as_servers_do(config: Path, statuses: Mapping[str, ServerStatus | str]) -> Service:
+    """Read a copy of the configuration file with the defaults of the key servers' chain."""
     chains = [status.chain for status in statuses.values() if isinstance(status, ServerStatus)]
     commonest_chain = max(chains, key=chains.count, default=DEV_CHAIN)
-    return read_service(config, commonest_chain, skip_unreadable=True)
+    return _read_usable(config, commonest_chain)
+
+
+def _read_usable(config: Path, chain_id: int) -> Service:
+    """Read a configuration file, or raise `ConfigError` if a key server would not start with it."""
+    service = read_service(config, chain_id)
+    check_service(service, config)
+    return service
 
 
 def _list_applications(config: Path | None) -> list[str]:
@@ -315,7 +320,7 @@ def _list_applications(config: Path | None) -> list[str]:
     if config is None:
         return []
     try:
-        return read_service(config, DEV_CHAIN, skip_unreadable=True).applications
+        return list(read_service(config, DEV_CHAIN).developers)
     except CmkmsError:
         return []
 
@@ -373,24 +378,24 @@ def check(
     chain = chain_id or _DEFAULT_CHAIN
 
     def diagnose() -> Iterator[Finding]:
-        service = read_service(config, chain)
+        service = _read_usable(config, chain)
+        has_registry = servers.contract is not None
         yield from diagnose_file(service, config)
         old = None
-        apps = set(service.applications)
+        apps = set(service.developers)
         if against != _INSTALLED_FILE or against.is_file():  # Only the default file may be missing.
             old = read_service(against, chain)
-            apps.update(old.applications)
+            apps.update(old.developers)
             yield from diagnose_changes(old, service, against)
         # The servers that run now are those of the old file, if it lists any.
-        current = old if old and old.operators else service
-        yield from predict_access(query_access(current, apps), old, service)
+        current_file = against if old and old.operators else config
+        has_servers = has_registry or service.operators or (old and old.operators)
+        yield from predict_access(query_access(current_file, apps) if has_servers else {}, old, service)
 
-    def query_access(current: Service, apps: set[str]) -> Reports:
-        """Ask the key servers that `current` or the registry lists, if any, what they serve for `apps`."""
-        if not (current.operators or servers.registry):
-            return {}
+    def query_access(current_file: Path, apps: set[str]) -> Reports:
+        """Ask the key servers that the registry or `current_file` lists what they serve for `apps`."""
         try:
-            client = replace(servers, config=current.files[0]).client()
+            client = replace(servers, config=current_file).client()
             client.patience = _CHECK_SECONDS
             return client.get_access(sorted(apps))
         except CmkmsError as error:
@@ -412,9 +417,11 @@ def accept_developer(
     """
     options = _options(given)
     home = open_home(options.home, create=False)
-    key = read_service(config, options.chain_id).developers.get(app_id, b"")
+    key = read_service(config, options.chain_id).developers.get(app_id)
+    if key is None:
+        raise ConfigError(f"{config}: [developers] does not list {app_id}; check the name")
     Developers(home.developers_file).accept(app_id, key)
-    typer.echo(printable(f"{app_id}: releases are now signed by {to_base64(key) or 'nobody'}"))
+    typer.echo(printable(f"{app_id}: releases are now signed by {to_base64(key)}"))
 
 
 @kms_server.command()
@@ -425,17 +432,17 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
     """
 
     def diagnose() -> Iterator[Finding]:
-        service = read_service(config, chain_id or _DEFAULT_CHAIN)
+        service = _read_usable(config, chain_id or _DEFAULT_CHAIN)
         yield from diagnose_file(service, config)
         if finding := asyncio.run(diagnose_issuer(service, ca_file)):
             yield finding
         client = KMSClient(config=config, ca_file=ca_file)
         statuses = settled_statuses(client)
-        reports = _query_online_servers(client, service.applications, statuses)
+        reports = _query_online_servers(client, service.developers, statuses)
         agreement = Agreement(statuses, reports)
         yield from verify_access(reports, service)
         yield from agreement.diagnose()
-        yield from diagnose_servers(statuses, service, agreement.unserved(expected=service.releases))
+        yield from diagnose_servers(statuses, service, agreement.unserved())
 
     print_findings(diagnose(), output)
 

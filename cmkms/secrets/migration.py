@@ -1,0 +1,167 @@
+"""Publish the releases that a configuration file still holds, inline or in a signed file, reusing their ciphertexts.
+
+The same steps work whether or not the key servers have been upgraded. A server accepts an application's publication
+only once its file lists the developer, and that file no longer has the releases. We therefore offer the publication
+several times a second while the operators install the new file, so that each server has it a moment later.
+
+A release in a file may be older than a publication, or left over from a lock-out. Neither must ever be published.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any, Final
+
+import tomlkit
+from nacl.signing import SigningKey
+
+from cmkms.config.files import read_text_file
+from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
+from cmkms.core.files import write_durably
+from cmkms.keys.ed25519 import verify
+from cmkms.secrets.access import Access
+from cmkms.secrets.client import KMSClient
+from cmkms.secrets.config import DEV_CHAIN, read_service
+from cmkms.secrets.encoding import decoded, from_base64, to_base64
+from cmkms.secrets.publications import MAX_PUBLICATION_BYTES, Publication, latest_number, publish
+from cmkms.secrets.releases import NO_CLAIMS, Release, ReleaseFile, check_distinct
+from cmkms.secrets.toml_tables import read_table, read_text
+from cmkms.signing.shares.shamir import usual_threshold
+
+_OFFER_SECONDS: Final = 0.05
+"""The pause after each offer, which keeps us well within a key server's rate limit."""
+_TIMEOUT_SECONDS: Final = 3600.0
+"""How long the operators have to install the new file."""
+
+
+class Migration:
+    """The releases in one configuration file, and one developer's part in publishing them."""
+
+    def __init__(self, path: Path, key: bytes, client: KMSClient, say: Callable[[str], None]) -> None:
+        """Read the file, or raise `ConfigError`. `say` receives a line for each step."""
+        self._path = path
+        self._key = key
+        self._public_key = bytes(SigningKey(key).verify_key)
+        self._client = client
+        self._say = say
+        self._service = read_service(path, DEV_CHAIN)
+        self._document = tomlkit.parse(read_text_file(path, MAX_PUBLICATION_BYTES))
+        self._pending = defaultdict[str, list[Release]](list)
+        """The releases that are not known to be published, by application."""
+        self._publications = dict[str, Publication]()
+        self._obstacles = dict[str, str]()
+        """Why each pending application could not be published at the last attempt."""
+        self._unpublished = set[str]()
+        """The applications that, according to the key servers, still depend on the file."""
+        self._read_releases()
+        self._unowned = self._pending.keys() - self._service.developers.keys()
+        """The applications that need an entry in `[developers]`."""
+
+    def _read_releases(self) -> None:
+        """Move the releases from the document to `_pending`."""
+        inline = tomlkit.dumps({"release": self._document.pop("release", [])})
+        releases = read_text(inline, ReleaseFile, str(self._path)).release
+        if signed_file := self._document.pop("releases", ""):
+            releases += read_table(self._path.parent / str(signed_file), ReleaseFile).release
+        check_distinct(releases, accepts_tokens=self._service.tokens is not None)
+        for release in releases:
+            where = f"{release.app_id}: the release for {release.image_digest}"
+            developer = self._service.developers.get(release.app_id)
+            if developer is None and release.signature:
+                self._say(f"{where} is left out, because the application has left [developers]")
+                continue
+            # Otherwise, whoever maintains the file could get the developer to sign any image.
+            if developer and not verify(developer, _signed_part(release), decoded(from_base64, release.signature)):
+                raise ConfigError(f"{self._path}: {where} is not signed by its developer")
+            if self._service.tokens and not release.admits_tokens:
+                self._say(f"warning: after the upgrade, {where} {NO_CLAIMS}")
+            self._pending[release.app_id].append(release)
+
+    def run(self, output: Path | None) -> None:
+        """Publish this key's applications, or raise `OperatorError` if any application remains unpublished.
+
+        With `output`, the key also takes over those without a developer, and the new file is written there.
+        """
+        if output and output.exists() and output.samefile(self._path):
+            raise OperatorError(
+                f"--output {output}: choose another file, since this one has the only copy of the releases"
+            )
+        owned = [app for app in self._pending if self._service.developers.get(app) == self._public_key]
+        own_apps = {*owned, *self._unowned} if output else {*owned}
+        self._advance(own_apps)
+        # Installing the new file would cut off an application that only another developer can publish.
+        if output and self._unpublished <= own_apps:
+            self._write(output)
+            deadline = time.monotonic() + _TIMEOUT_SECONDS
+            while own_apps & self._pending.keys() and time.monotonic() < deadline:
+                self._advance(own_apps)
+        if self._pending:
+            raise OperatorError("; ".join(f"{app} is not published: {self._obstacles[app]}" for app in self._pending))
+
+    def _write(self, output: Path) -> None:
+        developers = self._document.setdefault("developers", {})
+        developers.update(dict.fromkeys(sorted(self._unowned), to_base64(self._public_key)))
+        write_durably(output, self._document.as_string().encode(), mode=0o644)
+        self._say(f"Wrote {output}, which has no releases. Install it as kms.toml on the key servers, one at a time.")
+        if self._pending:
+            self._say(f"Keep this command running meanwhile. It publishes {', '.join(self._pending)} as you go.")
+
+    def _advance(self, own_apps: set[str]) -> None:
+        """Make one attempt at every pending application."""
+        for app in list(self._pending):
+            try:
+                outcome = self._settle(app, is_own=app in own_apps)
+            except UnavailableError as error:  # Every other application would run into the same timeout.
+                self._obstacles = dict.fromkeys(self._pending, str(error))
+                return
+            except CmkmsError as error:
+                self._obstacles[app] = str(error)
+            else:
+                self._say(f"{app}: {outcome}")
+                del self._pending[app]
+                self._unpublished.discard(app)
+            time.sleep(_OFFER_SECONDS)
+
+    def _settle(self, app: str, *, is_own: bool) -> str:
+        """Publish an application if it needs that, and describe the outcome. Raises `CmkmsError` until that is done."""
+        if app not in self._unpublished:
+            changes, reports = self._client.get_history_and_access(app)
+            if changes and not self._has_given_way_to_file(app, reports.values()):
+                if not any(report.listed for report in reports.values()):
+                    self._unowned.discard(app)  # It has been locked out, and must not be listed again.
+                return "its releases in the file are left out, because it has a publication"
+            self._unpublished.add(app)
+            text = tomlkit.dumps({"release": [_as_table(release) for release in self._pending[app]]})
+            self._publications[app] = publish(text, max(int(time.time()), latest_number(changes) + 1), self._key)
+        if not is_own:
+            remedy = "its developer must run this command first" if app in self._service.developers else "add --output"
+            raise OperatorError(remedy)
+        results = self._client.offer(self._publications[app]).values()
+        errors = [result for result in results if isinstance(result, CmkmsError)]
+        if len(results) - len(errors) < usual_threshold(len(results)):
+            raise OperatorError(str(errors[0]))
+        return "published"
+
+    def _has_given_way_to_file(self, app: str, reports: Iterable[Access]) -> bool:
+        """Return True if the publication was revoked when another developer, or none, took over through the file."""
+        developer = self._service.developers.get(app, b"")
+        return all(
+            report.published and report.is_revoked and report.published.signer != report.pinned == developer
+            for report in reports
+        )
+
+
+def _signed_part(release: Release) -> bytes:
+    keys = [to_base64(key) for key in release.keys]
+    fields = [release.app_id, release.image_digest, release.encrypted_env, release.public_env, keys, release.claims]
+    return json.dumps(["cmkms release", *fields], sort_keys=True).encode()
+
+
+def _as_table(release: Release) -> dict[str, Any]:
+    """Return the fields that the file has set, since empty claims mean something else than absent ones."""
+    table = release.model_dump(exclude_unset=True, exclude={"signature"})
+    return table | {"keys": [to_base64(key) for key in release.keys]}
