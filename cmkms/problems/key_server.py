@@ -116,7 +116,9 @@ class FileHasReleases(KeyServerProblem, frozen=True):
 
 
 class NoDevelopersTable(KeyServerProblem, frozen=True):
-    message = "it serves no application, because its configuration file has no [developers] table"
+    message = (
+        "it serves no application, because its configuration file has no [developers] table; install the complete file"
+    )
 
 
 class DeveloperKeyChanged(KeyServerProblem, frozen=True):

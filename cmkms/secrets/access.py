@@ -118,7 +118,6 @@ class AccessReport(Struct, frozen=True):
     Attributes:
         configured: The number of all applications that have a developer.
         revoked: The number of all applications whose newest publication is revoked.
-        suspended: The number of publications that the server withholds, because its file has no `[developers]` table.
         settings: The server's `Service.settings`.
     """
 
@@ -126,7 +125,6 @@ class AccessReport(Struct, frozen=True):
     apps: dict[str, Access]
     configured: int
     revoked: int
-    suspended: int = 0
     settings: dict[str, str] = {}
 
     @property

@@ -121,6 +121,7 @@ class ServerStatus(Struct, frozen=True):
         clock_skew: The difference between that clock and the client's, in seconds. The client fills this in.
         catching_up: Whether the server has just started, and is still comparing its publications with the others'.
         refuses_tokens: Whether the server lacks the keys of the configured token issuer.
+        is_suspended: Whether the server withholds every publication, because its file has no `[developers]` table.
         chain: The server's chain ID, which determines the defaults in its configuration file.
     """
 
@@ -139,6 +140,7 @@ class ServerStatus(Struct, frozen=True):
     published: str = ""
     catching_up: bool = False
     refuses_tokens: bool = False
+    is_suspended: bool = False
     chain: int = 0
 
 

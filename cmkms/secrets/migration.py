@@ -13,8 +13,9 @@ import json
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import tomlkit
 from nacl.signing import SigningKey
@@ -57,6 +58,7 @@ class Migration:
         """Why each pending application could not be published at the last attempt."""
         self._unpublished = set[str]()
         """The applications that, according to the key servers, still depend on the file."""
+        self._sources = {path.resolve()}
         self._read_releases()
         self._unowned = self._pending.keys() - self._service.developers.keys()
         """The applications that need an entry in `[developers]`."""
@@ -66,7 +68,9 @@ class Migration:
         inline = tomlkit.dumps({"release": self._document.pop("release", [])})
         releases = read_text(inline, ReleaseFile, str(self._path)).release
         if signed_file := self._document.pop("releases", ""):
-            releases += read_table(self._path.parent / str(signed_file), ReleaseFile).release
+            signed_path = self._path.parent / str(signed_file)
+            self._sources.add(signed_path.resolve())
+            releases += read_table(signed_path, ReleaseFile).release
         check_distinct(releases, accepts_tokens=self._service.tokens is not None)
         for release in releases:
             where = f"{release.app_id}: the release for {release.image_digest}"
@@ -86,7 +90,7 @@ class Migration:
 
         With `output`, the key also takes over those without a developer, and the new file is written there.
         """
-        if output and output.exists() and output.samefile(self._path):
+        if output and output.resolve() in self._sources:
             raise OperatorError(
                 f"--output {output}: choose another file, since this one has the only copy of the releases"
             )
@@ -103,12 +107,20 @@ class Migration:
             raise OperatorError("; ".join(f"{app} is not published: {self._obstacles[app]}" for app in self._pending))
 
     def _write(self, output: Path) -> None:
+        # The new file may replace the only copy of the ciphertexts before they are published, so keep another.
+        backup = output.with_name(f"{output.name}.unpublished")
+        if self._pending:
+            tables = _as_toml(chain.from_iterable(self._pending.values()))
+            write_durably(backup, f"{self._document.as_string()}\n{tables}".encode())
         developers = self._document.setdefault("developers", {})
         developers.update(dict.fromkeys(sorted(self._unowned), to_base64(self._public_key)))
         write_durably(output, self._document.as_string().encode(), mode=0o644)
         self._say(f"Wrote {output}, which has no releases. Install it as kms.toml on the key servers, one at a time.")
         if self._pending:
-            self._say(f"Keep this command running meanwhile. It publishes {', '.join(self._pending)} as you go.")
+            self._say(
+                f"Keep this command running meanwhile, so that it can publish {', '.join(self._pending)}. If it is "
+                f"interrupted, run it again on {backup}. Delete that file once everything is published."
+            )
 
     def _advance(self, own_apps: set[str]) -> None:
         """Make one attempt at every pending application."""
@@ -135,7 +147,7 @@ class Migration:
                     self._unowned.discard(app)  # It has been locked out, and must not be listed again.
                 return "its releases in the file are left out, because it has a publication"
             self._unpublished.add(app)
-            text = tomlkit.dumps({"release": [_as_table(release) for release in self._pending[app]]})
+            text = _as_toml(self._pending[app])
             self._publications[app] = publish(text, max(int(time.time()), latest_number(changes) + 1), self._key)
         if not is_own:
             remedy = "its developer must run this command first" if app in self._service.developers else "add --output"
@@ -161,7 +173,10 @@ def _signed_part(release: Release) -> bytes:
     return json.dumps(["cmkms release", *fields], sort_keys=True).encode()
 
 
-def _as_table(release: Release) -> dict[str, Any]:
-    """Return the fields that the file has set, since empty claims mean something else than absent ones."""
-    table = release.model_dump(exclude_unset=True, exclude={"signature"})
-    return table | {"keys": [to_base64(key) for key in release.keys]}
+def _as_toml(releases: Iterable[Release]) -> str:
+    """Write only the fields that the file has set, since empty claims mean something other than absent ones."""
+    tables = [
+        release.model_dump(exclude_unset=True) | {"keys": [to_base64(key) for key in release.keys]}
+        for release in releases
+    ]
+    return tomlkit.dumps({"release": tables})

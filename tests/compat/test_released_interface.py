@@ -144,7 +144,8 @@ def test_no_two_events_share_a_released_value():
 
 def test_log_events_with_computed_text_keep_their_fields(current):
     calls = [set(fields.split()) for fields in current[COMPUTED_EVENTS]]
-    # This one has literal text in the current code.
+    # This one has literal text in the current code, and the one for an unstable enclave image is obsolete.
+    calls += [{"app"}]
     calls += [fields for subject, fields in current.items() if subject.startswith("log GUARD DISABLED")]
     assert [fields for fields in RELEASED[COMPUTED_EVENTS] if not any(set(fields.split()) <= c for c in calls)] == []
 

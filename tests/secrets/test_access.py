@@ -5,6 +5,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from cmkms.cli.commands.secrets.server import kms_server
 from cmkms.core.errors import ConfigError, UnavailableError
 from cmkms.monitoring.logs import configure_logging
 from cmkms.secrets import KMSClient
@@ -12,7 +13,7 @@ from cmkms.secrets.access import MAX_APPS_PER_REQUEST
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.server.audit import predict_access, verify_access
 from tests.secrets.key_servers import holders, served
-from tests.secrets.operated import APP, CURRENT, LEAKED, File, OperatedServer, predicted, public, tables
+from tests.secrets.operated import APP, CURRENT, LEAKED, File, OperatedServer, predicted, public, run, tables
 from tests.secrets.publishing import accept, configure, pinned_servers
 
 COPY = File(is_copy=True)
@@ -91,7 +92,7 @@ def test_clients_copy_admits_nobody_but_revokes_nothing(server, restarts):
     if restarts:
         server.restart()
     assert (server.served(), "is suspended" in server.ask(*CURRENT[:2])["error"]) == ({}, True)
-    for result in (server.wait(COPY), server.doctor(COPY)):
+    for result in (server.wait(COPY), server.doctor(COPY), run(kms_server, "status", "--config", server.config)):
         assert (result.exit_code, "has no [developers] table" in result.output) == (1, True)
     assert "cannot retrieve" in server.http.get("/").text
     server.install(File("ann"))

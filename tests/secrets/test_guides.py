@@ -174,6 +174,7 @@ def test_both_guides_work_as_written(accounts, archive):
     expect_password(me, "published")
     publish("handed-over", " --remove '*'")
 
+    me.run("rm developer.pem")
     config = f'{recovery}{entries}[developers]\nshop = "{new_key()}"\n'
     distribute(accounts, config)
     for account in accounts:

@@ -152,6 +152,8 @@ def test_migration_works_once_the_upgraded_servers_have_refused_to_start(hosts):
         hosts.install(new, *SERVERS)
         for number in SERVERS:
             hosts.start(number)
+    (hosts.folder / "signed.toml").unlink()
+    (hosts.folder / "new.toml.unpublished").replace(hosts.folder / "old.toml")  # It replaces both files.
     assert hosts.run(*migrate(hosts, "bob")).returncode == 0
     expect_same_access(hosts)
     assert public("ann") in hosts.run("kms-client", "history", "--config", "new.toml", "--app-id", "shop").stdout
@@ -164,9 +166,11 @@ def test_developer_does_not_sign_a_release_that_the_maintainer_has_altered(hosts
         run(kms_client, "migrate", hosts.config, "--key-file", hosts.key_file("ann"))
 
 
-def test_only_copy_of_the_releases_is_never_overwritten(hosts):
+@pytest.mark.parametrize("name", ["kms.toml", "signed.toml"])
+def test_only_copy_of_the_releases_is_never_overwritten(hosts, name):
+    output = hosts.folder / name
     with pytest.raises(OperatorError, match="choose another file"):
-        run(kms_client, "migrate", hosts.config, "--key-file", hosts.key_file("ann"), "--output", hosts.config)
+        run(kms_client, "migrate", hosts.config, "--key-file", hosts.key_file("ann"), "--output", output)
 
 
 def test_application_that_has_left_the_developers_is_not_listed_again(hosts):

@@ -70,6 +70,9 @@ def test_new_key_server_replaces_a_dead_one(operators):
     operators.kill(3)
     operators.write_config(1, 2, 3, 4)
     operators.start(4)
+    # It holds requests while it waits for the dead server, for as long as the command waits for a response.
+    log = operators.folder / "node-4.log"
+    wait_until(lambda: "without having caught up" in log.read_text(), within(20), "the new server is serving")
     assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"
     operators.wait("a share for the new one", lambda answers: {*answers[0]["holders"]} == {*"124"})
     assert cmkms(operators, "decrypt", "--app-id", "shop", given=sealed).stdout == "swordfish"

@@ -369,12 +369,7 @@ class _Routes:
         apps = {app: published.access(app, service) for app in dict.fromkeys(query.apps)}
         revoked = [log for log in published.logs.values() if log.revocation]
         report = AccessReport(
-            self._server.id,
-            apps,
-            configured=len(service.developers),
-            revoked=len(revoked),
-            suspended=published.suspended(service),
-            settings=service.settings,
+            self._server.id, apps, configured=len(service.developers), revoked=len(revoked), settings=service.settings
         )
         return self._signed_reply(report, query.nonce)
 
@@ -398,9 +393,10 @@ class _Routes:
             "release": __version__,
             "loss": text_of(server.master.loss),
             "file": server.service.digest,
-            "published": server.published.digest(server.service),
+            "published": server.published.digest(),
             "catching_up": not server.catch_up.ready.is_set(),
             "refuses_tokens": server.token_keys.are_missing(server.service.tokens),
+            "is_suspended": server.published.is_suspended(server.service),
             "trouble": text_of(server.trouble),
             "time": int(time.time()),
         }
@@ -413,8 +409,7 @@ class _Routes:
         service = self._server.service
         published = self._server.published
         release_count = sum(len(published.releases(app, service)) for app in {*service.developers, *service.built_in})
-        is_suspended = bool(published.suspended(service))
-        context = _page_context(self._status(), self._server.catch_up.differing(), is_suspended=is_suspended)
+        context = _page_context(self._status(), self._server.catch_up.differing())
         return HTMLResponse(
             self._template.render(context, counts={"releases": release_count} | request_counts), headers=self._headers
         )
@@ -481,7 +476,7 @@ def _address(request: Request) -> str:
     return request.client.host if request.client else ""
 
 
-def _page_context(status: Mapping[str, Any], differing: set[str], *, is_suspended: bool) -> dict[str, Any]:
+def _page_context(status: Mapping[str, Any], differing: set[str]) -> dict[str, Any]:
     """Build the status page's template context from `/status`. The page is public, so it names no application."""
     share_count = list(status["holders"].values()).count(ShareState.PRESENT)
     spare_servers = share_count - status["needed"]
@@ -491,7 +486,7 @@ def _page_context(status: Mapping[str, Any], differing: set[str], *, is_suspende
         title = "Applications cannot retrieve their secrets"
     elif status["refuses_tokens"]:
         title = "Applications that use tokens cannot retrieve their secrets from this key server"
-    elif is_suspended:
+    elif status["is_suspended"]:
         title = "Applications cannot retrieve their secrets from this key server"
     elif status["catching_up"]:
         title = "This key server is catching up with the others"

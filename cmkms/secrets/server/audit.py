@@ -92,12 +92,6 @@ def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
         if count := report.other_configured:
             text = f"still granted to {_count_applications(count)} that this file does not list. {_INSTALL}"
             yield Finding("bad", "access", text)
-        if report.suspended:
-            text = (
-                f"suspended for {_count_applications(report.suspended)}, because the installed file has no "
-                "[developers] table. Install the complete file or, to revoke them for good, one with an empty table"
-            )
-            yield Finding("bad", "access", text)
         if count := report.other_revoked:
             text = (
                 f"revoked for {_count_applications(count)} that this file does not list. To restore one, list it in "

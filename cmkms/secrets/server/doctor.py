@@ -130,18 +130,22 @@ def _diagnose_availability(
 ) -> Finding:
     """Say whether enough key servers are usable for applications to retrieve their secrets."""
     outliers = find_outliers(reported)
-    refuses_tokens = any(status.refuses_tokens for status in reported.values() if isinstance(status, ServerStatus))
+    online = [status for status in reported.values() if isinstance(status, ServerStatus)]
+    refuses_tokens = any(status.refuses_tokens for status in online)
+    is_suspended = any(status.is_suspended for status in online)
     usable, needed = count_ready_and_needed(reported)
     tally = f"{usable} of {len(reported)} key servers have a share"
     if outliers:
         tally += " and agree"
     if refuses_tokens:
         tally += " and can verify tokens"
+    if is_suspended:
+        tally += " and list the developers"
     if usable < needed:
         effect = "cannot retrieve their secrets with a token" if refuses_tokens else "cannot retrieve their secrets"
         if _count_ready_ignoring_publications(reported) >= needed:
             effect = "cannot retrieve their secrets where their publications differ"
-        if outliers or refuses_tokens:
+        if outliers or refuses_tokens or is_suspended:
             remedy = "fix the errors above"
         else:
             remedy = "start the ones that are offline, or remove the lost ones from the configuration file"
@@ -164,7 +168,7 @@ def count_ready_and_needed(reported: Mapping[str, ServerStatus | str]) -> tuple[
         status for url, status in reported.items() if isinstance(status, ServerStatus) and url not in outliers
     ]
     holders = [status for status in consistent if status.epoch]
-    usable = [status for status in holders if not status.refuses_tokens]
+    usable = [status for status in holders if not (status.refuses_tokens or status.is_suspended)]
     thresholds = [status.threshold for status in holders]
     commonest_threshold = max(thresholds, key=thresholds.count, default=1)
     without_share = len(consistent) - len(holders)
@@ -195,7 +199,7 @@ def _diagnose_server(url: str, status: ServerStatus | str, service: Service, dif
         return Finding(
             "bad", url, f"{name} has no share: {status.loss or status.why or 'it should receive one shortly'}"
         )
-    if difference or status.refuses_tokens:
+    if difference or status.refuses_tokens or status.is_suspended:
         problems = "; ".join(problem for problem in (status.trouble, difference) if problem)
         return Finding("bad", url, f"{name}: {problems}")
     if status.trouble or status.catching_up:

@@ -298,7 +298,7 @@ class Server:
         check_service(replace(service, has_release_tables=False), self._options.config)
         service = self._developers.accept_config(service)
         self.published.apply_config(service)
-        is_suspended = bool(self.published.suspended(service))
+        is_suspended = self.published.is_suspended(service)
         self._set_problem(FileHasReleases(), is_present=service.has_release_tables)
         self._set_problem(NoDevelopersTable(), is_present=is_suspended)
         self._set_problem(DeveloperKeyChanged(), is_present=bool(service.unapproved_developers))

@@ -70,14 +70,12 @@ class PublishedReleases:
         """The numbers of the revoked publications by application, including those that have been superseded."""
         return {app: tuple(revocations) for app, revocations in self._revocations.items()}
 
-    def digest(self, service: Service) -> str:
-        """Return a digest of the publications that are being served."""
-        versions = versions_in_effect(self._logs)
-        return digest_of({app: version for app, version in versions.items() if app in service.developers})
+    def digest(self) -> str:
+        return digest_of(versions_in_effect(self._logs))
 
-    def suspended(self, service: Service) -> int:
-        """Count the publications that are neither served nor revoked, because the file has no `[developers]` table."""
-        return len(versions_in_effect(self._logs).keys() - service.developers.keys())
+    def is_suspended(self, service: Service) -> bool:
+        """Return True if publications are neither served nor revoked, because the file has no `[developers]` table."""
+        return not service.has_developers_table and bool(versions_in_effect(self._logs))
 
     def releases(self, app_id: str, service: Service) -> Sequence[Release]:
         """Return the releases that an application gets."""

@@ -344,7 +344,7 @@ def _query_online_servers(
 def _is_up_to_date(server: ServerStatus | str) -> bool:
     if isinstance(server, str):  # It did not respond.
         return False
-    return bool(server.epoch) and not server.catching_up
+    return bool(server.epoch) and not (server.catching_up or server.is_suspended)
 
 
 def _describe_unready(statuses: Mapping[str, ServerStatus | str]) -> list[str]:
