@@ -116,9 +116,7 @@ class FileHasReleases(KeyServerProblem, frozen=True):
 
 
 class NoDevelopersTable(KeyServerProblem, frozen=True):
-    message = (
-        "it serves no application, because its configuration file has no [developers] table; install the complete file"
-    )
+    message = "it serves no application, because its configuration file has no [developers] table"
 
 
 class DeveloperKeyChanged(KeyServerProblem, frozen=True):

@@ -83,28 +83,36 @@ class Migration:
                 raise ConfigError(f"{self._path}: {where} is not signed by its developer")
             if self._service.tokens and not release.admits_tokens:
                 self._say(f"warning: after the upgrade, {where} {NO_CLAIMS}")
+            elif self._service.tokens and not release.claims:  # No signature covers the difference from absent claims.
+                self._say(f"warning: {where} has claims = {{}}, so anyone who runs that image gets its secrets")
             self._pending[release.app_id].append(release)
 
     def run(self, output: Path | None) -> None:
-        """Publish this key's applications, or raise `OperatorError` if any application remains unpublished.
+        """Publish this key's applications, or raise `OperatorError`.
 
-        With `output`, the key also takes over those without a developer, and the new file is written there.
+        With `output`, the key also takes over those without a developer, and the new file is written there. Every
+        application must then end up published.
         """
         if output and output.resolve() in self._sources:
-            raise OperatorError(
-                f"--output {output}: choose another file, since this one has the only copy of the releases"
-            )
-        owned = [app for app in self._pending if self._service.developers.get(app) == self._public_key]
-        own_apps = {*owned, *self._unowned} if output else {*owned}
+            raise OperatorError(f"--output {output}: choose another file, since this one holds the releases")
+        own_apps = {app for app in self._pending if self._service.developers.get(app) == self._public_key}
+        if output:
+            own_apps |= self._unowned
         self._advance(own_apps)
-        # Installing the new file would cut off an application that only another developer can publish.
-        if output and self._unpublished <= own_apps:
+        if output:
+            if others := ", ".join(sorted(self._unpublished - own_apps)):
+                raise OperatorError(
+                    f"{output} was not written, because it would cut off {others}. Each developer must first run this "
+                    "command with their own key, without --output"
+                )
             self._write(output)
             deadline = time.monotonic() + _TIMEOUT_SECONDS
             while own_apps & self._pending.keys() and time.monotonic() < deadline:
                 self._advance(own_apps)
-        if self._pending:
-            raise OperatorError("; ".join(f"{app} is not published: {self._obstacles[app]}" for app in self._pending))
+        # A developer who only does their part need not hear about the other applications.
+        is_partial = own_apps and not output
+        if missing := [app for app in self._pending if app in own_apps or not is_partial]:
+            raise OperatorError("; ".join(f"{app} is not published: {self._obstacles[app]}" for app in missing))
 
     def _write(self, output: Path) -> None:
         # The new file may replace the only copy of the ciphertexts before they are published, so keep another.
@@ -145,12 +153,12 @@ class Migration:
             if changes and not self._has_given_way_to_file(app, reports.values()):
                 if not any(report.listed for report in reports.values()):
                     self._unowned.discard(app)  # It has been locked out, and must not be listed again.
-                return "its releases in the file are left out, because it has a publication"
+                return "already has a publication, so its releases in the file are ignored"
             self._unpublished.add(app)
             text = _as_toml(self._pending[app])
             self._publications[app] = publish(text, max(int(time.time()), latest_number(changes) + 1), self._key)
         if not is_own:
-            remedy = "its developer must run this command first" if app in self._service.developers else "add --output"
+            remedy = "its developer must run this command" if app in self._service.developers else "add --output"
             raise OperatorError(remedy)
         results = self._client.offer(self._publications[app]).values()
         errors = [result for result in results if isinstance(result, CmkmsError)]

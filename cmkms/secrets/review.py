@@ -108,15 +108,16 @@ def refuse_losses(
     lost = _lost_secrets(releases, secrets.names if secrets else frozenset(), current, key) - set(remove)
     if not lost or ANY_SECRET in remove:
         return
-    if secrets and secrets.syntax_error:
-        cause = f"--env: {secrets.syntax_error}, so this publication would lose"
-    else:
-        cause = "this publication would lose"
-    subject = "the current secrets, whose names are not known" if ANY_SECRET in lost else _listed(lost)
+    cause = f"--env: {secrets.syntax_error}, and " if secrets and secrets.syntax_error else ""
+    if ANY_SECRET in lost:
+        raise OperatorError(
+            f"{cause}this publication would lose any current secret that it lacks, and their names are not known. "
+            "Nothing was published. Check that it has every secret that you need, and then add --remove '*'"
+        )
     options = " ".join(f"--remove {quote(name)}" for name in sorted(lost))
     raise OperatorError(
-        f"{cause} {subject}. Nothing was published. Pass every secret with --env FILE or, to give up those that it "
-        f"lacks, add {options}"
+        f"{cause}this publication would lose {_listed(lost)}. Nothing was published. Pass every secret with --env FILE "
+        f"or, to give these up, add {options}"
     )
 
 

@@ -154,6 +154,7 @@ def test_both_guides_work_as_written(accounts, archive):
         return me.run(developers[">developer.pem"]).strip()
 
     def publish(password, options=""):
+        me.run(operators["kms-server wait"])
         me.write(".env", f"PASSWORD={password}\n")
         me.run(developers["kms-client release"] + options)
         expect_password(me, password)

@@ -8,6 +8,7 @@
 """
 
 import json
+import re
 import subprocess
 import threading
 import time
@@ -118,12 +119,12 @@ def test_migration_and_rolling_upgrade_cost_no_fetch(hosts, previous):
     expect_same_access(hosts)
     with fetching(hosts):
         early = hosts.run(*migrate(hosts, "ann", "--output", "new.toml"))
-        assert (early.returncode, "kiosk is not published: its developer must" in early.stderr) == (2, True)
+        assert (early.returncode, "it would cut off kiosk" in early.stderr) == (2, True)
         assert not (hosts.folder / "new.toml").exists()
-        assert "kiosk: published" in hosts.run(*migrate(hosts, "bob")).stdout
+        assert hosts.run(*migrate(hosts, "bob")).returncode == 0
         with migrating(hosts) as new:
             checked = hosts.run("kms-server", "check", "--config", "new.toml", "--against", "old.toml")
-            assert "shop: its releases in the installed file have not been published" in checked.stdout
+            assert re.findall(r"(\w+): its releases in the installed file have not been", checked.stdout) == ["shop"]
             for number in SERVERS:
                 hosts.install(new, number)
                 time.sleep(within(0.5))

@@ -132,7 +132,7 @@ def test_secret_is_dropped_once_it_is_named(client):
 
 @pytest.mark.parametrize(
     ("old", "new", "lost"),
-    [(b'{"db": {"user": "a", "pin": 0}}', b'{"db": {"user": "b"}}', r"db\.pin"), (PEM, ENV, "the current secrets")],
+    [(b'{"db": {"user": "a", "pin": 0}}', b'{"db": {"user": "b"}}', r"db\.pin"), (PEM, ENV, "any current secret")],
 )
 def test_secrets_in_other_formats_are_not_lost_either(client, old, new, lost):
     client.publish(RELEASE, DEVELOPER, env=old, remove=["*"])

@@ -55,7 +55,9 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
 
 def _predict_for_app(app: str, before: Access, new: Service) -> Iterator[Finding]:
     after = before.once_installed(app, new)
-    if before.in_file and not after.releases:
+    published = before.published
+    is_served_from_file = published is None or (published.is_revoked and published.signer != before.developer)
+    if before.in_file and is_served_from_file:
         text = "its releases in the installed file have not been published; first run `cmkms kms-client migrate`"
         yield Finding("doubt", app, text)
     if after.is_revoked and not before.is_revoked:
