@@ -34,7 +34,7 @@ from cmkms.secrets.toml_tables import read_table, read_text
 from cmkms.signing.shares.shamir import usual_threshold
 
 _OFFER_SECONDS: Final = 0.05
-"""The pause after each offer, which keeps us well within a key server's rate limit."""
+"""The pause between two rounds of offers."""
 _TIMEOUT_SECONDS: Final = 3600.0
 """How long the operators have to install the new file."""
 
@@ -54,6 +54,8 @@ class Migration:
         self._pending = defaultdict[str, list[Release]](list)
         """The releases that are not known to be published, by application."""
         self._publications = dict[str, Publication]()
+        self._accepted = defaultdict[str, set[str]](set)
+        """The applications whose publication each key server has accepted, by URL."""
         self._obstacles = dict[str, str]()
         """Why each pending application could not be published at the last attempt."""
         self._unpublished = set[str]()
@@ -106,9 +108,7 @@ class Migration:
                     "command with their own key, without --output"
                 )
             self._write(output)
-            deadline = time.monotonic() + _TIMEOUT_SECONDS
-            while own_apps & self._pending.keys() and time.monotonic() < deadline:
-                self._advance(own_apps)
+            self._follow_installation(own_apps)
         # A developer who only does their part need not hear about the other applications.
         is_partial = own_apps and not output
         if missing := [app for app in self._pending if app in own_apps or not is_partial]:
@@ -123,12 +123,24 @@ class Migration:
         developers = self._document.setdefault("developers", {})
         developers.update(dict.fromkeys(sorted(self._unowned), to_base64(self._public_key)))
         write_durably(output, self._document.as_string().encode(), mode=0o644)
-        self._say(f"Wrote {output}, which has no releases. Install it as kms.toml on the key servers, one at a time.")
+        self._say(f"Wrote {output}, which has no releases. Install it as kms.toml on every key server, one at a time.")
         if self._pending:
             self._say(
                 f"Keep this command running meanwhile, so that it can publish {', '.join(self._pending)}. If it is "
                 f"interrupted, run it again on {backup}. Delete that file once everything is published."
             )
+
+    def _follow_installation(self, own_apps: set[str]) -> None:
+        """Keep offering the publications, and say when a key server has them all, so that the next can get the file."""
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
+        finished = set[str]()
+        while (remaining := own_apps & self._pending.keys()) and time.monotonic() < deadline:
+            for url, accepted in self._accepted.items():
+                if remaining <= accepted and url not in finished:
+                    finished.add(url)
+                    self._say(f"{url} has the releases; go on to the next key server.")
+            time.sleep(_OFFER_SECONDS)
+            self._advance(own_apps)
 
     def _advance(self, own_apps: set[str]) -> None:
         """Make one attempt at every pending application."""
@@ -144,7 +156,6 @@ class Migration:
                 self._say(f"{app}: {outcome}")
                 del self._pending[app]
                 self._unpublished.discard(app)
-            time.sleep(_OFFER_SECONDS)
 
     def _settle(self, app: str, *, is_own: bool) -> str:
         """Publish an application if it needs that, and describe the outcome. Raises `CmkmsError` until that is done."""
@@ -160,8 +171,13 @@ class Migration:
         if not is_own:
             remedy = "its developer must run this command" if app in self._service.developers else "add --output"
             raise OperatorError(remedy)
-        results = self._client.offer(self._publications[app]).values()
-        errors = [result for result in results if isinstance(result, CmkmsError)]
+        results = self._client.offer(self._publications[app])
+        errors = []
+        for url, result in results.items():
+            if isinstance(result, CmkmsError):
+                errors.append(result)
+            else:
+                self._accepted[url].add(app)
         if len(results) - len(errors) < usual_threshold(len(results)):
             raise OperatorError(str(errors[0]))
         return "published"

@@ -56,5 +56,5 @@ class Hosts(ExitStack):
             process.kill()
             process.wait()
 
-    def log(self, number):
-        return (self.folder / f"{number}.log").read_text()
+    def log(self, name):
+        return (self.folder / f"{name}.log").read_text()

@@ -11,7 +11,6 @@ import json
 import re
 import subprocess
 import threading
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -79,7 +78,7 @@ def migrate(hosts, developer, *options):
 def migrating(hosts):
     """Run Ann's migration, yield the file that it writes, and wait for it to end."""
     command = hosts.command(*migrate(hosts, "ann", "--output", "new.toml"))
-    with subprocess.Popen(**command, stdout=subprocess.DEVNULL) as process:
+    with (hosts.folder / "migration.log").open("w") as log, subprocess.Popen(**command, stdout=log) as process:
         try:
             wait_until((hosts.folder / "new.toml").exists, within(30))
             yield (hosts.folder / "new.toml").read_text()
@@ -125,9 +124,9 @@ def test_migration_and_rolling_upgrade_cost_no_fetch(hosts, previous):
         with migrating(hosts) as new:
             checked = hosts.run("kms-server", "check", "--config", "new.toml", "--against", "old.toml")
             assert re.findall(r"(\w+): its releases in the installed file have not been", checked.stdout) == ["shop"]
-            for number in SERVERS:
+            for number, prompt in zip(SERVERS, ("go on to the next", "shop: published", ""), strict=True):
                 hosts.install(new, number)
-                time.sleep(within(0.5))
+                wait_until(lambda prompt=prompt: prompt in hosts.log("migration"), within(30), prompt)
         hosts.config.with_name("next").write_text(new)
         hosts.config.with_name("next").replace(hosts.config)
         for number in SERVERS:
