@@ -8,14 +8,17 @@ import pytest
 from cmkms.config.shortening import shorten
 from cmkms.monitoring.logs import Log, configure_logging
 from judge.signer_process import CMKMS
+from tests.drills.secrets.site import Key
 from tests.support.fork_server import launch
 
 TEXTS = {"word": "k" * 20_000, "words": "k " * 10_000, "lines": "k\n" * 10_000, "controls": "\x1b" * 10_000}
 FILES = {
     "key": "{text} = 1",
     "developer": "[developers]\n{text} = 1",
+}
+FILES_WITH_RELEASES = {
     "path": "releases = {text}",
-    "warning": '[[release]]\napp_id = "a"\nimage_digest = {text}\nencrypted_env = "x"',
+    "notice": '[[release]]\napp_id = "a"\nimage_digest = {text}\nsignature = "x"',
 }
 every_text = pytest.mark.parametrize("text", TEXTS.values(), ids=TEXTS)
 
@@ -32,6 +35,15 @@ def printed_by(*words):
 def test_text_from_a_file_is_shortened(content, text, tmp_path):
     (config := tmp_path / "kms.toml").write_text(content.format(text=json.dumps(text)))
     printed = printed_by("kms-server", "check", "--config", config)
+    assert ("…" in printed, "Traceback" in printed, len(printed) < 3000) == (True, False, True)
+
+
+@every_text
+@pytest.mark.parametrize("content", FILES_WITH_RELEASES.values(), ids=FILES_WITH_RELEASES)
+def test_text_from_a_release_is_shortened(content, text, tmp_path):
+    server = '[[operator]]\nid = 1\nurl = "http://127.0.0.1:1"'
+    (config := tmp_path / "kms.toml").write_text(f"{content.format(text=json.dumps(text))}\n{server}")
+    printed = printed_by("kms-client", "migrate", config, "--key-file", Key(tmp_path / "developer.pem").path)
     assert ("…" in printed, "Traceback" in printed, len(printed) < 3000) == (True, False, True)
 
 

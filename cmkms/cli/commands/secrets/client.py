@@ -169,8 +169,8 @@ def migrate(
 ) -> None:
     """Publish the releases that a configuration file still holds.
 
-    Reuses their ciphertexts, and never replaces a publication that is in effect. With --output, the key also becomes the
-    developer of every application that has none, and the command waits until the key servers have the new file.
+    Reuses their ciphertexts, and never replaces a publication that is in effect. With --output, the key also becomes
+    the developer of every application that has none, and the command waits until the key servers have the new file.
     """
     client = replace(servers, config=config).client()
     Migration(config, read_key(key_file), client, say=lambda line: typer.echo(printable(line))).run(output)
