@@ -7,8 +7,8 @@ import pytest
 
 from cmkms.config.shortening import shorten
 from cmkms.monitoring.logs import Log, configure_logging
+from cmkms.secrets.key_files import open_development_key
 from judge.signer_process import CMKMS
-from tests.drills.secrets.site import Key
 from tests.support.fork_server import launch
 
 TEXTS = {"word": "k" * 20_000, "words": "k " * 10_000, "lines": "k\n" * 10_000, "controls": "\x1b" * 10_000}
@@ -43,7 +43,8 @@ def test_text_from_a_file_is_shortened(content, text, tmp_path):
 def test_text_from_a_release_is_shortened(content, text, tmp_path):
     server = '[[operator]]\nid = 1\nurl = "http://127.0.0.1:1"'
     (config := tmp_path / "kms.toml").write_text(f"{content.format(text=json.dumps(text))}\n{server}")
-    printed = printed_by("kms-client", "migrate", config, "--key-file", Key(tmp_path / "developer.pem").path)
+    open_development_key(config)
+    printed = printed_by("kms-client", "migrate", config, "--key-file", *tmp_path.glob("*.pem"))
     assert ("…" in printed, "Traceback" in printed, len(printed) < 3000) == (True, False, True)
 
 
