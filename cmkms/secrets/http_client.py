@@ -7,7 +7,6 @@ import ssl
 from collections.abc import Collection, Mapping
 from functools import cache
 from http import HTTPStatus
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -17,6 +16,7 @@ from msgspec import Struct
 
 from cmkms.common.binary import inert
 from cmkms.common.tls_errors import explain_tls
+from cmkms.config.model import HostPort
 from cmkms.core.errors import ConfigError, PeerError, UnavailableError
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.encoding import SIGNATURE_HEADER, decoded, from_base64, signed_reply
@@ -57,15 +57,16 @@ class HttpAnswer(Struct, frozen=True):
 
 def is_authenticated(url: str) -> bool:
     """Return True if nobody on the network can alter a response from this URL, because it uses TLS or loopback."""
-    return url.lower().startswith("https://") or _is_loopback(url)
+    return url.lower().startswith("https://") or _loopback_host(url) is not None
 
 
-def _is_loopback(url: str) -> bool:
+def _loopback_host(url: str) -> str | None:
+    """Return a URL's host if it is on loopback."""
     try:
         host = urlsplit(url).hostname or ""
-        return host == "localhost" or ip_address(host).is_loopback
     except ValueError:
-        return False
+        return None
+    return host if HostPort(host, 0).is_loopback else None
 
 
 def new_http(ca_file: Path | None = None, *, proxied: Collection[str] = ()) -> httpx.AsyncClient:
@@ -80,7 +81,8 @@ def new_http(ca_file: Path | None = None, *, proxied: Collection[str] = ()) -> h
         ConfigError: If `ca_file` is unusable.
     """
     context = _tls_context(ca_file)
-    direct = {f"all://{httpx.URL(url).netloc.decode()}": None for url in proxied if _is_loopback(url)}
+    loopback_hosts = filter(None, map(_loopback_host, proxied))
+    direct = dict.fromkeys(str(httpx.URL(scheme="all", host=host)) for host in loopback_hosts)
     return httpx.AsyncClient(trust_env=bool(proxied), timeout=None, verify=context, mounts=direct)  # noqa: S113 - see `fetch`
 
 

@@ -87,6 +87,11 @@ def test_registry_must_not_be_read_over_plain_http_from_another_host(tmp_path):
         run(kms_server, "--chain-id", 1, "--home", tmp_path, "--rpc-url", urls, "--registry", "ab" * 20)
 
 
+def test_loopback_endpoint_with_an_invalid_port_is_reported():
+    with pytest.raises(UnavailableError, match="Invalid port"):
+        KMSClient(registry=("http://localhost:abc", "0x0"))
+
+
 @pytest.fixture
 def chain():
     """Yield the URL of a private chain that mines each transaction immediately."""
