@@ -9,7 +9,7 @@ import logging
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -33,6 +33,7 @@ from cmkms.secrets.answers import (
     KeyAnswer,
     KeyAssembler,
     Part,
+    ServerAnswer,
     ServerStatus,
     count_servers,
     most_common_answer,
@@ -73,6 +74,7 @@ _LAUNCHER: Final = "/run/container_launcher/teeserver.sock"
 
 _T = TypeVar("_T", KeyAnswer, Part, ServerStatus, PublicationAccepted, ReleaseHistory, SealedInventory, AccessReport)
 _Same = TypeVar("_Same", KeyAnswer, ReleaseHistory, PublicationAccepted)
+_Answer = TypeVar("_Answer", bound=ServerAnswer)
 _R = TypeVar("_R")
 
 _log: Final = logging.getLogger("cmkms.secrets")
@@ -190,11 +192,11 @@ class KMSClient:
 
     def get_status(self) -> Mapping[str, ServerStatus | str]:
         """Return each key server's status, or the error that prevented fetching it, by URL."""
-        return _run_sync(self._fetch_statuses())
+        return self._ask_each(self._urls, self._fetch_status)
 
     def get_access(self, apps: Sequence[str], skip: Collection[str] = ()) -> Mapping[str, AccessReport | CmkmsError]:
         """Return each key server's report on these applications, or its error, by URL. `skip` lists URLs to omit."""
-        return _run_sync(self._fetch_access(apps, [url for url in self._urls if url not in skip]))
+        return self._ask_each([url for url in self._urls if url not in skip], partial(self._fetch_access, apps))
 
     def encrypt(self, app_id: str, data: bytes) -> str:
         """Encrypt `data` for an application, and return the ciphertext in base64."""
@@ -310,20 +312,15 @@ class KMSClient:
 
     def offer(self, publication: Publication) -> Mapping[str, PublicationAccepted | CmkmsError]:
         """Send a signed publication to each key server once, unreviewed, and return the responses by URL."""
+        body = msgspec.json.encode(publication)
 
         async def send(http: httpx.AsyncClient, url: str) -> PublicationAccepted | CmkmsError:
-            body = msgspec.json.encode(publication)
             try:
                 return await self._request(http, "POST", f"{url}/releases", PublicationAccepted, content=body)
             except CmkmsError as error:
                 return error
 
-        async def send_to_all() -> Mapping[str, PublicationAccepted | CmkmsError]:
-            async with self._new_http() as http:
-                results = await asyncio.gather(*(send(http, url) for url in self._urls))
-            return dict(zip(self._urls, results, strict=True))
-
-        return _run_sync(send_to_all())
+        return self._ask_each(self._urls, send)
 
     def get_history(self, app_id: str) -> tuple[ReleaseChange, ...]:
         """Return the changes to an application's releases that a threshold of key servers report."""
@@ -376,14 +373,11 @@ class KMSClient:
             )
             return InventoryAnswer(answer.operator, answer.open(key))
 
-        def find_agreed(answers: Mapping[str, InventoryAnswer]) -> InventoryAnswer | None:
-            agreeing = most_common_answer(answers, common)
-            return next(iter(agreeing.values())) if count_servers(agreeing) >= self._needed_servers else None
-
         async with self._new_http() as http:
             polling = Polling(self._urls, partial(ask, http), self.patience)
-            if agreed := await polling.until(find_agreed):
-                return agreed.inventory
+            agreeing: list[InventoryAnswer] | None = await polling.until(partial(self._find_agreement, common))
+        if agreeing:
+            return agreeing[0].inventory
         if count_servers(polling.answers) < self._needed_servers:
             raise self._too_few_responses_error(polling)
         return max((answer.inventory for answer in polling.answers.values()), key=attrgetter("number"))
@@ -398,10 +392,14 @@ class KMSClient:
     def _new_http(self) -> httpx.AsyncClient:
         return new_http(self._ca_file, proxied=self._urls)
 
-    async def _fetch_statuses(self) -> Mapping[str, ServerStatus | str]:
-        async with self._new_http() as http:
-            statuses = await asyncio.gather(*(self._fetch_status(http, url) for url in self._urls))
-        return dict(zip(self._urls, statuses, strict=True))
+    def _ask_each(self, urls: Sequence[str], ask: Callable[[httpx.AsyncClient, str], Awaitable[_R]]) -> dict[str, _R]:
+        """Call `ask` once for each URL, concurrently, and return the results by URL."""
+
+        async def ask_all() -> list[_R]:
+            async with self._new_http() as http:
+                return await asyncio.gather(*(ask(http, url) for url in urls))
+
+        return dict(zip(urls, _run_sync(ask_all()), strict=True))
 
     async def _fetch_status(self, http: httpx.AsyncClient, url: str) -> ServerStatus | str:
         """Return a server's status, with its clock skew and in a form that is safe to print, or else the error."""
@@ -414,45 +412,39 @@ class KMSClient:
         printable_holders = {inert(holder): inert(state) for holder, state in status.holders.items()}
         return replace(status, **printable_texts, holders=printable_holders, clock_skew=clock_skew)
 
-    async def _fetch_access(self, apps: Sequence[str], urls: Sequence[str]) -> Mapping[str, AccessReport | CmkmsError]:
-        """Return each server's report on `apps`, or its error. A long list is requested in batches and merged."""
+    async def _fetch_access(self, apps: Sequence[str], http: httpx.AsyncClient, url: str) -> AccessReport | CmkmsError:
+        """Return a server's report on `apps`, or its error. A long list is requested in batches and merged."""
+        reports = list[AccessReport]()
+        try:
+            # Send one request even if there are no applications, because the report also counts the others.
+            for start in range(0, max(len(apps), 1), MAX_APPS_PER_REQUEST):
+                batch = list(apps[start : start + MAX_APPS_PER_REQUEST])
+                request = AccessRequest(batch, nonce=os.urandom(16).hex())
+                body = msgspec.json.encode(request)
+                report = await self._request(http, "POST", f"{url}/access", AccessReport, request.nonce, content=body)
+                reports.append(report)
+        except CmkmsError as error:
+            return error
+        all_apps = {app: access for report in reports for app, access in report.apps.items()}
+        return replace(reports[-1], apps=all_apps)
 
-        async def ask(http: httpx.AsyncClient, url: str) -> AccessReport | CmkmsError:
-            reports = list[AccessReport]()
-            try:
-                # Send one request even if there are no applications, because the report also counts the others.
-                for start in range(0, max(len(apps), 1), MAX_APPS_PER_REQUEST):
-                    batch = list(apps[start : start + MAX_APPS_PER_REQUEST])
-                    request = AccessRequest(batch, nonce=os.urandom(16).hex())
-                    body = msgspec.json.encode(request)
-                    report = await self._request(
-                        http, "POST", f"{url}/access", AccessReport, request.nonce, content=body
-                    )
-                    reports.append(report)
-            except CmkmsError as error:
-                return error
-            all_apps = {app: access for report in reports for app, access in report.apps.items()}
-            return replace(reports[-1], apps=all_apps)
-
-        async with self._new_http() as http:
-            results = await asyncio.gather(*(ask(http, url) for url in urls))
-            return dict(zip(urls, results, strict=True))
+    def _find_agreement(
+        self, common: Callable[[_Answer], object], answers: Mapping[str, _Answer]
+    ) -> list[_Answer] | None:
+        """Return the responses that agree on `common`, or None if too few servers have sent them."""
+        agreeing = most_common_answer(answers, common)
+        if count_servers(agreeing) < self._needed_servers:
+            return None
+        return list(agreeing.values())
 
     async def _poll_until_agreed(
         self, method: str, path: str, kind: type[_Same], common: Callable[[_Same], object], body: bytes | None = None
     ) -> tuple[list[_Same] | None, Polling[_Same]]:
         """Query all key servers until enough agree. Return the matching responses (or None) and the `Polling`."""
-
-        def decide(answers: Mapping[str, _Same]) -> list[_Same] | None:
-            agreeing = most_common_answer(answers, common)
-            if count_servers(agreeing) < self._needed_servers:
-                return None
-            return list(agreeing.values())
-
         async with self._new_http() as http:
             ask = partial(self._request, http, method, answer_type=kind, content=body)
             polling = Polling[_Same](self._urls, lambda url: ask(url + path), self.patience)
-            return await polling.until(decide), polling
+            return await polling.until(partial(self._find_agreement, common)), polling
 
     async def _fetch_app_key(self, path: str, app_id: str, proof: Callable[[str], dict[str, Any]]) -> Joined:
         """Return the application's key and environment as soon as enough servers agree.

@@ -130,8 +130,6 @@ class Service(Struct, frozen=True, dict=True):
     """The keys that this server has pinned, including those of applications that have left the file."""
     built_in: Mapping[str, tuple[Release, ...]] = {}
     """The releases of the applications that the development chain has if there is no file."""
-    is_trial: bool = False
-    """Whether the file was read for the development chain."""
     has_developers_table: bool = False
     """Whether the file has a `[developers]` table, even an empty one."""
     lists_only_servers: bool = False
@@ -150,7 +148,7 @@ class Service(Struct, frozen=True, dict=True):
         """Return the developer key that this server accepts, even if the application has left the file, or `b""`."""
         return self.developers.get(app_id) or self.pinned_developers.get(app_id, b"")
 
-    @property
+    @cached_property
     def settings(self) -> dict[str, str]:
         """A digest of each setting other than the key servers and the developers, by its name in the file."""
         tokens = self.tokens and [self.tokens.source, self.tokens.issuer, self.tokens.audience]
@@ -229,8 +227,7 @@ def read_service(path: Path | None, chain_id: int) -> Service:
 
     Without a file, the development chain defaults to three key servers and two applications.
     """
-    is_trial = chain_id == DEV_CHAIN
-    defaults = _TRIAL if is_trial else _File()
+    defaults = _TRIAL if chain_id == DEV_CHAIN else _File()
     content = read_table(path, _File) if path else defaults
     tokens = content.jwt
     if path and tokens and not is_url(tokens.jwks):  # It is a path, relative to the configuration file.
@@ -247,7 +244,6 @@ def read_service(path: Path | None, chain_id: int) -> Service:
         developers=content.developers,
         handed_over=content.handed_over,
         built_in=_TRIAL_RELEASES if content is _TRIAL else {},
-        is_trial=is_trial,
         has_developers_table="developers" in present,
         lists_only_servers=present <= {"operator"},
         has_release_tables=bool(present & {"release", "releases"}),

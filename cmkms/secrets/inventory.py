@@ -86,10 +86,14 @@ class Inventory(Struct, frozen=True):
     revoked_numbers: dict[str, tuple[int, ...]] = {}
 
     @property
+    def stored(self) -> PublicationLog | None:
+        """The application's publications, whether or not the newest is revoked."""
+        return self.log or self.revoked
+
+    @property
     def number(self) -> int:
         """The number of the application's newest publication, or 0 if it has none."""
-        log = self.log or self.revoked
-        return log.newest.number if log else 0
+        return self.stored.newest.number if self.stored else 0
 
     def seal(self, public_key: bytes) -> bytes:
         return SealedBox(VerifyKey(public_key).to_curve25519_public_key()).encrypt(msgspec.json.encode(self))

@@ -54,12 +54,11 @@ class Migration:
         self._pending = defaultdict[str, list[Release]](list)
         """The releases that are not known to be published, by application."""
         self._publications = dict[str, Publication]()
+        """The publication to offer for each application that, according to the key servers, needs one."""
         self._accepted = defaultdict[str, set[str]](set)
         """The applications whose publication each key server has accepted, by URL."""
         self._obstacles = dict[str, str]()
         """Why each pending application could not be published at the last attempt."""
-        self._unpublished = set[str]()
-        """The applications that, according to the key servers, still depend on the file."""
         self._sources = {path.resolve()}
         self._read_releases()
         self._unowned = self._pending.keys() - self._service.developers.keys()
@@ -102,7 +101,7 @@ class Migration:
             own_apps |= self._unowned
         self._advance(own_apps)
         if output:
-            if others := ", ".join(sorted(self._unpublished - own_apps)):
+            if others := ", ".join(sorted(self._publications.keys() - own_apps)):
                 raise OperatorError(
                     f"{output} was not written, because it would cut off {others}. Each developer must first run this "
                     "command with their own key, without --output"
@@ -155,17 +154,15 @@ class Migration:
             else:
                 self._say(f"{app}: {outcome}")
                 del self._pending[app]
-                self._unpublished.discard(app)
 
     def _settle(self, app: str, *, is_own: bool) -> str:
         """Publish an application if it needs that, and describe the outcome. Raises `CmkmsError` until that is done."""
-        if app not in self._unpublished:
+        if app not in self._publications:
             changes, reports = self._client.get_history_and_access(app)
             if changes and not self._has_given_way_to_file(app, reports.values()):
                 if not any(report.listed for report in reports.values()):
                     self._unowned.discard(app)  # It has been locked out, and must not be listed again.
                 return "already has a publication, so its releases in the file are ignored"
-            self._unpublished.add(app)
             text = _as_toml(self._pending[app])
             self._publications[app] = publish(text, max(int(time.time()), latest_number(changes) + 1), self._key)
         if not is_own:

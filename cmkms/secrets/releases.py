@@ -23,10 +23,11 @@ _KEY_PREFIX: Final = 16
 """The number of base64 characters that identify a key. Nobody can find another key with the same 96 bits."""
 _SHARED_CLAIMS: Final = frozenset(
     {"iss", "aud", "image_digest", "swname", "swversion", "hwmodel", "oemid", "secboot", "dbgstat", "attester_tcb"}
+    | {"submods.gce.zone", "submods.gce.instance_name"}
 )
+"""The claims that any customer of a cloud can obtain, so they do not say whose a token is."""
 _SHARED_CLAIM_GROUPS: Final = ("submods.confidential_space.", "submods.container.", "submods.nvidia_gpu.", "tdx.")
-_CHOSEN_CLAIMS: Final = frozenset({"submods.gce.zone", "submods.gce.instance_name"})
-"""These three sets hold the claims that any customer of a cloud can obtain, so they do not say whose a token is."""
+"""The prefixes of further such claims."""
 
 NO_CLAIMS: Final = (
     "accepts no token, because its claims do not say whose. Publish it with "
@@ -87,7 +88,7 @@ class Release(Table):
 
 
 def _identifies_owner(claim: str) -> bool:
-    return claim not in _SHARED_CLAIMS | _CHOSEN_CLAIMS and not claim.startswith(_SHARED_CLAIM_GROUPS)
+    return claim not in _SHARED_CLAIMS and not claim.startswith(_SHARED_CLAIM_GROUPS)
 
 
 class ReleaseFile(Table):

@@ -124,7 +124,7 @@ def refuse_losses(
 def _lost_secrets(releases: Sequence[Release], kept: frozenset[str], current: Inventory, key: bytes) -> frozenset[str]:
     """Return the names of the current secrets that neither `releases` nor the names in `kept` account for."""
     unknown = frozenset({ANY_SECRET})
-    log = current.log or current.revoked
+    log = current.stored
     if log is None:  # A key server that has yet to be upgraded may be serving releases from its file.
         return unknown if any(outline.has_secrets for outline in current.served) else frozenset()
     if _ciphertexts(log.newest.parsed) <= _ciphertexts(releases):

@@ -65,11 +65,13 @@ def _predict_for_app(app: str, before: Access, new: Service) -> Iterator[Finding
         yield Finding("doubt", app, text)
     elif after.is_revoked and after.developer:
         yield Finding("doubt", app, after.describe())
-    for grant in before.grants:
-        if grant not in after.grants:
+    old_grants = before.grants
+    new_grants = after.grants
+    for grant in old_grants:
+        if grant not in new_grants:
             yield Finding("doubt", app, f"{grant} loses access")
-    for grant in after.grants:
-        if grant not in before.grants:
+    for grant in new_grants:
+        if grant not in old_grants:
             yield Finding("doubt", app, f"{grant} gains access")
     if after.developer != after.listed:
         yield Finding("doubt", app, _UNAPPROVED)

@@ -207,7 +207,7 @@ class CatchUp:
 
     async def _fetch_log(self, peer: Operator, app_id: str) -> PublicationLog | None:
         inventory = await self._request_inventory(peer, app_id)
-        return inventory.log or inventory.revoked
+        return inventory.stored
 
     async def _request_inventory(self, peer: Operator, app_id: str) -> Inventory:
         request = InventoryRequest.create(app_id, self._key)
