@@ -25,11 +25,11 @@ JOBS ?= $(shell expr 2 \* $$(nproc))
 # Keep the tree's order, in which the quick files come last, so that no worker is left with a long file at the end.
 AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # These suites run old scripts and inject faults on real and simulated clusters, and account for half of the total test time.
-FAULT_SUITES := tests/drills/released tests/faults tests/matrix tests/sim
+FAULT_SUITES := tests/process/drills/released tests/process/faults tests/process/matrix tests/sim
 # The slowest files of the other suites run with those, which keeps `make test` well within its three minutes.
-SLOW_FILES := tests/acceptance/test_demo.py tests/acceptance/test_upgrade.py \
-	tests/secrets/test_client.py tests/secrets/test_existing_key.py tests/secrets/test_migration.py \
-	tests/secrets/test_predicted_access.py tests/secrets/test_publications.py tests/secrets/test_review.py \
+SLOW_FILES := tests/process/acceptance/test_demo.py tests/process/acceptance/test_upgrade.py \
+	tests/unit/secrets/test_client.py tests/process/secrets/test_existing_key.py tests/process/secrets/test_migration.py \
+	tests/unit/secrets/test_predicted_access.py tests/unit/secrets/test_publications.py tests/process/secrets/test_review.py \
 	tests/unit/cli/test_container_commands.py tests/unit/cli/test_doctor.py \
 	tests/unit/cli/test_key_stores.py tests/unit/cli/test_local_problems.py \
 	tests/unit/nodes/test_load_balancer.py tests/unit/nodes/test_rpc_observer.py
@@ -63,7 +63,7 @@ venv: $(DEV) ## install the locked development dependencies into the virtual env
 
 .PHONY: test
 test: $(DEV) ## run the unit and acceptance tests (under 3 minutes on two cores)
-	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) $(SLOW_FILES) tests/packaging)
+	$(PYTEST) $(AT_ONCE) $(addprefix --ignore=,$(FAULT_SUITES) $(SLOW_FILES) tests/deploy/packaging)
 
 .PHONY: test-faults
 test-faults: $(DEV) ## inject faults into real and simulated clusters, and run the slowest unit and acceptance tests
@@ -71,7 +71,7 @@ test-faults: $(DEV) ## inject faults into real and simulated clusters, and run t
 
 .PHONY: test-install
 test-install: $(DEV) ## test the packages, also with the newest and oldest allowed dependencies (requires the package index)
-	$(PYTEST) $(AT_ONCE) -m "not slow and not realnode and not proof" tests/packaging
+	$(PYTEST) $(AT_ONCE) -m "not slow and not realnode and not proof" tests/deploy/packaging
 
 # This does not depend on $(DEV), because the script first checks for root and installs python3-venv.
 .PHONY: test-all
@@ -83,15 +83,15 @@ proof: $(DEV) ## run the slow tests: faults, simulations, injected bugs, real no
 	$(BIN)/python -m tests.sim.campaign --seeds 1-20 --seconds 8
 	$(if $(TURN),,$(BIN)/python -m tests.sim.verification)
 	$(PYTEST) $(AT_ONCE) -m "(slow or realnode) and not proof" $(if $(TURN),--turn $(TURN))
-	$(if $(TURN),,$(PYTEST) -m proof tests/realnode/test_soak.py $(if $(SOAK_MINUTES),--soak-minutes $(SOAK_MINUTES)))
+	$(if $(TURN),,$(PYTEST) -m proof tests/chain/test_soak.py $(if $(SOAK_MINUTES),--soak-minutes $(SOAK_MINUTES)))
 
 .PHONY: drills
 drills: $(DEV) ## run every pair of operator procedures (hours); DRILLS="replace rotate" runs one sequence
-	@$(BIN)/python -m tests.drills $(DRILLS)
+	@$(BIN)/python -m tests.process.drills $(DRILLS)
 
 .PHONY: outages
 outages: $(DEV) ## count the blocks that faults and routine work cost real nodes, and check the budgets (30 minutes; requires Go)
-	@$(BIN)/python -m tests.realnode.outages $(OUTAGES)
+	@$(BIN)/python -m tests.chain.outages $(OUTAGES)
 
 .PHONY: sim
 sim: $(DEV) ## simulate a cluster in virtual time; SEED=7 traces one run, SEEDS=1-300 summarizes many
@@ -103,17 +103,17 @@ realnode: $(DEV) ## test against real CometBFT nodes (requires Go or prebuilt bi
 
 .PHONY: test-playbook
 test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (requires root and Go; 1 to 2 hours)
-	$(PYTEST) -m "" tests/realnode/ansible
+	$(PYTEST) -m "" tests/deploy/ansible
 
 .PHONY: test-kubernetes
 test-kubernetes: $(DEV) ## run the Kubernetes recipe on the disposable cluster in CMKMS_TEST_KUBECONFIG (requires Go; 50 minutes)
-	$(PYTEST) -m "" -p tests.support.fail_on_skip tests/realnode/kubernetes
+	$(PYTEST) -m "" -p tests.support.fail_on_skip tests/deploy/kubernetes
 
 .PHONY: chains
 chains: $(DEV) ## build and test against Cosmos SDK and gno.land nodes (requires Go; downloads 1.5 GB)
 	$(BIN)/python -m tests.support.binaries minid gnoland
-	$(PYTEST) -m realnode tests/realnode/test_cosmos_sdk.py tests/realnode/test_chain_upgrades.py tests/realnode/test_gno.py \
-		tests/realnode/test_node_move.py
+	$(PYTEST) -m realnode tests/chain/test_cosmos_sdk.py tests/chain/test_chain_upgrades.py tests/chain/test_gno.py \
+		tests/chain/test_node_move.py
 
 .PHONY: bench
 bench: $(DEV) ## measure signing latency, against the reference signer if Go is installed, and startup time
@@ -153,7 +153,7 @@ lint-imports: $(DEV) ## check the import contracts between layers
 # The import contracts ensure that the core depends on nothing else in the package.
 .PHONY: lint-core
 lint-core: $(RUNTIME) ## limit the number of branches in the safety core, so that it can be read in a day
-	@$(BIN)/python -m tests.structure.core_size
+	@$(BIN)/python -m tests.repo.structure.core_size
 
 .PHONY: lint-proto
 lint-proto: $(DEV) ## check that the generated protobuf code matches proto/

@@ -41,22 +41,24 @@ class Campaign(NamedTuple):
 
 
 CAMPAIGNS: Final = (
-    Campaign("docs/proof/soak.json", "-m pytest -m proof tests/realnode/test_soak.py --soak-minutes 60"),
+    Campaign("docs/proof/soak.json", "-m pytest -m proof tests/chain/test_soak.py --soak-minutes 60"),
     Campaign("docs/proof/simulation.json", "-m tests.sim.campaign --seeds 1-400 --seconds 27 --jobs 1 --out {}"),
     Campaign("docs/proof/mutations.md", "-m tests.sim.mutations --table --hunts 1 --jobs 1"),
     Campaign("docs/proof/verification.json", "-m tests.sim.verification --out {}"),
     Campaign("docs/proof/relay.json", "-m pytest -m 'slow and proof' tests/sim/relay"),
     Campaign("docs/proof/siege.json", "-m tests.sim.siege --seeds 20001 --minutes 19 --out {}"),
-    Campaign("docs/proof/power.json", "-m pytest -m 'slow and proof' tests/faults/power"),
+    Campaign("docs/proof/power.json", "-m pytest -m 'slow and proof' tests/process/faults/power"),
     Campaign("docs/proof/core.json", "-m tests.sim.core --minutes 15 --jobs 1 --first 1000000 --out {}"),
     Campaign("docs/proof/roster.json", "-m tests.sim.roster --minutes 12 --out {}"),
-    Campaign("docs/proof/fuzzing.json", "-m tests.fuzz --minutes 12 --jobs 1 --seed 40000"),
+    Campaign("docs/proof/fuzzing.json", "-m tests.unit.fuzz --minutes 12 --jobs 1 --seed 40000"),
     Campaign("docs/proof/power_comparison.json", "-m benchmarks.power_failures --json {}", programs=("tmkms",)),
     Campaign("docs/spec/results.md", "docs/spec/check.py --results {}"),
-    Campaign("docs/proof/kills.json", "-m tests.faults.kills --kills 150 --seed 2000"),
-    Campaign("docs/proof/outages.json", "-m tests.realnode.outages --out {}", is_timed=True),
-    Campaign("docs/proof/liveness.json", "-m tests.faults.partitions.liveness --times 3 --json {}", is_timed=True),
-    Campaign("docs/proof/precommits.json", "-m pytest -m slow tests/realnode/test_leader_kills.py", is_timed=True),
+    Campaign("docs/proof/kills.json", "-m tests.process.faults.kills --kills 150 --seed 2000"),
+    Campaign("docs/proof/outages.json", "-m tests.chain.outages --out {}", is_timed=True),
+    Campaign(
+        "docs/proof/liveness.json", "-m tests.process.faults.partitions.liveness --times 3 --json {}", is_timed=True
+    ),
+    Campaign("docs/proof/precommits.json", "-m pytest -m slow tests/chain/test_leader_kills.py", is_timed=True),
     Campaign("docs/proof/failover.json", "benchmarks/failover.py --case leader --blows 12 --json {}", is_timed=True),
     Campaign(
         "docs/proof/latency.json",

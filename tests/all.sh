@@ -5,9 +5,9 @@ set -euo pipefail
 exec </dev/null
 
 PARTS=(quick slow playbook exclusive campaigns)
-PLAYBOOK=tests/realnode/ansible
+PLAYBOOK=tests/deploy/ansible
 # These tests need a cluster, so `make test-kubernetes` runs them instead.
-KUBERNETES=tests/realnode/kubernetes
+KUBERNETES=tests/deploy/kubernetes
 
 # Every other test belongs to exactly one of the parts that run pytest.
 part() {

@@ -14,7 +14,7 @@ from judge import signer_process
 from tests.support import aws_kms, child_processes, fork_server
 from tests.support.packaging import dockerfile_steps
 
-pytest_plugins = ["tests.support.exclusive"]
+pytest_plugins = ["tests.support.exclusive", "tests.support.real_nodes"]
 
 # Per-example deadlines measure the host rather than the code, so rely on the test timeout instead. The blob makes a
 # failure on another host reproducible.
@@ -99,7 +99,7 @@ def pytest_collection_modifyitems(config, items):
         return
 
     def unit(item):
-        builds = item.path.parent.name in {"realnode", "packaging"} and item.path.name not in _SPREAD_OVER_TURNS
+        builds = item.path.parent.name in {"chain", "packaging"} and item.path.name not in _SPREAD_OVER_TURNS
         return item.path if builds else item.nodeid
 
     chosen = {*[*dict.fromkeys(map(unit, items))][turn % TURNS :: TURNS]}

@@ -28,7 +28,7 @@ _DEFAULT_CACHE = Path(__file__).resolve().parents[2] / ".cache" / "go-bin"
 
 # An uncached build of v0.40.0 takes about two minutes on two cores, and the Cosmos SDK takes five.
 _BUILD_SECONDS = 1200
-_MINID_SOURCE = Path(__file__).parents[1] / "realnode" / "minid"
+_MINID_SOURCE = Path(__file__).parents[1] / "chain" / "minid"
 
 # Output from `go` that indicates a toolchain or network problem rather than a broken build.
 _ENVIRONMENT_AT_FAULT = (

@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 
 _APPLIED = "Environment EnvironmentFile ExecStart User"
-# Supervision and sandboxing, which the tests in tests/realnode/ansible exercise under a real systemd.
+# Supervision and sandboxing, which the tests in tests/deploy/ansible exercise under a real systemd.
 _LEFT_TO_SYSTEMD = """
 After AmbientCapabilities CapabilityBoundingSet Description Group KeyringMode LimitCORE LimitNOFILE LockPersonality
 MemoryDenyWriteExecute MemorySwapMax NoNewPrivileges NotifyAccess OOMScoreAdjust PrivateDevices PrivateTmp PrivateUsers

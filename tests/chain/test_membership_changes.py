@@ -1,0 +1,233 @@
+"""Membership changes under a real node: adding, replacing and removing hosts as in docs/OPERATING.md."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import textwrap
+import threading
+from pathlib import Path
+
+import pytest
+
+from tests.chain.chain import NO_ROUND_IS_LOST_BY_CHANCE
+from tests.chain.manual import with_one_node
+from tests.chain.networks import AT_THE_USUAL_PACE
+from tests.chain.node import Transport
+from tests.support.binaries import COMETBFT_0_38
+from tests.support.logged_process import Child
+from tests.support.machines import inside, machines, on, why_none
+from tests.support.releases import Build, previous_and, unpack
+from tests.support.timeouts import wait_until, within
+
+pytestmark = [pytest.mark.realnode, pytest.mark.skipif(bool(why_none()), reason=why_none()), pytest.mark.timeout(600)]
+
+PAGE = (Path(__file__).parents[2] / "docs" / "OPERATING.md").read_text()
+NODE = "10.0.0.20"
+PORT = 9440
+"""The port that the manual's commands dial. They expect a relay there, but a node works too."""
+SENTRIES = ("10.0.0.30", "10.0.0.31")
+CHAIN = "testnet-1"
+BLOCKS_SECONDS = within(60)
+
+
+def on_the_page(word):
+    """Return the manual's shell code block that contains `word`."""
+    return next(textwrap.dedent(block) for block in re.findall(r"(?s)```sh\n(.*?)```", PAGE) if word in block)
+
+
+class Hosts:
+    """A set of hosts, each with a home directory and one replica."""
+
+    def __init__(self, folder, machines, key_file):
+        self._folder = folder
+        self._machines = machines
+        self._running = {}
+        shutil.copy(key_file, folder / key_file.name)
+
+    def type(self, name, commands):
+        """Run shell commands from the manual against a host's home and return their output."""
+        replaced = {"/var/lib/cmkms": str(self.home(name)), "sudo systemctl enable --now cmkms": ":", "-o cmkms ": ""}
+        for word, here in (replaced | {"sudo -u cmkms ": "", "sudo ": ""}).items():
+            commands = commands.replace(word, here)
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        done = subprocess.run(
+            ["sh", "-ec", commands], cwd=self._folder, env=os.environ | {"PATH": path},
+            check=False, capture_output=True, text=True, timeout=within(90),
+        )  # fmt: skip
+        assert done.returncode == 0, f"{commands}\n{done.stdout}{done.stderr}\n{self.logs()}"
+        return done.stdout
+
+    def home(self, name):
+        return self._folder / name
+
+    def start(self, name, *flags, source=None):
+        """Start a host's replica from this checkout, or from the tree at `source`."""
+        release = () if source is None else ("env", f"PYTHONPATH={source}")
+        command = (*release, sys.executable, "-m", "cmkms", "start", "--home", str(self.home(name)), "--allow-unsafe")
+        self._running[name] = Child(inside(self._machines[name], *command, *flags), self._folder / f"{name}.log")
+        self._running[name].start()
+
+    def upgrade(self, name):
+        """Restart a replica with this checkout and wait until all replicas are ready."""
+        self._running[name].stop()
+        self.start(name)
+        self.type(name, "cmkms cluster wait --all --home /var/lib/cmkms")
+
+    def kill(self, *names):
+        for name in self._running.keys() & {*names}:
+            self._running[name].kill_9()
+
+    @staticmethod
+    def init(name):
+        """Return the manual's commands for creating a home, adapted to this host's name and address."""
+        address = f"10.0.0.{10 + int(name.rpartition('-')[2])}"
+        commands = with_one_node(on_the_page("cmkms init"), f"tcp://{NODE}:{PORT}")
+        return commands.replace("kms-2", name).replace("10.0.0.12", address)
+
+    def make(self, name):
+        """Set up and start a new host, and return the peer line that `init` prints for `cluster add`."""
+        said = self.type(name, self.init(name))
+        self.start(name)
+        return re.search(r"cmkms cluster add (\S+)", said)[1]
+
+    def run(self, name, command):
+        return self.type(name, f"cmkms cluster {command} --yes --home /var/lib/cmkms")
+
+    def logs(self):
+        return "\n".join(machine.tail() for machine in self._running.values())
+
+
+@pytest.fixture
+def hosts(tmp_path, make_node):
+    """A node and five other hosts. The test's thread runs in the node's network namespace."""
+    names = [f"kms-{number}" for number in range(5)]
+    with machines((NODE, *(f"10.0.0.{10 + number}" for number in range(5)))) as (at, *others), on(at):
+        node = make_node(
+            COMETBFT_0_38, "chain", transport=Transport.TCP, chain_id=CHAIN, consensus=NO_ROUND_IS_LOST_BY_CHANCE
+        )
+        node._set("", "priv_validator_laddr", f"tcp://{NODE}:{PORT}")
+        there = Hosts(tmp_path, dict(zip(names, others, strict=True)), node.key_file)
+        try:
+            yield node, there
+        finally:
+            there.kill(*names)
+            node.close()
+
+
+@pytest.fixture
+def sentry(hosts, make_node):
+    """One node at both of the manual's `rpc` addresses. New guards do not sign while it is down or behind."""
+    node, _ = hosts
+    # At full speed, a chain's only validator outruns its sentry.
+    node._set("consensus", "timeout_commit", "1s")
+    sentry = make_node(
+        COMETBFT_0_38,
+        "sentry",
+        transport=Transport.TCP,
+        chain_id=CHAIN,
+        consensus=AT_THE_USUAL_PACE,
+        keeps_its_key=True,
+    )
+    for address in SENTRIES:
+        subprocess.run(["ip", "address", "add", f"{address}/24", "dev", "switch"], check=True)
+    listeners = [sentry.rpc.replace("http", "tcp"), *(f"tcp://{address}:26657" for address in SENTRIES)]
+    sentry._set("rpc", "laddr", ",".join(listeners))
+    sentry.join(node.genesis(), [node])
+    node.join(node.genesis(), [sentry])
+    sentry.start()
+    return sentry
+
+
+def test_chain_advances_through_every_documented_membership_change(hosts, sentry, figure):
+    node, there = hosts
+    there.type("kms-0", there.init("kms-0").replace("--peer kms-0=10.0.0.10:9430", "", 1))
+    there.start("kms-0", "--never-signed", CHAIN)
+    there.type("kms-0", "cmkms cluster wait --home /var/lib/cmkms")
+    node.start()
+    sentry.wait_for_height(5, BLOCKS_SECONDS)
+
+    def one_to_three():
+        lines = [there.make("kms-1"), there.make("kms-2")]
+        there.run("kms-0", f"add {' '.join(lines)}")
+
+    def a_machine_is_lost():
+        there.kill("kms-2")
+        shutil.rmtree(there.home("kms-2"))
+        there.run("kms-0", f"add {there.make('kms-2')}")
+
+    def a_guard_is_lost():
+        there.kill("kms-1")
+        shutil.rmtree(there.home("kms-1") / "data")
+        there.start("kms-1")
+        wait_until((there.home("kms-1") / "data" / "@control").exists, BLOCKS_SECONDS, "kms-1 is up", there.logs)
+        there.run("kms-1", "replace kms-1")
+
+    def three_to_five():
+        there.run("kms-0", f"add {there.make('kms-3')} {there.make('kms-4')}")
+
+    def five_to_three():
+        there.run("kms-3", "remove kms-0 kms-2")
+        there.kill("kms-0", "kms-2")
+
+    for step in (one_to_three, a_machine_is_lost, a_guard_is_lost, three_to_five, five_to_three):
+        pause = longest_pause(node, step)
+        figure(f"{step.__name__.replace('_', ' ')}: at most {pause:.2f} s without a block")
+    commits = node.check_commits(1, node.height() - 1)
+    figure(f"{len(commits)} commits verified, {sum(commit.round > 0 for commit in commits)} of them in a later round")
+
+
+@previous_and(Build.WITHOUT_MEMBERSHIP_ELECTIONS)
+def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, figure, build):
+    node, there = hosts
+    source = tmp_path / "released"
+    source.mkdir()
+    unpack(build, source)
+    first = ("kms-0", "kms-1", "kms-2")
+    members = " ".join(f"--node {name}=10.0.0.{10 + number}:9430" for number, name in enumerate(first))
+    there.type(
+        "homes",
+        f"PYTHONPATH={source} {sys.executable} -m cmkms cluster init {members} --chain-id {CHAIN} "
+        f"--validator-addr tcp://{NODE}:{PORT} --key {node.key_file} --out homes && mv homes/* .",
+    )
+    for name in first:
+        there.start(name, "--never-signed", CHAIN, source=source)
+    there.type("kms-0", "cmkms cluster wait --all --home /var/lib/cmkms")
+    node.start()
+    node.wait_for_height(5, BLOCKS_SECONDS)
+
+    def upgrade():
+        for name in first:
+            there.upgrade(name)
+
+    def a_machine_is_lost():
+        there.kill("kms-2")
+        shutil.rmtree(there.home("kms-2"))
+        there.run("kms-0", f"add {there.make('kms-2')}")
+
+    for step in (upgrade, a_machine_is_lost):
+        figure(f"{step.__name__.replace('_', ' ')}: at most {longest_pause(node, step):.2f} s without a block")
+    assert "version 2" in there.type("kms-1", "cmkms cluster history --home /var/lib/cmkms")
+    commits = node.check_commits(1, node.height() - 1)
+    figure(f"{len(commits)} commits verified")
+    assert [commit for commit in commits if commit.round > 0] == []
+
+
+def longest_pause(node, step):
+    """Run `step`, wait for a few more blocks, and return the longest gap between two blocks."""
+    pauses = []
+    done = threading.Event()
+
+    def watch():
+        while not done.is_set():
+            pauses.append(node.longest_pause_until(node.height() + 5, BLOCKS_SECONDS))
+
+    watching = threading.Thread(target=watch)
+    watching.start()
+    try:
+        step()
+    finally:
+        done.set()
+        watching.join()
+    return max(pauses)

@@ -1,0 +1,96 @@
+"""Rolling upgrade of the replicas and the relay, in either order.
+
+One of four validators upgrades and then restarts its replicas twice more, waiting only as long as the manual requires.
+"""
+
+import signal
+import subprocess
+
+import pytest
+
+from judge.signer_process import environment
+from tests.chain.commits import Flag
+from tests.chain.networks import four_validators
+from tests.support.logged_process import Child
+from tests.support.ports import free_port
+from tests.support.relay_process import Relay
+from tests.support.releases import NOW, Build, command_of
+from tests.support.timeouts import wait_until
+
+pytestmark = [pytest.mark.realnode, pytest.mark.exclusive, pytest.mark.timeout(600)]
+
+CHAIN = "upgraded-1"
+REPLICAS = ("node-0", "node-1", "node-2")
+SECONDS = 90.0
+WAITING = "waiting to take over"
+BLOCKS_AFTER_THE_RELAY = 2
+"""The blocks that may be missed once the relay is back: the one in progress, and one that a guard skips."""
+
+
+@pytest.mark.parametrize(
+    ("order", "has_sentry"),
+    [(("relay", *REPLICAS), True), ((*reversed(REPLICAS), "relay"), False)],
+    ids=["the relay first, with a sentry", "the relay last, without a sentry"],
+)
+def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry):
+    own, other, *_ = nodes = four_validators(make_node, CHAIN)
+    released = command_of(Build.PREVIOUS, tmp_path)
+    homes = {name: tmp_path / "homes" / name for name in REPLICAS}
+    relay = Relay(tmp_path / "relay", own.laddr)
+    running = {}
+    settings = ["--chain-id", CHAIN, "--validator-addr", relay.address, "--key", own.key_file]
+    settings += [f"--node={name}=127.0.0.1:{free_port()}" for name in REPLICAS] + ["--rpc", other.rpc] * has_sentry
+    subprocess.run([*released, "cluster", "init", *settings, "--out", tmp_path / "homes"], check=True)
+    relay.initialize(homes)
+
+    def start(name, program, *options):
+        if name == "relay":
+            arguments = ("relay", "--home", tmp_path / "relay" / "home", "--node-rpc", own.rpc)
+        else:
+            arguments = ("start", "--home", homes[name], "--http-addr", f"127.0.0.1:{free_port()}", *options)
+        running[name] = Child([*program, *arguments], tmp_path / f"{name}.log", environment())
+        ended.callback(running[name].kill_9)
+        running[name].start()
+
+    def logs():
+        return "\n".join(child.tail() for child in running.values())
+
+    for name in order:
+        start(name, released, "--never-signed", CHAIN)
+    subprocess.run([*released, "cluster", "wait", "--all", "--home", homes["node-0"]], check=True)
+    for node in nodes:
+        node.start()
+    wait_until(own.everybody_voted, SECONDS, "every validator votes", logs)
+    first = other.height() + 1
+    logged = len(running["relay"].log.read_text())
+
+    def assert_nothing_was_refused():
+        assert "no replica signed the node" not in running["relay"].log.read_text()[logged:], logs()
+
+    def hand_over():
+        former = running["relay"]
+        waiting = running["relay"].log.read_text().count(WAITING)
+        start("relay", NOW)
+        wait_until(lambda: former.log.read_text().count(WAITING) > waiting, SECONDS, "the next relay waits", logs)
+        assert former.wait_after(signal.SIGUSR1, SECONDS) == 0, logs()
+
+    for name in (*order, *REPLICAS, *REPLICAS):
+        assert_nothing_was_refused()
+        stopped_at = other.height()
+        running[name].stop()
+        start(name, NOW)
+        subprocess.run([*NOW, "cluster", "wait", "--all", "--home", homes.get(name, homes["node-0"])], check=True)
+        if name == "relay":  # The guards refuse any height that was committed while they had no node.
+            relay_restart = range(stopped_at, other.height() + BLOCKS_AFTER_THE_RELAY + 1)
+            other.wait_for_height(relay_restart[-1], SECONDS)
+            wait_until(other.everybody_voted, SECONDS, "the validator votes", logs)
+            logged = len(running["relay"].log.read_text())
+            hand_over()  # From here on, a restart is free, even with replicas of the old release.
+    other.wait_for_height(other.height() + 4, SECONDS)
+    wait_until(own.everybody_voted, SECONDS, "the validator votes", logs)
+
+    commits = other.check_commits(first, other.height() - 1)
+    missed = [commit.height for commit in commits if commit.flags[own.validator_address()] is not Flag.COMMIT]
+    figure(f"{len(commits)} blocks, missed: {missed}, relay restarted in {relay_restart}")
+    assert set(missed) <= set(relay_restart), logs()
+    assert_nothing_was_refused()

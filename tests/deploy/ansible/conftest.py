@@ -1,0 +1,102 @@
+"""Fixtures for the playbook tests: release archives, servers and a chain."""
+
+import os
+import platform
+import shutil
+import subprocess
+import sys
+import tarfile
+
+import pytest
+
+from tests.deploy.ansible.chain import Chain
+from tests.deploy.ansible.sdk_chain import SdkChain
+from tests.deploy.ansible.servers import why_unavailable
+from tests.deploy.ansible.site import Site
+from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
+from tests.support.guard_records import SIGNERS
+from tests.support.packaging.installation import REPOSITORY, run
+
+_PYTHON_VERSION = "import ensurepip, sys; print('%d.%d' % sys.version_info[:2])"
+
+
+@pytest.fixture(scope="session")
+def build_archive(tmp_path_factory):
+    """Return a function that builds a commit for the servers' platform, or with `newer`, an empty commit after it."""
+    if reason := why_unavailable():
+        pytest.skip(f"no servers to deploy to: {reason}")
+    python = subprocess.run(["/usr/bin/python3", "-c", _PYTHON_VERSION], capture_output=True, text=True, check=False)
+    if python.stdout.strip() not in {"3.11", "3.12", "3.13", "3.14"}:
+        pytest.skip("the servers need a supported /usr/bin/python3 with its venv module")
+    cache = os.environ.get("CMKMS_TEST_CACHE", REPOSITORY / ".cache")
+    variables = (f"PYTHONS={python.stdout.strip()}", f"PROCESSORS={platform.machine()}", f"CMKMS_TEST_CACHE={cache}")
+    git = ("git", "-c", "user.name=tester", "-c", "user.email=tester@localhost", "-c", "commit.gpgsign=false")
+
+    def build(commit="HEAD", *, newer=False):
+        clone = tmp_path_factory.mktemp("clone")
+        run("git", "clone", "--quiet", REPOSITORY, clone)
+        run("git", "checkout", "--quiet", commit, cwd=clone)
+        if newer:
+            run(*git, "commit", "--quiet", "--allow-empty", "--message", "Next", cwd=clone)
+        run("env", *variables, "release/build.sh", sys.executable, clone / "dist", cwd=clone)
+        return next(clone.glob("dist/cmkms-*.tar.gz"))
+
+    return build
+
+
+@pytest.fixture(scope="session")
+def archive(build_archive):
+    return build_archive()
+
+
+@pytest.fixture(scope="session")
+def newer_archive(build_archive):
+    return build_archive(newer=True)
+
+
+@pytest.fixture
+def site(archive, tmp_path):
+    with Site(tmp_path, archive) as site:
+        yield site
+
+
+@pytest.fixture
+def chain(site):
+    """A chain that has not started yet. The controller has a copy of our validator's key."""
+    try:
+        chain = Chain(site, binary(COMETBFT_0_38))
+    except Unavailable as reason:
+        pytest.skip(str(reason))
+    (site.controller / site.variables["cmkms_key_file"]).write_text(chain.key)
+    return chain
+
+
+@pytest.fixture
+def sdk_chain(request, site, tmp_path):
+    """Like `chain`, but on the Cosmos SDK."""
+    try:
+        chain = SdkChain(site, tmp_path, **getattr(request, "param", {}))
+    except Unavailable as reason:
+        pytest.skip(str(reason))
+    (site.controller / site.variables["cmkms_key_file"]).write_text(chain.key)
+    return chain
+
+
+@pytest.fixture
+def offline(tmp_path):
+    """A controller with a key file, no sentry, and an archive that has a version but nothing to install."""
+    with tarfile.open(archive := tmp_path / "cmkms-1.tar.gz", "w:gz") as packed:
+        packed.add(tmp_path, "cmkms-1", recursive=False)
+    site = Site(tmp_path, archive)
+    del site.variables["cmkms_rpc"]
+    shutil.copy(SIGNERS / "priv_validator_key.json", site.controller)
+    return site
+
+
+@pytest.fixture
+def bare_site(offline):
+    """That controller with running servers, for the checks that precede the installation."""
+    if reason := why_unavailable():
+        pytest.skip(f"no servers to deploy to: {reason}")
+    with offline:
+        yield offline

@@ -1,0 +1,125 @@
+"""Change the membership behind a real relay by following what the commands print, without restarting the relay."""
+
+import asyncio
+import json
+import re
+import shutil
+import subprocess
+import tomllib
+
+import httpx
+import pytest
+
+from judge.signer_process import CMKMS, environment
+from tests.process.faults.cluster.machines import Machines
+from tests.process.faults.cluster.operator import Operator
+from tests.support.relay_process import accepted_by
+from tests.support.replica_processes import CHAIN, READY, eventually
+from tests.support.screens import unwrapped
+
+FOUNDERS = ("node-0", "node-1", "node-2")
+WARNING = f'cmkms_warning{{chain_id="{CHAIN}",code="relay-unknown-replica"}} 1'
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+@pytest.fixture
+async def operator(tmp_path, node, oracle, relay):
+    with Machines(tmp_path, CHAIN, relay.address) as machines:
+        await asyncio.to_thread(machines.make, *FOUNDERS[:1])
+        await asyncio.to_thread(machines.make, *FOUNDERS[1:])
+        await asyncio.to_thread(machines.write_peer, FOUNDERS, on=FOUNDERS)
+        relay.initialize({name: machines[name].home for name in FOUNDERS})
+        relay.start()
+        machines.start(*FOUNDERS, never_signed=True)
+        await accepted_by(node, relay)
+        operator = Operator(machines, node)
+        operator.begin(machines["node-0"].pub_key())
+        await operator.the_chain_goes_on()
+        yield operator
+        await operator.stop()
+    assert oracle.violations == []
+
+
+def get(machine, path):
+    return httpx.get(f"http://{machine.http_addr}{path}")
+
+
+async def run(machine, *words):
+    command = [*CMKMS, *words, "--home", machine.home]
+    return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, env=environment())
+
+
+async def replace_host(operator, replica_id):
+    """Return the new machine and the output of `cluster add`."""
+    machines = operator.machines
+    name = f"new-{replica_id}"
+    machines[replica_id].kill()
+    await asyncio.to_thread(machines.make, name, replica_id=replica_id)
+    machines[name].write_peer([machines[name].line, machines["node-0"].line.partition("#")[0]])
+    machines.start(name)
+    return machines[name], await operator.run("node-0", "add", machines[name].line)
+
+
+def edit_as_told(output, relay):
+    config = relay.home / "config.toml"
+    outdated = re.findall(r"entry for (\S+)\.", output)
+    kept = [entry for entry in tomllib.loads(config.read_text())["replica"] if entry.split("#")[0] not in outdated]
+    entries = json.dumps(kept + re.findall(r'Add "(.+)"', output))
+    config.write_text(re.sub(r"(?m)^replica = .*", f"replica = {entries}", config.read_text()))
+
+
+async def test_replacements_name_their_entries_and_block_restarts_until_the_relay_lists_them(operator, relay):
+    machines = operator.machines
+    first, first_output = await replace_host(operator, "node-1")
+    await eventually(lambda: WARNING in get(first, "/metrics").text, machines.logs, READY)
+    for command in ("status", "doctor"):
+        shown = unwrapped((await run(first, command)).stdout)
+        assert f'"node-1#{first.line.partition("#")[2]}"' in shown
+        assert "`cmkms doctor`" not in shown
+    assert (await run(first, "cluster", "wait", "--all")).returncode == 0  # Two replicas still reach the node.
+
+    second, second_output = await replace_host(operator, "node-2")
+    members = (machines["node-0"], first, second)
+    await eventually(
+        lambda: all("node-2: it cannot reach any node" in get(one, "/readyz?all").text for one in members),
+        machines.logs,
+        READY,
+    )
+    assert (await run(first, "cluster", "wait", "--all", "--timeout", "2")).returncode == 1
+
+    edit_as_told(first_output + second_output, relay)
+    await eventually(lambda: relay.connected() == [*FOUNDERS], relay.logs)
+    for member in members:
+        assert (await run(member, "cluster", "wait", "--all")).returncode == 0
+        assert WARNING not in get(member, "/metrics").text
+    machines["node-0"].kill()
+    await operator.the_chain_goes_on()
+
+
+@pytest.mark.parametrize("words", [("remove", "node-2"), ("change", "--member=node-0", "--member=node-1")])
+async def test_removal_names_the_entry_to_delete(operator, relay, words):
+    edit_as_told(await operator.run("node-0", *words), relay)
+    await eventually(lambda: "reloaded the list of replicas" in relay.logs(), relay.logs)
+    assert "node-2" not in (relay.home / "config.toml").read_text()
+    await eventually(lambda: relay.connected() == ["node-0", "node-1"], relay.logs)
+    await operator.the_chain_goes_on()
+
+
+async def test_guard_renewal_mentions_the_relay_only_if_the_identity_is_new(operator):
+    machines = operator.machines
+    await asyncio.to_thread(machines.stop, "node-2")
+    shutil.rmtree(machines["node-2"].home / "data")
+    machines.start("node-2")
+    await eventually(lambda: machines["node-2"].sees_all, machines.logs, READY)
+    assert "`replica` setting" not in await operator.run("node-2", "replace", "node-2")
+
+    machines["node-2"].kill()
+    members = ("node-0", "node-1", "new-node-2")
+    await asyncio.to_thread(machines.make, "new-node-2", replica_id="node-2")
+    await asyncio.to_thread(machines.write_peer, members, on=members)
+    await asyncio.to_thread(machines.restart, "node-0", "node-1")
+    machines.start("new-node-2")
+    await eventually(lambda: all(machines[name].sees_all for name in members), machines.logs, READY)
+    output = await operator.run("node-0", "replace", "node-2")
+    assert "Add the line that `cmkms identity show` prints on node-2" in output

@@ -1,0 +1,96 @@
+"""Model checking with Spin: docs/spec/check.py verifies the formal model and fails when it should."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.markdown import section
+
+SPEC = Path(__file__).resolve().parents[3] / "docs" / "spec"
+CHECK = SPEC / "check.py"
+QUICK_SECONDS = 280  # for a busy machine; an idle one needs a few seconds
+
+needs_spin = pytest.mark.skipif(
+    shutil.which("cc") is None or not (shutil.which("spin") or shutil.which("apt-get")),
+    reason="the model is checked with a C compiler and Spin, and here is no apt to fetch Spin with",
+)
+
+
+def check(*arguments, seconds=QUICK_SECONDS, script=CHECK, **variables):
+    return subprocess.run(
+        [sys.executable, str(script), *map(str, arguments)],
+        check=False,
+        capture_output=True,
+        text=True,
+        timeout=seconds,
+        stdin=subprocess.DEVNULL,
+        env=os.environ | variables,
+    )
+
+
+def names(heading, page):
+    """Return the first column of the table in a section."""
+    text = section(page, heading)
+    return [row.split(" | ")[0].removeprefix("| ") for row in text.splitlines() if re.match(r"\| (?!Case )\w", row)]
+
+
+def test_check_fails_without_a_compiler(tmp_path):
+    done = check("--quick", PATH=str(tmp_path))
+    assert done.returncode == 2
+    assert "the model was not checked: there is no C compiler" in done.stderr
+
+
+def test_check_fails_without_spin_or_apt(tmp_path):
+    (tmp_path / "cc").symlink_to("/bin/true")
+    done = check("--quick", PATH=str(tmp_path), CMKMS_TEST_CACHE=str(tmp_path))
+    assert done.returncode == 2
+    assert "the model was not checked: there is no `spin`" in done.stderr
+
+
+def test_results_page_lists_every_case_as_expected():
+    page = (SPEC / "results.md").read_text()
+    listed = re.findall(r'^    _(?:quorum|takeover)\("([^"]+)"', (SPEC / "cases.py").read_text(), re.MULTILINE)
+    shown = names("Invariant checks", page) + names("Reachability checks", page) + names("Counterexamples", page)
+    assert shown == listed
+    assert "not as expected" not in page
+
+
+def test_every_model_switch_is_used_by_a_case():
+    cases = (SPEC / "cases.py").read_text()
+    models = "".join((SPEC / name).read_text() for name in ("quorum.pml", "takeover.pml"))
+    switches = set(re.findall(r"\b(?:BREAK|WITNESS)_[A-Z_]*[A-Z]\b", models))
+    assert switches
+    assert {switch for switch in switches if f'"{switch}"' not in cases} == set()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@needs_spin
+def test_quick_cases_hold_and_broken_variants_yield_counterexamples(tmp_path):
+    done = check("--quick", "--results", tmp_path / "results.md")
+    assert done.returncode == 0, done.stdout + done.stderr
+    page = (tmp_path / "results.md").read_text()
+    assert names("Invariant checks", page)
+    assert names("Counterexamples", page)
+    assert "is signed at HRS 1" in page
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@needs_spin
+def test_unexpected_violation_fails_the_run(tmp_path):
+    # Copy the model and force `BREAK_STRICT` on for every case.
+    for file in SPEC.iterdir():
+        if file.suffix in {".py", ".pml"}:
+            shutil.copy(file, tmp_path)
+    model = tmp_path / "quorum.pml"
+    model.write_text("#define BREAK_STRICT\n" + model.read_text())
+    cache = os.environ.get("CMKMS_TEST_CACHE") or str(SPEC.parents[1] / ".cache")
+    done = check("--only", "3 to 1", script=tmp_path / "check.py", CMKMS_TEST_CACHE=cache)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "expected: holds" in done.stdout
