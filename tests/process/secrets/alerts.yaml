@@ -1,5 +1,5 @@
 # For `promtool test rules`: what is not listed must not fire.
-rule_files: [../../configs/kms-alerts.yaml]
+rule_files: [../../../configs/kms-alerts.yaml]
 evaluation_interval: 1m
 
 tests:

@@ -1,6 +1,6 @@
 # For `promtool test rules`: replicas scraped every minute, as Prometheus does by default. Each story lasts until an operator
 # should have been told; what is not listed must not fire.
-rule_files: [../../configs/alerts.yaml]
+rule_files: [../../../configs/alerts.yaml]
 evaluation_interval: 1m
 
 tests:
