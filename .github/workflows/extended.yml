@@ -44,9 +44,8 @@ jobs:
         run: |
           make venv
           docker build --build-arg VERSION="$(release/version.py)" -t localhost/cmkms:test .
-          commit_of() { .venv/bin/python -c "from tests.support.releases import Build; print(Build.$1)"; }
-          git archive "$(commit_of PREVIOUS)" | docker build -t localhost/cmkms:previous -
-          git archive "$(commit_of WITHOUT_REJECTION_REASONS)" | docker build -t localhost/cmkms:without-relay -
+          previous=$(.venv/bin/python -c 'from tests.support.releases import PREVIOUS; print(PREVIOUS)')
+          git archive "$previous" | docker build -t localhost/cmkms:previous -
           cometbft=$(.venv/bin/python -c 'from tests.support import binaries as b; print(b.binary(b.COMETBFT_0_38))')
           docker build -t localhost/node:test -f - "$(dirname "$cometbft")" <<EOF
           FROM localhost/cmkms:test
@@ -62,5 +61,5 @@ jobs:
           kind: Cluster
           nodes: [{role: control-plane}, {role: worker}, {role: worker}, {role: worker}]
           EOF
-          "$kind" load docker-image localhost/cmkms:test localhost/cmkms:previous localhost/cmkms:without-relay localhost/node:test
+          "$kind" load docker-image localhost/cmkms:test localhost/cmkms:previous localhost/node:test
       - run: CMKMS_TEST_KUBECONFIG="$RUNNER_TEMP/kubeconfig" make test-kubernetes

@@ -25,7 +25,7 @@ from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.host import ChainInactiveHere, ChainNotOpen, ChainOnlyElsewhere, StillLoading
-from cmkms.replica.control.compat import machines
+from cmkms.replica.control.requests import GetMachines
 from cmkms.signing.shares.store import read_key_marker
 
 _LOAD_SECONDS: Final = 3.0
@@ -91,7 +91,8 @@ def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Pro
     """Return the keys of `chain`, or of all chains, that are configured but not open, each with the cause."""
     replica = ReplicaClient(home)
     deadline = time.monotonic() + _LOAD_SECONDS
-    while (cluster := machines(replica)) is not None:
+    while True:
+        cluster = replica.call(GetMachines())
         errors = cluster.load_errors
         config = saved_config(home)
         configured = () if config is None else (*(key.id for key in config.chains), *config.faulty)
@@ -104,7 +105,6 @@ def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Pro
         if not is_loading or time.monotonic() >= deadline:
             return {key_id: Verbatim(errors[key_id]) if key_id in errors else StillLoading() for key_id in unopened}
         time.sleep(STEP_SECONDS)
-    return {}  # The replica runs a release that cannot list its keys.
 
 
 def saved_config(home: str | None) -> NodeConfig | None:

@@ -23,13 +23,13 @@ from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.status import NodeStatus
 from cmkms.problems.signing import Electing
-from cmkms.replica.control import compat
 from cmkms.replica.control.client import MAX_ANSWER_BYTES, call
 from cmkms.replica.control.replies import (
     ServedKey,
 )
 from cmkms.replica.control.requests import (
     CheckApprovals,
+    GetKeys,
     GetStatus,
     Request,
 )
@@ -75,7 +75,7 @@ class ReplicaClient:
 
     def served_keys(self) -> list[ServedKey]:
         """Return the chain's live keys, starting with the one in use."""
-        return compat.served_keys(self)
+        return self.call(GetKeys()).keys
 
     def for_key(self, key: ServedKey) -> ReplicaClient:
         return ReplicaClient(self._home, key.chain_id, key.id)
@@ -88,7 +88,7 @@ class ReplicaClient:
             changing: For a membership change, the replicas that it adds or removes. In that case only the other members
                 need approval, and only on this host.
         """
-        compat.check_approvals(self.for_key(key), CheckApprovals(changing=None if changing is None else [*changing]))
+        self.for_key(key).call(CheckApprovals(changing=None if changing is None else [*changing]))
 
 
 # ---------------------------------------------------------------------------------------------------------- status

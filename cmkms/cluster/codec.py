@@ -63,7 +63,7 @@ ViewBytes = Annotated[bytes, Sized[bytes]("I", MAX_VIEW_BYTES)]
 
 
 class LogEnd(Struct, frozen=True):
-    """The last entry in a member's log. Older releases prefer the candidate with the longer log."""
+    """The last entry in a member's log. The wire format requires it, but no election depends on it."""
 
     term: Number
     index: Number

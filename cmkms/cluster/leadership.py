@@ -218,10 +218,7 @@ class Leadership:
         return True
 
     def request_leadership(self, leader: str) -> bool:
-        """Ask the leader, on an operator's behalf, to hand over to this member. Return True if the request was sent.
-
-        A leader that runs an earlier release ignores the request.
-        """
+        """Ask the leader, on an operator's behalf, to hand over to this member. Return True if the request was sent."""
         return leader in self.election.connected_voters and self._send_message(leader, TimeoutNow(self.term))
 
     # ---------------------------------------------------------------------------------------------------- serialization

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from cmkms.cluster.compat import chain_of_node, serves_unknown_nodes
 from cmkms.cluster.leadership import Leadership
 from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, ProofReport, RelayedStatus, SigningTime, Status
 from cmkms.common.binary import quoted
@@ -48,29 +47,29 @@ class OtherReplica(Struct):
     asked: dict[KeyId, HRS] = field(default_factory=dict)
     """For each inactive key, the HRS that a node is requesting from this peer, or `NEVER`."""
     node_info: NodeInfo | None = None
-    """Its latest `NodeInfo`, which older releases do not send."""
     nodes: dict[ChainId, tuple[NodeSeen, ...]] = field(default_factory=dict)
     """The peer's view of its nodes, by chain."""
     served: frozenset[ChainId] = frozenset()
     """The chains for which it is serving a node."""
     ttl: float = 0.0
     """Its `default_ttl`."""
-    accepts_watermark_updates: bool = False
     listed: dict[str, bytes] = field(default_factory=dict)
     """Its peer list, mapping each ID to an identity (empty if there is no fingerprint)."""
     key_tables: dict[ChainId, KeyTable] = field(default_factory=dict)
-    """Its key tables by chain. Empty if its release does not send them."""
     share_reports: LatestReports = field(default_factory=LatestReports)
     distrusts: dict[KeyId, bytes] = field(default_factory=dict)
     """For each key, the ID of the local guard file that the peer claims to have seen roll back."""
     proof_report: ProofReport | None = None
-    """Its latest `ProofReport`, which older releases do not send."""
     starting_guards: frozenset[KeyId] = frozenset()
     """The keys in its latest `StartingGuards`."""
     proven_heights: dict[KeyId, int] = field(default_factory=dict)
-    """The heights in its latest `ProvenGuards`, which older releases do not send."""
+    """The heights in its latest `ProvenGuards`."""
     signing_time: SigningTime | None = None
-    """Its latest `SigningTime`, which older releases do not send."""
+
+    @property
+    def has_reported(self) -> bool:
+        """Whether the first reports of the session have all arrived."""
+        return self.status is not None and self.node_info is not None
 
     def key_table(self, chain_id: ChainId) -> KeyTable:
         """Return the peer's report on a chain's keys, or an empty table."""
@@ -81,7 +80,7 @@ class OtherReplica(Struct):
         self.node_info = node_info
         nodes = defaultdict[ChainId, list[NodeSeen]](list)
         for node in node_info.nodes:
-            nodes[chain_of_node(node)].append(node)
+            nodes[node.chain_id].append(node)
         self.nodes = {chain_id: tuple(seen) for chain_id, seen in nodes.items()}
         served_chains = (chain_id for chain_id, seen in nodes.items() if any(node.state == "served" for node in seen))
         previously_served = self.served
@@ -264,9 +263,7 @@ class OtherReplicas(Struct):
         return relayed if self.clock() - relayed.peer.heard <= _RELAYED_SECONDS else None
 
     def nodes(self, chain_id: ChainId, own: tuple[NodeSeen, ...]) -> dict[str, tuple[NodeSeen, ...]]:
-        """Return each replica's view of a chain's nodes, or nothing if an older release may be serving them."""
-        if any(map(serves_unknown_nodes, self)):
-            return {}
+        """Return each replica's view of a chain's nodes."""
         relayed = [self.reported(member) for member in self._reported]
         peers = list(self) + [entry.peer for entry in relayed if entry is not None]
         nodes_by_peer = {other.member: other.nodes.get(chain_id, ()) for other in peers if other.node_info is not None}
@@ -277,8 +274,8 @@ class OtherReplicas(Struct):
         members = []
         for other in filter(self.is_member, self):
             has_nodes = other.status is not None and other.status.nodes > 0
-            serves_chain = has_nodes and chain_id in other.served
-            if serves_chain or serves_unknown_nodes(other):
+            # A peer that has only just connected has yet to say on which chains its nodes are.
+            if has_nodes and (chain_id in other.served or other.node_info is None):
                 members.append(other.member)
         return members
 

@@ -40,7 +40,7 @@ _MAX_SIGN_BYTES: Final = 512
 _MAX_SIGNATURE: Final = 256
 """Upper bound on a signature. Ed25519 needs 64 bytes."""
 _MAX_LEASES: Final = 16
-"""Upper bound on the leases in a view. Older releases also send previous leases, newest first."""
+"""Upper bound on the leases in a view. Only the latest counts."""
 
 
 class LeaseTaken(Struct, frozen=True, order=True):
@@ -120,7 +120,7 @@ class View:
             raise PeerProtocolError(f"invalid view: {len(data)} bytes, version {data[:1].hex() or 'none'}")
         content = _CONTENT.unpack(data, "a view", len(_VERSION))
         last_issued = {chain.chain_id: chain.state for chain in content.chains}
-        latest_lease = max(content.leases, default=None)  # Older releases also send previous leases.
+        latest_lease = max(content.leases, default=None)
         return View(last_issued, latest_lease)
 
 

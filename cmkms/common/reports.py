@@ -41,7 +41,7 @@ MAX_TIMINGS: Final = 512
 class NodeSeen(Struct, frozen=True):
     """A node's state as seen by one replica, and how many seconds it has been in that state."""
 
-    chain_id: str
+    chain_id: ChainId
     address: str
     state: NodeState
     seconds: int

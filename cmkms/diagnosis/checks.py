@@ -56,7 +56,7 @@ def _absent(status: NodeStatus) -> Iterator[str]:
 def lost_nodes(status: NodeStatus) -> list[str]:
     """Describe the chains that have signed before and could sign now, but have no node."""
     ready = (chain for chain in worst_first(status) if chain.can_sign)
-    return one_line_each(chain for chain in ready if chain.last_signed and not status.served(chain))
+    return one_line_each(chain for chain in ready if chain.last_signed and not chain.served)
 
 
 # ------------------------------------------------------------------------------------------------------ stopping a node

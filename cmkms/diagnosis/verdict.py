@@ -79,7 +79,7 @@ def conclude(replica: NodeStatus, host_problems: Sequence[Problem], findings: Se
             replica=replica,
             host_problems=host_problems,
             guard_tasks=tasks.get(found.chain.chain_id, ()),
-            has_node=replica.served(found.chain) > 0,
+            has_node=found.chain.served > 0,
         )
         for found in findings
     )

@@ -84,7 +84,6 @@ class OwnGuardStatus(Struct, frozen=True):
     round: int = 0
     step: int = 0
     sealed: bool = False
-    max_height: int | None = None
     fuse: DisabledStatus | None = None
     members: tuple[str, ...] = ()
     reason: str = ""
@@ -313,8 +312,8 @@ class ChainStatus(Struct, frozen=True):
     """A problem outside cmkms, such as jail or nil votes."""
     next: HRS = NEVER
     """The lowest height, round and step that can still be signed."""
-    served: int | None = None
-    """The number of node connections in use across all replicas, or None if a replica does not report it."""
+    served: int = 0
+    """The number of node connections in use across all replicas."""
     missing: Missing | None = None
     """The blocks that the chain is committing without this validator, even if the cluster can sign."""
     held: MissCause | None = None

@@ -290,7 +290,7 @@ class History:
                 self._previous_status = replace(status, leader_id=before.leader_id, term=before.term)
         for chain in status.chains:
             self._check_outage(chain)
-            self._check_node(chain, has_node=status.served(chain) > 0)
+            self._check_node(chain, has_node=chain.served > 0)
             self._check_jail(chain)
 
     def _check_jail(self, chain: ChainStatus) -> None:

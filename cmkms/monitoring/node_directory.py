@@ -64,10 +64,6 @@ class NodeDirectory:
         self._reporting.discard(member)
         self._merged.clear()
 
-    def is_reporting(self, member: str) -> bool:
-        """Return True if a peer has sent its list on the current connection, which earlier releases never do."""
-        return member in self._reporting
-
     def address_of(self, chain_id: ChainId, member: str, address: str) -> str:
         """Return the address by which we know the node that `member` reaches at `address`."""
         return self._nodes(chain_id).addresses.get((member, address), address)

@@ -180,6 +180,6 @@ class OnChain(Struct, frozen=True):
         )
 
     def describe_age(self, now: float) -> str:
-        """Describe the report's age at Unix time `now`. Empty for earlier releases, which do not report it."""
+        """Describe the report's age at Unix time `now`. Empty if it is unknown."""
         observed_at = unix(self.observed_at)
         return "" if observed_at is None else f"checked {duration(max(0.0, now - observed_at))} ago"

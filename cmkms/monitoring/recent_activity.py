@@ -168,7 +168,7 @@ class RecentActivity:
         self._last_peer_report_at = self.clock()
         if self._last_peer_report_at - previous_report_at > _SILENT_SECONDS:
             self._note_silence(previous_report_at, self._last_peer_report_at)
-        # The ages arrived in the preceding message. Earlier releases send none, so their requests count as new.
+        # The ages arrived in the preceding message. A request without one counts as new.
         ages = chain(self._peer_ages.pop(member, ()), repeat(0.0))
         for event, age in zip(events, ages, strict=False):
             self._record(member, event, self._last_peer_report_at - age, self._wall() - age)

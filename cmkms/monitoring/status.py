@@ -180,15 +180,8 @@ class NodeStatus(Struct, frozen=True):
     @property
     def nodes(self) -> int:
         """The number of node connections in use across all connected replicas."""
-        if self.chains and all(chain.served is not None for chain in self.chains):
-            # A chain on standby shares its connections with another one, so they would count twice.
-            return sum(chain.served or 0 for chain in self.chains if not chain.is_on_standby)
-        # Earlier releases report only a total for each replica.
-        return sum(replica.nodes for replica in self.replicas if replica.connected or replica.reported_by)
-
-    def served(self, chain: ChainStatus) -> int:
-        """Return the number of connections in use to a chain's nodes. Earlier releases report only the total."""
-        return self.nodes if chain.served is None else chain.served
+        # A chain on standby shares its connections with another one, so they would count twice.
+        return sum(chain.served for chain in self.chains if not chain.is_on_standby)
 
     def describe(self, node: ConnectionStatus, chain: ChainStatus) -> tuple[Tone, str]:
         """Return the severity and a description of this replica's connection to a node."""
@@ -198,7 +191,7 @@ class NodeStatus(Struct, frozen=True):
         if node.state != "waiting":
             return ("bad", node.detail) if node.detail else ("doubt", "no requests yet")
         seems_to_use_other_signer = node.address == chain.elsewhere
-        if self.served(chain) and not seems_to_use_other_signer:
+        if chain.served and not seems_to_use_other_signer:
             return "good", "served by another replica"
         tone: Tone = "bad" if seems_to_use_other_signer else "doubt"
         return tone, "not served by any replica; it is using another signer or is unresponsive"

@@ -66,24 +66,19 @@ _SHORT_ADDRESS: Final = 12
 
 
 class _RelayReport(Struct, frozen=True):
-    """The blocks of a relay's node, as they are sent to the replicas. `made` is 0 if it is unknown.
-
-    Earlier releases send no `commit_round`, and a date that ignores the voting power.
-    """
+    """The blocks of a relay's node, as they are sent to the replicas. `made` is 0 if it is unknown."""
 
     chain_id: str
     height: int
+    commit_round: int
     newest: int = 0
     made: Annotated[float, Meta(ge=0)] = 0.0
     needs_key: bool = False
     newest_at: float | None = None
     is_lagging: bool = False
-    commit_round: int | None = None
 
 
 _REPORT: Final = Decoder(_RelayReport)
-_EARLIER_FIELDS: Final = {"is_own": True, "round": -1, "voted": NEVER, "sight": 1, "waits": True}
-"""Fields that earlier releases expect. They say that the node shows no votes, and that the chain may need the key."""
 
 
 class Standstill(Struct, frozen=True):
@@ -557,11 +552,7 @@ def pack(observed: ChainObservation) -> bytes:
     The current time is included so that an unchanged observation still has new bytes, since replicas ignore a repeat.
     """
     fields = {name: getattr(observed, name) for name in _RelayReport.__struct_fields__}
-    return encode(
-        fields
-        | {"made": observed.made or 0.0, "needs_key": bool(observed.needs_key), "at": time.time()}
-        | _EARLIER_FIELDS
-    )
+    return encode(fields | {"made": observed.made or 0.0, "needs_key": bool(observed.needs_key), "at": time.time()})
 
 
 def unpack(data: bytes) -> ChainObservation | None:
@@ -570,7 +561,5 @@ def unpack(data: bytes) -> ChainObservation | None:
         report = json_text.unpack(_REPORT, data)
     except ValueError:
         return None
-    # An earlier release sends no round, and its date is unusable because it ignores the voting power.
-    date = None if report.commit_round is None else report.made
-    fields = asdict(report) | {"made": date or None, "commit_round": report.commit_round or 0}
+    fields = asdict(report) | {"made": report.made or None}
     return ChainObservation(**fields, is_own=True)

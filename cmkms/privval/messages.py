@@ -81,8 +81,8 @@ _MEMBERSHIPS = 1005
 NOT_LISTED_MESSAGE = chunk_field(1006, b"not listed")
 """The only message that a relay sends to a replica that it does not list.
 
-Its field number is even, unlike a request's. An earlier release therefore closes the connection, whereas it would take
-any request, even an unknown one, as evidence that it is serving the node.
+Its field number is even, unlike a request's. A signer that does not know it therefore closes the connection, whereas it
+would take any request, even an unknown one, as evidence that it is serving the node.
 """
 MAX_CHAIN_STATE_BYTES = 1024
 """Upper bound on the encoded chain state, which is a few numbers and a chain ID."""

@@ -99,8 +99,8 @@ class AwaitingKeyReports(_RotationWaits, frozen=True):
     members: tuple[str, ...]
 
 
-class MembersOutdated(_RotationWaits, frozen=True):
-    message = "upgrade {members} from an earlier release of cmkms first"
+class MembersConnecting(_RotationWaits, frozen=True):
+    message = "still waiting for the list of keys from {members}"
 
     members: tuple[str, ...]
 

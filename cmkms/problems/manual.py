@@ -19,8 +19,6 @@ from cmkms.problems.actions import Action, Platform, current_platform
 from cmkms.problems.problem import Problem
 
 ANY_TEXT: Final = "\N{HORIZONTAL ELLIPSIS}"
-_RENAMED: Final = {"pins": "fingerprints"}
-"""Terms that appear in the logs of earlier releases, mapped to their current equivalents."""
 _MIN_PATTERN_LETTERS: Final = 12
 """Minimum length of a message used as a search pattern. Shorter messages only join others and match anything."""
 
@@ -153,8 +151,6 @@ def _compiled(quote: str) -> re.Pattern[str]:
 
 def search(text: str) -> list[Entry]:
     """Return the entries that match a code, alert, message or message fragment, best match first."""
-    for old, new in _RENAMED.items():
-        text = text.replace(old, new)
     if by_name := [entry for entry in entries() if text in entry.names]:
         return by_name
     phrase = " ".join(_normalize(text).split())

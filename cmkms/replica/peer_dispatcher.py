@@ -13,16 +13,15 @@ from msgspec.structs import replace
 
 from cmkms.cluster.other_replicas import OtherReplica
 from cmkms.cluster.peers.messages import (
+    PROTOCOL_VERSIONS,
     ActivationProgress,
     DelayReport,
     DisableGuard,
-    GiveUpGuard,
     Goodbye,
     Hello,
     IncludedPrecommit,
     KeyRequest,
     KeyTable,
-    LatencyWarning,
     Message,
     NewKey,
     NodeInfo,
@@ -57,7 +56,6 @@ from cmkms.replica.signing_messages import SigningMessages
 from cmkms.signing.messages import Forward, Forwarded, NotLeader
 from cmkms.signing.shares.cosigning import Cosign, Cosigned
 
-PROTOCOL_VERSION: Final = 1
 _MEMBERS_ONLY: Final = (
     Accept,
     Peek,
@@ -91,9 +89,7 @@ class PeerDispatcher:
         info = self._replica.info
         guard_reports = tuple(key.guards.report for key in self._keys.values())
         ttl_ms = round(info.ttl_seconds * 1000)
-        return Hello(
-            PROTOCOL_VERSION, PROTOCOL_VERSION, info.release, info.me, info.boot, ttl_ms, info.members, guard_reports
-        )
+        return Hello(*PROTOCOL_VERSIONS, info.release, info.me, info.boot, ttl_ms, info.members, guard_reports)
 
     def peer_up(self, member: str, identity: bytes, hello: Hello) -> None:
         replica = self._replica
@@ -124,7 +120,6 @@ class PeerDispatcher:
     def _send_current_state(self, member: str) -> None:
         """Send a newly connected peer the reports that the other peers have already received."""
         replica = self._replica
-        self._send(member, WatermarkUpdate())  # An empty update tells the peer that we accept them.
         self._send(member, PeerList(replica.info.members))
         self._send(member, replica.broadcast.proof_report)
         self._send(member, replica.broadcast.starting_guards)
@@ -154,9 +149,6 @@ class PeerDispatcher:
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         return self._replica.rollbacks.twin(member, boot)
-
-    def status(self) -> Status:
-        return self._replica.broadcast.status()
 
     def received(self, member: str, message: Message) -> None:
         """Implement `PeerHandlers.received`. Raises `PeerError` for a message that no honest replica would send."""
@@ -230,7 +222,6 @@ class PeerDispatcher:
         member = other.member
         match message:
             case WatermarkUpdate(guards=guards):
-                other.accepts_watermark_updates = True
                 self._apply_watermark_updates(other, guards)
             case RaftMessage(data=data):
                 replica.placement.log_ignored_offer(data)
@@ -239,8 +230,6 @@ class PeerDispatcher:
                 self._apply_status(other, message)
             case SignedSequence():
                 replica.sequences.store(member, other.identity, message)
-            case GiveUpGuard() | LatencyWarning():
-                pass  # Only earlier releases send these. A peer is not allowed to replace our guard.
             case ActivationProgress():
                 self._apply_activation_progress(other, message)
             case Shares() | RosterMessage() | UnsignedHeight() | ObservedPrecommit() | IncludedPrecommit():

@@ -15,7 +15,6 @@ from typing import Annotated, Final, Protocol, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
-from msgspec.structs import replace
 
 from cmkms.core.errors import OperatorError
 from cmkms.secrets.curve import combine, fits
@@ -49,7 +48,7 @@ class KeyAnswer(Struct, frozen=True):
     Attributes:
         version: The epoch of the share set. The master key is the same in every epoch.
         holders: The shareholders, by key server ID.
-        servers: The shareholders' addresses. Earlier releases omit this.
+        servers: The shareholders' addresses.
     """
 
     operator: str
@@ -57,7 +56,7 @@ class KeyAnswer(Struct, frozen=True):
     version: int
     threshold: int
     holders: _Holders
-    servers: Annotated[dict[str, ServerAddress], Meta(max_length=64)] = {}
+    servers: Annotated[dict[str, ServerAddress], Meta(max_length=64)]
 
     @property
     def common(self) -> object:
@@ -68,19 +67,18 @@ class KeyAnswer(Struct, frozen=True):
 class Part(Struct, frozen=True):
     """The response to `POST /secrets`, or to `POST /app/sign`, which omits the environment.
 
-    `image_digest` is the image that the environment is intended for. Earlier releases omit it, along with the fields
-    that describe the master key.
+    `image_digest` is the image that the environment is intended for.
     """
 
     operator: str
     version: int
     encrypted_partial_sig: str
+    master_public_key: str
+    threshold: int
+    holders: _Holders
     encrypted_env: str = ""
     public_env: dict[str, str] = {}
     image_digest: str = ""
-    master_public_key: str = ""
-    threshold: int = 0
-    holders: _Holders = {}
 
     @property
     def about_key(self) -> object:
@@ -90,12 +88,6 @@ class Part(Struct, frozen=True):
     def common(self) -> object:
         """The fields on which all servers should agree."""
         return self.about_key, self.encrypted_env, self.public_env, self.image_digest
-
-    def with_key(self, answer: KeyAnswer) -> Part:
-        """Return this response with the master key fields filled in from the server's `KeyAnswer`."""
-        return replace(
-            self, master_public_key=answer.master_public_key, threshold=answer.threshold, holders=answer.holders
-        )
 
 
 class ShareState(StrEnum):
@@ -107,7 +99,7 @@ class ShareState(StrEnum):
 
 
 class ServerStatus(Struct, frozen=True):
-    """The response to `GET /status`. Earlier releases omit the fields that have a default.
+    """The response to `GET /status`.
 
     Attributes:
         epoch: The epoch of the server's share, or 0 if it has none.

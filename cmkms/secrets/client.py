@@ -235,7 +235,7 @@ class KMSClient:
             return {"attestation_method": method, "attestation": to_base64(content.encode()), "attest_time": now}
 
         joined = _run_sync(self._fetch_app_key("/secrets", app_id, proof))
-        if image_digest and joined.image_digest not in {"", as_digest(image_digest)}:  # Earlier releases omit it.
+        if image_digest and joined.image_digest != as_digest(image_digest):
             raise OperatorError(
                 f"{app_id}: the attestation is for image {joined.image_digest}, not the expected {image_digest}"
             )
@@ -469,14 +469,7 @@ class KMSClient:
             return None
 
         async def ask(http: httpx.AsyncClient, url: str) -> Part:
-            part = await self._request(http, "POST", url + path, Part, rsa_digest, json=request)
-            if part.master_public_key:
-                return part
-            # Earlier releases describe the master key only in a separate response.
-            key_answer = await self._request(http, "GET", f"{url}/pubkey", KeyAnswer)
-            if (key_answer.operator, key_answer.version) != (part.operator, part.version):
-                raise UnavailableError(f"{url}: a resharing is in progress")
-            return part.with_key(key_answer)
+            return await self._request(http, "POST", url + path, Part, rsa_digest, json=request)
 
         async with self._new_http() as http:
             polling = Polling(self._urls, partial(ask, http), self.patience)

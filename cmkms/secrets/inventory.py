@@ -71,9 +71,8 @@ class Inventory(Struct, frozen=True):
         log: The application's publications, if the newest is in effect.
         served: The releases that the application gets.
         methods: The attestation methods that the server accepts.
-        revoked: The application's publications, if the newest is revoked. Earlier releases would serve them if they
-            were in `log`.
-        pinned: Each application's pinned developer key, if the request names no application. Earlier releases omit it.
+        revoked: The application's publications, if the newest is revoked.
+        pinned: Each application's pinned developer key, if the request names no application.
         revoked_numbers: The numbers of each application's revoked publications, if the request names no application.
     """
 

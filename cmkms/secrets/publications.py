@@ -80,7 +80,7 @@ class PublicationAccepted(Struct, frozen=True):
 
 
 class ReleaseHistory(Struct, frozen=True):
-    """The response to `GET /history/APP`. Earlier releases omit `access`."""
+    """The response to `GET /history/APP`."""
 
     operator: str
     changes: tuple[ReleaseChange, ...]
@@ -129,7 +129,7 @@ class PublicationLog(Struct, frozen=True, dict=True):
     changes: Annotated[tuple[ReleaseChange, ...], Meta(max_length=_MAX_CHANGES)]
     earlier: Annotated[tuple[Publication, ...], Meta(max_length=_MAX_EARLIER)] = ()
     revocation: Revocation | UnsetType = UNSET
-    """Set once `newest` is revoked. It is omitted until then, so that earlier releases compute the same `digest`."""
+    """Set once `newest` is revoked. It is omitted until then, which keeps the `digest` of a stored log stable."""
 
     @cached_property
     def signers(self) -> Mapping[Publication, str]:

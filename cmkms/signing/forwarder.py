@@ -90,8 +90,8 @@ class Forwarder:
         return True
 
     def _transmit(self, member: str, forward: Forward, node_id: str | None) -> bool:
-        """Send a request, with the ID of its node if there is one and the peer supports that."""
-        if node_id and self._routing.accepts_node_ids(member):
+        """Send a request, with the ID of its node if there is one."""
+        if node_id:
             forward = ForwardFromNode(**asdict(forward), node_id=node_id)
         return self._routing.send(member, forward)
 

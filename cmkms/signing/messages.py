@@ -28,7 +28,7 @@ class Forward(Struct, frozen=True):
 class ForwardFromNode(Forward, frozen=True):
     """A `Forward` with the ID of the requesting node. Optional, and sent only to peers that have listed their nodes.
 
-    Only this request can be refused with `OTHER_NODE`, a reason that earlier releases cannot decode.
+    Only this request can be refused with `OTHER_NODE`.
     """
 
     node_id: str

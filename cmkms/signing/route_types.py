@@ -61,11 +61,9 @@ class Routing(Struct, frozen=True):
         verify: Checks a signature by the key, given the sign-bytes and the signature.
         others_would_reject: Returns whether most guards would reject a vote, judging by their reports and the leader's
             refusal.
-        accepts_node_ids: Returns whether a peer understands `ForwardFromNode`.
     """
 
     routes: Routes
     send: PeerSender
     verify: Callable[[bytes, bytes], bool]
     others_would_reject: Callable[[HRS, bytes, str], bool]
-    accepts_node_ids: Callable[[str], bool]

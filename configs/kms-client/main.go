@@ -224,14 +224,6 @@ func (o operator) ask(ctx context.Context, body []byte, nonce string) answer {
 	for {
 		found := answer{from: o.url}
 		found.err = o.call(ctx, http.MethodPost, "/secrets", body, nonce, &found.part)
-		if found.err == nil && found.part.MasterKey == "" {
-			// Earlier releases report this in a different field.
-			version := found.part.Version
-			found.err = o.call(ctx, http.MethodGet, "/pubkey", nil, "", &found.part.sharing)
-			if found.err == nil && found.part.Version != version {
-				found.err = fmt.Errorf("%w: it is renewing its share", errPasses)
-			}
-		}
 		pause := time.Second
 		var wanted busy
 		if errors.As(found.err, &wanted) {

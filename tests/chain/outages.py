@@ -36,7 +36,7 @@ from tests.support.network.stage import DistantCluster
 from tests.support.network.wire import LinkConditions, Network
 from tests.support.provenance import provenance
 from tests.support.relay_process import Relay
-from tests.support.releases import NOW, Build, command_of
+from tests.support.releases import NOW, PREVIOUS, command_of
 from tests.support.timeouts import wait_until
 
 CHAIN = "outages-1"
@@ -287,7 +287,7 @@ def _work(name, *, relayed):
         def make_node(*arguments, **how):
             return ended.enter_context(closing(_make_node(directory, *arguments, **how)))
 
-        program = command_of(Build.PREVIOUS, directory) if ROUTINE[name] is Validator.upgrade else NOW
+        program = command_of(PREVIOUS, directory) if ROUTINE[name] is Validator.upgrade else NOW
         setup = TwoNodes if name in _WITH_TWO_NODES else Validator
         validator = setup(directory, make_node, ended, has_relay=relayed, program=program)
         sentry = validator.sentry

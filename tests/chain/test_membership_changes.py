@@ -18,7 +18,7 @@ from tests.chain.node import Transport
 from tests.support.binaries import COMETBFT_0_38
 from tests.support.logged_process import Child
 from tests.support.machines import inside, machines, on, why_none
-from tests.support.releases import Build, previous_and, unpack
+from tests.support.releases import PREVIOUS, unpack
 from tests.support.timeouts import wait_until, within
 
 pytestmark = [pytest.mark.realnode, pytest.mark.skipif(bool(why_none()), reason=why_none()), pytest.mark.timeout(600)]
@@ -178,14 +178,13 @@ def test_chain_advances_through_every_documented_membership_change(hosts, sentry
     figure(f"{len(commits)} commits verified, {sum(commit.round > 0 for commit in commits)} of them in a later round")
 
 
-@previous_and(Build.WITHOUT_MEMBERSHIP_ELECTIONS)
-def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, figure, build):
+def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, figure):
     node, there = hosts
     source = tmp_path / "released"
     source.mkdir()
-    unpack(build, source)
+    unpack(PREVIOUS, source)
     first = ("kms-0", "kms-1", "kms-2")
-    members = " ".join(f"--node {name}=10.0.0.{10 + number}:9430" for number, name in enumerate(first))
+    members = " ".join(f"--replica {name}=10.0.0.{10 + number}:9430" for number, name in enumerate(first))
     there.type(
         "homes",
         f"PYTHONPATH={source} {sys.executable} -m cmkms cluster init {members} --chain-id {CHAIN} "

@@ -14,7 +14,7 @@ from tests.chain.networks import four_validators
 from tests.support.logged_process import Child
 from tests.support.ports import free_port
 from tests.support.relay_process import Relay
-from tests.support.releases import NOW, Build, command_of
+from tests.support.releases import NOW, PREVIOUS, command_of
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.exclusive, pytest.mark.timeout(600)]
@@ -34,7 +34,7 @@ BLOCKS_AFTER_THE_RELAY = 2
 )
 def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
-    released = command_of(Build.PREVIOUS, tmp_path)
+    released = command_of(PREVIOUS, tmp_path)
     homes = {name: tmp_path / "homes" / name for name in REPLICAS}
     relay = Relay(tmp_path / "relay", own.laddr)
     running = {}

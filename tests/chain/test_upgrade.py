@@ -13,7 +13,7 @@ from tests.chain.node import Transport
 from tests.support.binaries import COMETBFT_0_38
 from tests.support.packaging.machine import Machine, why_not_here
 from tests.support.ports import free_port
-from tests.support.releases import Build, unpack
+from tests.support.releases import PREVIOUS, unpack
 
 pytestmark = [
     pytest.mark.realnode,
@@ -41,7 +41,7 @@ def before(tmp_path):
     """The source tree of the build that the hosts run first."""
     source = tmp_path / "before"
     source.mkdir()
-    unpack(Build.PREVIOUS, source)
+    unpack(PREVIOUS, source)
     return source
 
 

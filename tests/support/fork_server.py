@@ -263,7 +263,6 @@ if __name__ == "__main__":
         "cmkms.monitoring.http.app",
         "cmkms.monitoring.http.server",
         "cmkms.daemon.process",
-        "cmkms.replica.daemon.process",  # its name in earlier releases
         *commands,
         *_LATE,
     ):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from cmkms.cluster.peers.messages import Hello, HelloMember, Message, Status
+from cmkms.cluster.peers.messages import PROTOCOL_VERSIONS, Hello, HelloMember, Message, WatermarkUpdate
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.config.home import Home
@@ -29,7 +29,7 @@ from tests.support.timeouts import eventually, within
 PATIENCE = within(5.0)
 """A generous timeout for expected events, in seconds."""
 IDS = ("node-0", "node-1", "node-2")
-HEARTBEAT = Status(0, "", (), 0, (), ())
+HEARTBEAT = WatermarkUpdate()
 HOMES = Path(tempfile.mkdtemp(prefix="cmkms-peers-"))
 atexit.register(shutil.rmtree, HOMES, ignore_errors=True)
 
@@ -53,7 +53,7 @@ class Replica:
     """The consensus keys, which authenticate members that have no pinned fingerprint."""
     home: Home = field(default_factory=new_home)
     ttl_ms: int = 400
-    versions: tuple[int, int] = (1, 1)
+    versions: tuple[int, int] = PROTOCOL_VERSIONS
     guards: tuple[GuardStatus, ...] = ()
     events: list[tuple[str, str]] = field(default_factory=list)
     hellos: list[tuple[str, bytes, Hello]] = field(default_factory=list)
@@ -92,9 +92,6 @@ class Replica:
         answer = self.answers(member, message)
         if answer is not None:
             self.net.send(member, answer)
-
-    def status(self):
-        return HEARTBEAT
 
     def twin(self, member, boot):
         self.events.append(("twin", member))

@@ -71,12 +71,10 @@ def _json_fields(report: GuardReport) -> dict[str, Any]:
         "armed": record.armed if record else None,
         "state": report.state,
         "members": list(report.members),
-        "paused": False if record else None,  # This and "max_height" are kept for programs that read them.
         "generation": record.roster_id.number if record else None,
         "nonce": record.file_id.hex() if record else None,
         "sequence": record.sequence if record else None,
         "accepted_at": record.accepted_at if record else None,
-        "max_height": None,
         "allowed_height": (stored_allowed_height(record) or None) if record else None,
         "custody": record.custody.holder.name.lower() if record else None,
         "fuse": {"reason": disabled.reason, "since": rfc3339(disabled.since)} if disabled else None,

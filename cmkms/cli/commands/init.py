@@ -31,7 +31,7 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.core.votes.names import KeyId
 from cmkms.problems.actions import Action, current_platform
-from cmkms.replica.control.errors import NotRunningError
+from cmkms.replica.control.client import NotRunningError
 from cmkms.replica.control.requests import Reopen
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_marker

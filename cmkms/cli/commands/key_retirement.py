@@ -28,7 +28,7 @@ from cmkms.core.votes.names import KeyId, chain_of, signs_for
 from cmkms.diagnosis.status.rotation import danger_of
 from cmkms.keys.types import address_of
 from cmkms.problems.actions import Action
-from cmkms.replica.control.errors import NotRunningError
+from cmkms.replica.control.client import NotRunningError
 from cmkms.replica.control.requests import (
     Reload,
 )

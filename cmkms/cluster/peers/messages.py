@@ -1,10 +1,10 @@
 """The peer protocol: every message between replicas and its wire format, with strict and bounded decoding.
 
 Each frame holds one message. A receiver must understand all types below 128 and skips unknown types from 128 up (the
-optional messages), so a newer release can send additional messages to an older one. Published releases use this
-protocol (version 1), so existing messages must never change. To add a message, define a Struct with a form for each
-field, and add a row to `MESSAGES` and an example to `tests/data/protocol-1.txt`. The guard and signer messages are
-defined in `core/guard/messages.py` and `signing/messages.py`.
+optional messages), so a message can be added without a new protocol version. Existing messages must never change.
+To add a message, define a Struct with a form for each field, and add a row to `MESSAGES` and an example to
+`tests/data/protocol-1.txt`. The guard and signer messages are defined in `core/guard/messages.py` and
+`signing/messages.py`.
 """
 
 from __future__ import annotations
@@ -84,6 +84,9 @@ from cmkms.signing.shares.cosigner import DEALT
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, SignedPrecommit
 from cmkms.signing.shares.frost import Commitment, Signatory
 
+PROTOCOL_VERSIONS: Final = (1, 2)
+"""The oldest and newest version that we speak. Both have the same messages, but version 1 does not promise the optional
+ones up to `ForwardFromNode`, so a peer that speaks only that must show them (see `Greeting` in `handshake.py`)."""
 MAX_FRAME_BYTES: Final = MAX_REQUEST_BYTES + 4096
 """Upper bound on a frame. The largest message is a forwarded request with a 1 MiB vote extension."""
 MAX_HELLO_BYTES: Final = 256 * 1024
@@ -178,7 +181,7 @@ LISTED_NODE: Final = Record(ListedNode, chain_id=CHAIN_ID, address=TEXT, node_id
 
 STAGE: Final = enumeration(
     {
-        2: Stage.CONNECTION,  # Earlier releases define 0, 1 and 8 too, but never send them.
+        2: Stage.CONNECTION,  # 0, 1 and 8 are reserved.
         3: Stage.QUORUM,
         4: Stage.VERIFICATION,
         5: Stage.KEY_STORE,
@@ -270,14 +273,14 @@ class Hello(OwnMessage, frozen=True):
 class PeerList(OwnMessage, frozen=True):
     """The sender's peer list, which replaces the one in its hello. Optional.
 
-    It is sent whenever the list changes, and at the start of a session to show that the sender supports it.
+    It is sent whenever the list changes, and at the start of a session.
     """
 
     members: Annotated[tuple[HelloMember, ...], Many("B", MAX_MEMBERS, Record(HelloMember))]
 
 
 class Status(OwnMessage, frozen=True):
-    """The heartbeat, sent every 200 ms and immediately after a change.
+    """The sender's view of the cluster, sent at the start of a session and after every change.
 
     Attributes:
         leader: The leader of `term` as far as the sender knows, or empty if there is none.
@@ -297,7 +300,7 @@ class Status(OwnMessage, frozen=True):
 class WatermarkUpdate(OwnMessage, frozen=True):
     """The guards whose watermarks have advanced since the last `Status`.
 
-    An empty update announces that the sender supports this message.
+    An empty update is the heartbeat.
     """
 
     guards: Claims = ()
@@ -321,20 +324,14 @@ class SignedSequence(OwnMessage, frozen=True):
 class DisableGuard(OwnMessage, frozen=True):
     """Reports that the receiver's guard was rolled back or that the receiver has a duplicate process.
 
-    Only releases that predate `SignedSequence` disable the guard; later ones let an operator renew it. `file_id` and
-    `sequence` identify the guard and the highest sequence number that the sender has seen. For a duplicate, `chain_id`
-    is empty and `file_id` is the boot ID of the replaced process.
+    The receiver does not disable anything, but lets an operator renew the guard. `file_id` and `sequence` identify the
+    guard and the highest sequence number that the sender has seen. For a duplicate, `chain_id` is empty and `file_id`
+    is the boot ID of the replaced process.
     """
 
     chain_id: KeyName
     file_id: Annotated[bytes, FILE_ID_OR_NOTHING]
     sequence: Number
-
-
-class GiveUpGuard(OwnMessage, frozen=True):
-    """Reports that an operator is replacing the receiver's guard. Only releases before `SignedSequence` act on it."""
-
-    chain_id: KeyName
 
 
 class ActivationProgress(OwnMessage, frozen=True):
@@ -395,9 +392,9 @@ class IncludedPrecommit(OwnMessage, frozen=True):
 
 
 class UnsignedHeight(OwnMessage, frozen=True):
-    """Reports that nothing was signed at `height`: a node re-requested the previous vote, or an operator confirmed it.
+    """Reports that an operator has confirmed that nothing was signed at `height`.
 
-    The other fields exist for older releases, which read the message as a node's view of all rounds.
+    It is ignored without `by_operator`. The other fields are padding, which the wire format requires.
     """
 
     chain_id: KeyName
@@ -437,7 +434,7 @@ class VitalsReport(OwnMessage, frozen=True):
 
 
 class ProofReport(OwnMessage, frozen=True):
-    """The sender's guards that may have lost votes, and when its host booted. Optional, and for display."""
+    """The sender's guards that may have lost votes, and when its host booted. Optional."""
 
     booted_at: Annotated[int, UNIX_TIME]
     guards: Annotated[tuple[UnverifiedGuard, ...], Many("H", MAX_GUARDS, UNVERIFIED)]
@@ -485,12 +482,6 @@ class SigningTime(OwnMessage, frozen=True):
         return self.hop_seconds + self.quorum_seconds + self.host_seconds + self.store_seconds
 
 
-class LatencyWarning(OwnMessage, frozen=True):
-    """An earlier release's report that `default_ttl` is too short for its round-trip time. It is ignored."""
-
-    seconds: Seconds
-
-
 class FailingKey(Struct, frozen=True):
     """A consensus key that cannot sign on the sender, and the reason."""
 
@@ -515,7 +506,7 @@ class NodeInfo(OwnMessage, frozen=True):
 class NodeList(OwnMessage, frozen=True):
     """The nodes that the sender dials (`monitoring/node_directory.py`). Optional.
 
-    It is sent whenever the list changes, and at the start of a session to show support for `ForwardFromNode`.
+    It is sent whenever the list changes, and at the start of a session, before the first `Status`.
     """
 
     nodes: Annotated[tuple[ListedNode, ...], Many("H", MAX_NODES, LISTED_NODE)] = ()
@@ -536,8 +527,7 @@ class RelayedStatus(OwnMessage, frozen=True):
 class NewKey(OwnMessage, frozen=True):
     """A validator's next key, sent to a replica that holds the whole current key (`replica/rotation/`). Optional.
 
-    If `makes` is set, the receiver is asked to generate the key that follows `chain_id`. A message without a chain
-    announces that the sender accepts such keys.
+    `makes` is padding, which the wire format requires.
     """
 
     chain_id: KeyName = KeyId("")
@@ -566,7 +556,7 @@ class KeyTable(OwnMessage, frozen=True):
     """The sender's live keys and newest key for a chain that has had a key rotation. Optional; sent on every change.
 
     `problem` is the reason it cannot store or use a new key. `retired_at` is the last height that a retired key signed.
-    A message without a chain announces that the sender supports key tables.
+    A session starts with a table without a chain, which peers of protocol version 1 wait for.
     """
 
     chain_id: ChainName = ChainId("")
@@ -796,6 +786,7 @@ _HELLO_PREFIX_BYTES: Final = 3
 """The message type and the two protocol versions."""
 FIRST_OPTIONAL: Final = 128
 
+# The types 140, 150, 166 and 173 are reserved.
 MESSAGES: Final = OneOf[Message](
     {
         _HELLO: Record(Hello),
@@ -859,12 +850,10 @@ MESSAGES: Final = OneOf[Message](
         136: Record(Report),
         138: Record(Contacts),
         141: Record(RelayedStatus),
-        140: Record(GiveUpGuard),
         143: Record(SignedSequence),
         142: Record(RosterMessage),
         145: Record(ObservedPrecommit),
         144: Record(UnsignedHeight),
-        150: Record(LatencyWarning),
         151: Record(WatermarkUpdate),
         152: Record(NewKey),
         153: Record(KeyTable),
@@ -876,7 +865,7 @@ MESSAGES: Final = OneOf[Message](
         164: Record(IncludedPrecommit),
         165: Record(PeerList),
         167: Record(ProofReport),
-        168: Record(SigningTime),  # Earlier releases send 166, which must not be reused.
+        168: Record(SigningTime),
         169: Record(VitalsReport),
         170: Record(NodeList),
         171: Record(
@@ -890,7 +879,7 @@ MESSAGES: Final = OneOf[Message](
             request=Rest(MAX_FORWARDED_BYTES),
         ),
         172: Record(StartingGuards),
-        174: Record(ProvenGuards),  # Earlier releases send 173, which must not be reused.
+        174: Record(ProvenGuards),
     },
     optional_from=FIRST_OPTIONAL,
 )

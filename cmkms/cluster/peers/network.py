@@ -32,8 +32,6 @@ from cmkms.cluster.peers.messages import (
     Goodbye,
     Hello,
     Message,
-    Status,
-    WatermarkUpdate,
     encode,
 )
 from cmkms.cluster.peers.session import Session
@@ -86,9 +84,6 @@ class PeerHandlers(Protocol):
 
     def received(self, member: str, message: Message) -> None:
         """Handle any message except `Hello`, in the order sent. Raise `PeerError` to discard an invalid message."""
-
-    def status(self) -> Status:
-        """Return the status that was last sent to the peers, which serves as the heartbeat for older releases."""
 
     def twin(self, member: str, boot: bytes) -> Iterable[Message]:
         """Handle the reconnection of a replaced process, which suggests a duplicate of this member.
@@ -218,10 +213,8 @@ class PeerNetwork:
         connected = [(link, link.session) for link in self._links.values() if link.session is not None]
         for link, session in connected:
             is_still_known = link.id in known_ids and link.is_known_by(session.key)
-            # An earlier release reads our peer list only from a hello. And until a key is active, the peers must
-            # compare their lists, which they do in the handshake.
-            needs_new_hello = not session.accepts_peer_list or not self._roster_members
-            if needs_new_hello or not is_still_known:
+            # Until a key is active, the peers must compare their lists, which they do in the handshake.
+            if not self._roster_members or not is_still_known:
                 await self._restart_session(link, session)
 
     async def _restart_session(self, link: PeerLink, session: Session) -> None:
@@ -268,9 +261,9 @@ class PeerNetwork:
         return {link.id: link.session for link in self._links.values() if link.session is not None}
 
     @property
-    def older_releases(self) -> list[str]:
-        """The connected peers that announce no contacts, because their release uses only its own peer list."""
-        return [member for member in self.sessions if member not in self._announced_contacts]
+    def awaits_contacts(self) -> bool:
+        """Whether a peer has only just connected, and has yet to announce its contacts."""
+        return any(member not in self._announced_contacts for member in self.sessions)
 
     @property
     def contacts(self) -> tuple[Contact, ...]:
@@ -384,16 +377,6 @@ class PeerNetwork:
             self._apply_contacts(session.member)
         else:
             self._handlers.received(session.member, message)
-
-    def keep_alive(self, session: Session) -> None:
-        """Send a heartbeat: an empty watermark update or, to an earlier release, the last status."""
-        link = self._links.get(session.member)
-        if link is None or link.session is not session:
-            # The session is still being established. Our last status could be older than a response that the peer has
-            # received since, so sending it now would look like a rollback.
-            return
-        heartbeat = WatermarkUpdate() if session.accepts_watermark_updates else self._handlers.status()
-        self.send(session.member, heartbeat)
 
     def ended(self, session: Session) -> None:
         """Report a session's end, whether its peer was unknown, connected through it, or still trying to connect."""

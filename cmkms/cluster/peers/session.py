@@ -16,10 +16,9 @@ from statistics import median_low
 from typing import Final, Protocol, TypeVar, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
-from cmkms.cluster.peers.handshake import SessionDeclinedError, check_hello, check_versions
+from cmkms.cluster.peers.handshake import Greeting, SessionDeclinedError, check_hello, check_versions
 from cmkms.cluster.peers.journal import LinkState, PeerJournal
 from cmkms.cluster.peers.messages import (
-    FIRST_OPTIONAL,
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
     Declined,
@@ -28,7 +27,6 @@ from cmkms.cluster.peers.messages import (
     Goodbye,
     Hello,
     Message,
-    PeerList,
     SignedSequence,
     WatermarkUpdate,
     decode,
@@ -55,13 +53,10 @@ MAX_BACKLOG_FRAMES: Final = 16
 CLOSE_SECONDS: Final = 0.5
 """How long to wait for the final message to be sent."""
 
-_TYPE_OFFSET: Final = len(with_length(b""))
 _TICK_SECONDS: Final = 0.2
-_KEEPALIVE_SECONDS: Final = 0.1
-"""The idle time after which the next tick sends a heartbeat."""
 
 _MAX_ECHOES: Final = 8
-"""Upper bound on unanswered echoes. One is sent on every tick, and earlier releases never respond."""
+"""Upper bound on unanswered echoes. One is sent on every tick."""
 
 _Input = TypeVar("_Input")
 
@@ -107,9 +102,6 @@ class SessionOwner(Protocol):
     def received(self, session: Session, message: Message) -> None:
         """Handle a message. Raises `PeerError` if it is invalid."""
 
-    def keep_alive(self, session: Session) -> None:
-        """Send a heartbeat."""
-
     def ended(self, session: Session) -> None:
         """Handle the end of the session. The reason is in `session.end_reason`."""
 
@@ -130,6 +122,7 @@ class Session(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._frames = FrameReader(MAX_HELLO_BYTES)
         self._own_hello: Hello | None = None
+        self._greeting: Greeting | None = None
         self._silent_ticks = 0
         self._is_connection_lost = False
         self._connection_error: Exception | None = None
@@ -147,14 +140,11 @@ class Session(asyncio.Protocol):
         """Whether the session was declined because the hellos disagree."""
         self.has_said_goodbye = False
         """Whether the peer has sent a `Goodbye`."""
-        self.accepts_watermark_updates = False
-        """Whether the peer supports `WatermarkUpdate`, which is the smallest heartbeat."""
-        self.accepts_peer_list = False
-        self.received_at = self._last_sent_at = loop.time()
+        self.received_at = loop.time()
         self._echoes_sent_at = deque[float]()
         self.echoes: Final = Durations()
         self.round_trip: float | None = None
-        """The current round-trip time in seconds. Earlier releases do not respond, so it stays None."""
+        """The current round-trip time in seconds, or None until the first echo returns."""
         self.hello_done: asyncio.Future[None] = loop.create_future()
         """Resolves when the hellos have been exchanged or the session ends."""
         self.over: asyncio.Future[None] = loop.create_future()
@@ -203,10 +193,6 @@ class Session(asyncio.Protocol):
         transport = self._transport
         if self.end_reason or transport is None or transport.is_closing():
             return False
-        # An earlier release skips optional messages, so only a mandatory one postpones the next heartbeat.
-        message_type = framed[_TYPE_OFFSET]
-        if message_type < FIRST_OPTIONAL:
-            self._last_sent_at = self._loop.time()
         transport.write(framed)
         return True
 
@@ -273,7 +259,7 @@ class Session(asyncio.Protocol):
 
     def _handle_next_frame(self) -> None:
         if (frame := self._frames.next_frame()) is not None:
-            self._call_handler(self._handle_message if self.is_established else self._handle_hello, frame)
+            self._call_handler(self._handle_message if self.is_established else self._handle_handshake, frame)
 
     def _call_handler(self, handler: Callable[[_Input], None], argument: _Input) -> None:
         """Call a handler. An error drops the message or, before the hellos are exchanged, ends the session.
@@ -297,7 +283,7 @@ class Session(asyncio.Protocol):
     def _handle_message(self, frame: bytes) -> None:
         match message := decode(frame):
             case None:
-                pass  # This is an optional message from a newer release, which we skip.
+                pass  # This is an optional message that we do not know.
             case Hello():
                 raise PeerProtocolError("received a second hello in the same session")
             case Declined(reason=reason):
@@ -306,15 +292,10 @@ class Session(asyncio.Protocol):
                 self.send(Echo(is_response=True))
             case Echo():
                 self._record_round_trip()
+            case Goodbye():
+                self.has_said_goodbye = True
+                self._owner.received(self, message)
             case _:
-                # The owner handles all other messages, but these also tell the session something about its peer.
-                kind = type(message)
-                if kind is Goodbye:
-                    self.has_said_goodbye = True
-                elif kind is WatermarkUpdate:
-                    self.accepts_watermark_updates = True
-                elif kind is PeerList:
-                    self.accepts_peer_list = True
                 self._owner.received(self, message)
 
     def _record_round_trip(self) -> None:
@@ -323,17 +304,37 @@ class Session(asyncio.Protocol):
             self.echoes.record(self._owner.clock() - self._echoes_sent_at.popleft())
             self.round_trip = median_low(self.echoes)
 
-    def _handle_hello(self, frame: bytes) -> None:
-        versions = versions_of(frame)
-        if versions is None:  # The frame is not a hello.
-            self._handle_message_before_hello(decode(frame))
-            return
+    def _handle_handshake(self, frame: bytes) -> None:
         try:
-            hello = self._checked_hello(frame, versions)
+            if self._greeting is not None:
+                self._handle_greeting(self._greeting, frame)
+            elif (versions := versions_of(frame)) is not None:
+                self._handle_hello(self._checked_hello(frame, versions))
+            else:
+                self._handle_message_before_hello(decode(frame))
         except SessionDeclinedError as error:
             self._decline(error)
+
+    def _handle_hello(self, hello: Hello) -> None:
+        self._send_hello()
+        self._frames.limit = MAX_FRAME_BYTES
+        if hello.newest_version == 1:
+            self._greeting = Greeting(hello)
         else:
             self._establish(hello)
+
+    def _handle_greeting(self, greeting: Greeting, frame: bytes) -> None:
+        message = decode(frame)
+        if isinstance(message, Declined):
+            self._handle_declined(message.reason)
+            return
+        greeting.add(frame, message)
+        if greeting.is_complete:
+            self._owner.admit(self, greeting.hello)  # The peer's other sessions may have changed since its hello.
+            self._establish(greeting.hello)
+            for held in greeting.frames:
+                self._call_handler(self._handle_message, held)
+            self._greeting = None
 
     def _checked_hello(self, frame: bytes, versions: tuple[int, int]) -> Hello:
         """Decode the peer's hello, and raise `PeerError` unless that peer may open this session."""
@@ -366,9 +367,7 @@ class Session(asyncio.Protocol):
                 raise PeerProtocolError("its first message was not a hello")
 
     def _establish(self, hello: Hello) -> None:
-        self._send_hello()
         self._stop_timer()
-        self._frames.limit = MAX_FRAME_BYTES
         self.is_established = True
         self.was_established = True
         self._tick()
@@ -380,7 +379,7 @@ class Session(asyncio.Protocol):
         self.end(f"{self.member or self.address} declined the session: {reason}")
 
     def _tick(self) -> None:
-        """End the session if the peer has gone silent, or else send an echo and any heartbeat that is due.
+        """End the session if the peer has gone silent, or else send a heartbeat and an echo.
 
         This runs every `_TICK_SECONDS`. We count ticks rather than seconds, so that a pause in this process is not
         mistaken for the peer's silence.
@@ -390,13 +389,12 @@ class Session(asyncio.Protocol):
         if self._silent_ticks * _TICK_SECONDS > max_silence:
             self.end(f"silent: nothing received for {max_silence:.1f} s")
             return
-        now = self._loop.time()
-        if now - self._last_sent_at > _KEEPALIVE_SECONDS:
-            self._owner.keep_alive(self)
+        self.send(WatermarkUpdate())
         if len(self._echoes_sent_at) < _MAX_ECHOES:
             self._echoes_sent_at.append(self._owner.clock())
             self.send(Echo(is_response=False))
-        self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._tick)
+        delay = until_next(_TICK_SECONDS, self._loop.time())
+        self._timer = self._loop.call_later(delay, self._run_callback, self._tick)
 
     def _mark_ended(self, reason: str) -> bool:
         """Mark the session as ended and tell the owner. Return False if it had already ended."""

@@ -148,7 +148,7 @@ def find_obstacles(chain: ChainStatus, view: ChainView) -> Findings:
         in_shares=view.shared,
         next=view.next_hrs,
         elsewhere=elsewhere or "",
-        served=view.served if view.nodes else None,
+        served=view.served,
         missing=view.missing,
         held=_why_held(view) if obstacle else None,
     )

@@ -103,8 +103,6 @@ def _guard_evidence(key: OpenKey, member: str, environment: Environment) -> Guar
     elif peer.proof_report is not None:
         booted_at = peer.proof_report.booted_at
         voted_at = unverified.voted_at if unverified else 0
-    else:
-        reason = None  # A peer of an earlier release does not say.
     return GuardEvidence(
         replica=member,
         booted_at=rfc3339(booted_at) if booted_at else "",

@@ -12,7 +12,6 @@ from itertools import combinations
 
 from msgspec.structs import replace
 
-from cmkms.cluster.compat import has_reported
 from cmkms.monitoring.chain_status import ValidatorNode
 from cmkms.monitoring.health import Participant, absences, fault_tolerance
 from cmkms.problems import Problem
@@ -47,7 +46,7 @@ def _has_running_node(key: OpenKey) -> bool:
 def _missing_reports(key: OpenKey, members: Sequence[Participant]) -> Iterator[Problem]:
     """Yield what keeps any replica from knowing the state of another."""
     others = key.guards.others
-    yield from (JustConnected(other.member) for other in others if not has_reported(other))
+    yield from (JustConnected(other.member) for other in others if not other.has_reported)
     hears = others.hears
     online = [member.replica for member in members if not member.is_offline and member.replica in hears]
     for first, second in combinations(online, 2):

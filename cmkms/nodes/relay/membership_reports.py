@@ -23,7 +23,7 @@ class Outdated(NamedTuple):
 
 
 class SavedReports(Struct, frozen=True):
-    """What a relay passes to its successor. An earlier release passes nothing, which gives these defaults."""
+    """What a relay passes to its successor."""
 
     reports: dict[bytes, tuple[KeyMembership, ...]] = {}
     is_complete: bool = False

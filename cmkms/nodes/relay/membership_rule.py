@@ -6,7 +6,7 @@ one place where both meet, so each replica reports its membership numbers there.
 
 - A replica is *outdated* for a key if a majority of the listed replicas report a higher number for that key. One liar
   is no majority, so it can shut out no replica that is up to date.
-- A replica that reports nothing for a key, such as an earlier release, is not outdated and counts against nobody.
+- A replica that reports nothing for a key is not outdated and counts against nobody.
 - A report stands until the same replica replaces it, even while that replica is disconnected. A lower number replaces a
   higher one, so that a cluster can be rebuilt from scratch.
 

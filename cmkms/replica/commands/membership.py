@@ -9,8 +9,6 @@ from cmkms.problems import text_of
 from cmkms.replica.commands.approved_lists import explain_differences, list_differences
 from cmkms.replica.commands.context import Context
 from cmkms.replica.commands.planning import plan_change
-from cmkms.replica.control.codec import quote_value
-from cmkms.replica.control.errors import UnknownRequestError
 from cmkms.replica.control.replies import (
     Done,
     MachinesReply,
@@ -37,6 +35,7 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
     config = context.process.config
     network = context.process.network
     peer_guards = (guard for other in replica.others for guard in other.guards.values())
+    is_connecting = replica.others.cut_off or network.awaits_contacts
     return MachinesReply(
         me=config.id,
         members={
@@ -47,8 +46,7 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
         guard_problems={key_id: guard_problems(replica, key) for key_id, key in replica.keys.items()},
         peers=[str(peer) for peer in config.peers],
         lines=network.lines() | {peer.id: str(peer) for peer in config.peers},
-        outdated=network.older_releases,
-        is_catching_up=replica.others.cut_off or bool(replica.key_rotation.ineligible_chains),
+        is_catching_up=is_connecting or bool(replica.key_rotation.ineligible_chains),
         is_cut_off=replica.others.cut_off,
         others_sign=any(guard.phase is GuardPhase.ARMED for guard in peer_guards),
         unreachable={link.id: link.detail for link in network.statuses() if link.detail},
@@ -70,8 +68,7 @@ def get_progress(context: Context, request: GetProgress) -> Progress:
 
 def renew_guard(context: Context, request: RenewGuard) -> RenewGuardReply:
     if request.chain is None or request.member != context.replica.others.me:
-        # Only a replica's own operator may discard its guard, so the protocol has no request to renew a peer's.
-        raise UnknownRequestError(quote_value(request.__struct_config__.tag))
+        raise OperatorError("a guard can be renewed only on its own replica, and only for a named chain")
     return RenewGuardReply(context.replica.renew_guard(key_named(request.chain)))
 
 

@@ -9,7 +9,6 @@ from cmkms.replica.commands.context import Context
 from cmkms.replica.control.replies import (
     Done,
     MaintenanceReply,
-    ReloadReply,
     SetPeersReply,
     SettingsReply,
     StatusReply,
@@ -33,9 +32,9 @@ def get_settings(context: Context, _request: GetSettings) -> SettingsReply:
     return SettingsReply(dict(context.process.config.given))
 
 
-def reload(context: Context, request: Reload) -> ReloadReply:
+def reload(context: Context, request: Reload) -> Done:
     context.process.reload(request.removed)
-    return ReloadReply()
+    return Done()
 
 
 def reopen(context: Context, _request: Reopen) -> Done:

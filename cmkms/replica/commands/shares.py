@@ -52,9 +52,7 @@ def set_threshold(context: Context, request: SetThreshold) -> SharesReply:
     roster = None if open_key is None else open_key.roster
     # Once a key has a roster, only a membership change can alter its threshold.
     if roster is not None and roster.needed != request.threshold:
-        raise OperatorError(
-            f"the current threshold is {roster.needed}; use this release's `cmkms shares threshold` to change it"
-        )
+        raise OperatorError(f"the current threshold is {roster.needed}; use `cmkms shares threshold` to change it")
     sharing.set_threshold(request.threshold, request.reason)
     return _status(sharing)
 

@@ -14,7 +14,6 @@ from cmkms.common.systemd import how_to_start
 from cmkms.config.home import as_user
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control.codec import decode_reply, encode_request
-from cmkms.replica.control.errors import NotRunningError
 from cmkms.replica.control.requests import AnyRequest, Request
 from cmkms.replica.control.socket_path import short_name
 
@@ -26,6 +25,10 @@ _CHUNK: Final = 65536
 _RETRY_SECONDS: Final = 0.05
 
 _Reply = TypeVar("_Reply", bound=Struct)
+
+
+class NotRunningError(UnavailableError):
+    """Nothing is listening on the control socket, as opposed to a replica that is unresponsive."""
 
 
 def _connect(sock: socket.socket, name: str) -> None:
@@ -73,7 +76,7 @@ def call(path: Path, request: Request[_Reply]) -> _Reply:
             reply = _exchange(path, request)  # The replica hung up without reading, as in a restart.
     except (FileNotFoundError, ConnectionRefusedError):
         raise NotRunningError(
-            f"no replica is running in this home directory, or its release is too old (cannot connect to {path}); "
+            f"no replica is running in this home directory (cannot connect to {path}); "
             f"{how_to_start(path.parent.parent)}, or pass the correct --home"
         ) from None
     except PermissionError:

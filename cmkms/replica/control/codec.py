@@ -11,11 +11,9 @@ from typing import Final, TypeVar, cast
 
 from msgspec import Struct, convert, to_builtins
 
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.core.json_text import read_json
-from cmkms.replica.control import compat
-from cmkms.replica.control.errors import UnknownRequestError
-from cmkms.replica.control.replies import Refusal
+from cmkms.replica.control.replies import TRY_AGAIN, Refusal
 from cmkms.replica.control.requests import REQUEST_TYPES, AnyRequest
 
 _MAX_QUOTED: Final = 80
@@ -47,12 +45,7 @@ def encode_request(request: AnyRequest) -> bytes:
 
 
 def decode_request(line: bytes) -> AnyRequest:
-    """Parse a request.
-
-    Raises:
-        UnknownRequestError: If the tag is unknown. The message is the quoted tag.
-        OperatorError: If the request is malformed.
-    """
+    """Parse a request, or raise `OperatorError` if it is malformed or unknown."""
     document = parse_line(line)
     if document is None:
         raise OperatorError("expected a JSON object on a single line")
@@ -60,7 +53,10 @@ def decode_request(line: bytes) -> AnyRequest:
     if not isinstance(tag, str) or not isinstance(document.get("chain"), str | None):
         raise OperatorError(f"the request type and the chain ID must be strings: {quote_value(document)}")
     if tag not in REQUEST_TYPES:
-        raise UnknownRequestError(quote_value(tag))
+        raise OperatorError(
+            f"the running replica does not support the request {quote_value(tag)}; use the version of cmkms that "
+            "started it, or restart it with this one"
+        )
     try:
         return convert(document, REQUEST_TYPES[tag])
     except ValueError as error:
@@ -77,16 +73,17 @@ def encode_reply(reply: Struct) -> bytes:
 
 
 def decode_reply(line: bytes, reply_type: type[_Reply]) -> _Reply:
-    """Parse a reply from a replica that runs this release or an earlier one.
+    """Parse a reply.
 
     Raises:
         OperatorError: If the replica refused the request.
-        UnavailableError: If the replica's release does not report a required field.
+        TryAgainError: If it refused the request only for now.
         ValueError: If the line is not a valid `reply_type`.
     """
     document = parse_line(line)
     if document is None:
         raise ValueError("expected a JSON object")
-    if document.get("ok") is not True:
-        raise compat.error_for(convert(document, Refusal))
-    return convert(compat.upgrade_reply(reply_type, document), reply_type)
+    if document.get("ok") is True:
+        return convert(document, reply_type)
+    refusal = convert(document, Refusal)
+    raise TryAgainError(refusal.reason) if refusal.code == TRY_AGAIN else OperatorError(refusal.reason)

@@ -1,13 +1,14 @@
 """Reply types of the control protocol.
 
-The JSON field names are shared with earlier releases and must not change. A new field needs an entry in `compat.py`,
-unless it has a default and is omitted when set to that default.
+A command may be newer than the running replica, so the JSON field names must not change, and a new field needs a
+default.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from enum import StrEnum
+from typing import Final
 
 from msgspec import Struct, field
 
@@ -17,6 +18,9 @@ from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.state_file import SignState
 from cmkms.signing.shares.status import SharesStatus
+
+TRY_AGAIN: Final = "try-again"
+"""The `Refusal.code` for a request that may be repeated."""
 
 
 class Refusal(Struct, frozen=True, omit_defaults=True):
@@ -37,12 +41,6 @@ class StatusReply(Struct, frozen=True):
     """The status document served at `/status`, as JSON text."""
 
     document: str = field(name="status")
-
-
-class ReloadReply(Struct, frozen=True):
-    """Acknowledges a reload. `reason` is always empty and is kept only for wire compatibility."""
-
-    reason: str = field(name="why", default="")
 
 
 class SettingsReply(Struct, frozen=True):
@@ -254,7 +252,6 @@ class MachinesReply(Struct, frozen=True, kw_only=True):
         guard_problems: The problem with each unusable guard, by key and member. Every open key has an entry.
         peers: The entries of the local peer list.
         lines: The peer line of every known replica.
-        outdated: The replicas whose release is too old for membership changes.
         is_catching_up: Whether this replica is still connecting or fetching keys.
         is_cut_off: Whether this replica reaches too few peers to be sure of the current membership.
         others_sign: Whether another replica has an active guard.
@@ -267,7 +264,6 @@ class MachinesReply(Struct, frozen=True, kw_only=True):
     guard_problems: dict[KeyId, dict[str, str]] = field(name="troubles")
     peers: list[str] = field(name="listed")
     lines: dict[str, str]
-    outdated: list[str] = field(name="older")
     is_catching_up: bool = field(name="catching_up")
     is_cut_off: bool = field(name="cut_off")
     others_sign: bool

@@ -1,7 +1,7 @@
 """Request types of the control protocol.
 
-The tags and JSON field names are shared with earlier releases and must not change. Unknown fields are ignored, and
-fields set to their default are omitted.
+A command may be newer than the running replica, so the tags and JSON field names must not change. Unknown fields are
+ignored, and fields set to their default are omitted.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from cmkms.replica.control.replies import (
     MaintenanceReply,
     PlanReply,
     Progress,
-    ReloadReply,
     RenewGuardReply,
     RotationPlanReply,
     RotationProgress,
@@ -70,7 +69,7 @@ class GetSettings(Request[SettingsReply], tag="settings", frozen=True, kw_only=T
     """Fetch the settings that the replica received from outside `config.toml`."""
 
 
-class Reload(Request[ReloadReply], tag="load", frozen=True, kw_only=True):
+class Reload(Request[Done], tag="load", frozen=True, kw_only=True):
     """Reload `config.toml` immediately. `removed` names a chain that the operator deliberately removed."""
 
     removed: str | None = None

@@ -19,9 +19,7 @@ from msgspec import Struct
 
 from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.replica.control.codec import decode_request, encode_reply
-from cmkms.replica.control.compat import TRY_AGAIN, refuse_unknown
-from cmkms.replica.control.errors import UnknownRequestError
-from cmkms.replica.control.replies import Refusal
+from cmkms.replica.control.replies import TRY_AGAIN, Refusal
 from cmkms.replica.control.requests import AnyRequest
 from cmkms.replica.control.socket_path import short_name
 
@@ -58,8 +56,6 @@ def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
 
 
 def _refuse(error: Exception) -> bytes:
-    if isinstance(error, UnknownRequestError):
-        return encode_reply(refuse_unknown(quoted_tag=str(error)))
     return encode_reply(Refusal(str(error)))
 
 

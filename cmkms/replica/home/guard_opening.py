@@ -73,8 +73,8 @@ from cmkms.problems.guards import (
     StateUnreadable,
 )
 from cmkms.problems.membership import GuardAwaitsMembers, GuardNotActivated, Inactive
-from cmkms.replica.home.compat import upgrade_marker
 from cmkms.replica.home.guard_index import GuardIndex
+from cmkms.replica.home.marker_migration import upgrade_marker
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
 SIGNED_ELSEWHERE: Final = "another signer has signed with this key; nothing at or below that point will be signed"

@@ -22,7 +22,7 @@ class KeyNodes:
 
     @property
     def by_replica(self) -> dict[str, tuple[NodeSeen, ...]]:
-        """Each replica's view of the nodes. Empty if an earlier release does not report them."""
+        """Each replica's view of the nodes."""
         seen = self._others.nodes(self._chain_id, self._local.seen(self._chain_id))
         return {
             member: self._directory.with_our_addresses(self._chain_id, member, views) for member, views in seen.items()

@@ -250,7 +250,7 @@ class OpenKey:
             self.transport.key,
             signatures,
             environment.timer,
-            Routing(others, send, self.files.verify, self._others_would_reject, ports.recent.directory.is_reporting),
+            Routing(others, send, self.files.verify, self._others_would_reject),
             arbiter=self._arbiter,
             clock=environment.clock,
             on_forwarded=partial(ports.metrics.forwarded, self.chain_id),

@@ -198,7 +198,7 @@ class ProofForecast:
         if other is None or report.phase is not GuardPhase.ARMED or report.is_intact:
             return None
         if other.proof_report is None:
-            # An earlier release sends no such report, so assume that its guard is in the same state as ours.
+            # The peer has only just connected, so assume that its guard is in the same state as ours.
             return self.reported
         return next((guard for guard in other.proof_report.guards if guard.key_id == report.chain_id), None)
 

@@ -228,7 +228,7 @@ class BallotLeader:
             raise RosterError("it is another member's turn to lead")
         self._check_timer(leaders, now)
         capped_ballot = min(ballot, self._own_promised_ballot + MAX_BALLOT_INCREMENT)
-        # Earlier releases use any ballot number, so round it up to one that belongs to this leader.
+        # A faulty leader may name any ballot number, so round it up to one that belongs to this leader.
         requested_ballot = self._next_ballot_of(member, capped_ballot)
         may_claim_turn = member not in self._turn_claimed_at
         if may_claim_turn or self.leads(member, approved):
@@ -282,11 +282,8 @@ class BallotLeader:
         connected = self._connected_members
         participants = [member for member in connected if member in available]
         if len(participants) < roster.needed:
-            abstaining = ", ".join(member for member in connected if member not in available)
-            hint = f"; {abstaining} may be running an older release and need an upgrade first" if abstaining else ""
             raise RosterError(
-                f"only {len(participants)} of the {roster.needed} members needed for a membership change are "
-                f"available{hint}"
+                f"only {len(participants)} of the {roster.needed} members needed for a membership change are available"
             )
         self._approvals.check_start_height(roster, roster.unchanged_plan if approved is None else approved.plan)
 

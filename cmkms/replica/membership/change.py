@@ -105,7 +105,7 @@ class RosterChange:
         self._request_allowance: Final = Allowance(burst=32, per_second=4)
         """Limits each leader's requests, which cost up to two synced writes. A ballot takes four requests."""
         self._peer_rosters: dict[str, Roster | None] = {}
-        """The roster, if any, of each connected peer that has sent a membership message. Earlier releases send none."""
+        """The roster, if any, of each connected peer that has sent a membership message."""
         self._state: BallotLeader | Problem | None = None
         """The ballot leader or, before the ballots start, the condition that an approved change is waiting for."""
 

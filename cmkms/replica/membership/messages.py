@@ -18,7 +18,7 @@ MAX_REASON_LENGTH: Final = 300
 class News(Struct, frozen=True, tag="news"):
     """The sender's current roster, if any, and its own signed statements about a change.
 
-    `wants_reply` asks for the receiver's `News`. Earlier releases ignore it.
+    `wants_reply` asks for the receiver's `News`.
     """
 
     roster: Roster | None

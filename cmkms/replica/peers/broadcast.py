@@ -13,6 +13,7 @@ from cmkms.cluster.peers.messages import (
     MAX_NODES,
     ActivationProgress,
     FailingKey,
+    Message,
     NodeList,
     ProofReport,
     ProvenGuard,
@@ -118,41 +119,31 @@ class StatusBroadcast:
         node_list = NodeList(self._directory.own[:MAX_NODES])
         if node_list != self.node_list:
             self.node_list = node_list
-            for member in self._others.names:
-                self._send(member, node_list)
+            self._send_to_all(node_list)
 
     def _send_proof_report(self) -> None:
         reports = (key.proof_forecast.reported for key in self._keys.values())
         guards = tuple(report for report in reports if report is not None)
         if guards != self.proof_report.guards:
             self.proof_report = ProofReport(self._environment.booted_at, guards)
-            for member in self._others.names:
-                self._send(member, self.proof_report)
+            self._send_to_all(self.proof_report)
 
     def _send_starting_guards(self) -> None:
         key_ids = tuple(key_id for key_id, key in self._keys.items() if is_guard_starting(key))
         if key_ids != self.starting_guards.key_ids:
             self.starting_guards = StartingGuards(key_ids)
-            for member in self._others.names:
-                self._send(member, self.starting_guards)
+            self._send_to_all(self.starting_guards)
 
     def _send_proven_guards(self) -> None:
         heights = ((key_id, proven_height(key)) for key_id, key in self._keys.items())
         guards = tuple(ProvenGuard(key_id, height) for key_id, height in heights if height is not None)
         if guards != self.proven_guards.guards:
             self.proven_guards = ProvenGuards(guards)
-            for member in self._others.names:
-                self._send(member, self.proven_guards)
+            self._send_to_all(self.proven_guards)
 
     def repeat_activations(self) -> None:
         """Include the progress of every activation in the next broadcast, even if it has not changed."""
         self._sent_activations.clear()
-
-    def status(self) -> Status:
-        """Return the last status that was broadcast, or a fresh one if there is none or it is known to be stale."""
-        if self._is_announcement_due:
-            return self._refreshed_status()  # The last broadcast may be so old that it would look like a rollback.
-        return self._last_broadcast or self._current_status()
 
     def _refreshed_status(self) -> Status:
         for key in self._keys.values():
@@ -191,7 +182,7 @@ class StatusBroadcast:
     def _broadcast(self, status: Status, update: WatermarkUpdate | None) -> None:
         """Send the peers our status, preceded by any new sequence statements and activation progress.
 
-        If only watermarks have advanced, `update` holds just those, and replaces the status for peers that support it.
+        If only watermarks have advanced, `update` holds just those, and replaces the status.
         """
         activations = self._current_activations()
         unsent_activations = [progress for progress in activations if progress not in self._sent_activations]
@@ -200,16 +191,13 @@ class StatusBroadcast:
         if update is None:
             self.change_count += 1
             self._broadcast_at = self._environment.clock()
-        others = tuple(self._others)
         # Send activations first, because the statuses that follow may involve guards that an operator excluded.
-        for message in (*self._sequences.sign_changes(), *unsent_activations):
-            for other in others:
-                self._send(other.member, message)
-        for other in others:
-            if update is not None and other.accepts_watermark_updates:
-                self._send(other.member, update)
-            else:
-                self._send(other.member, status)
+        for message in (*self._sequences.sign_changes(), *unsent_activations, update or status):
+            self._send_to_all(message)
+
+    def _send_to_all(self, message: Message) -> None:
+        for member in self._others.names:
+            self._send(member, message)
 
     def send_node_info(self) -> None:
         """Tell the peers about our nodes, failing keys and willingness to lead, and relay other peers' statuses."""
@@ -220,8 +208,7 @@ class StatusBroadcast:
             silent=tuple(FailingKey(key_id, str(problem)) for key_id, problem in key_problems if problem),
             declines_to_lead=self._placement.declines_to_lead,
         )
-        for member in self._others.names:
-            self._send(member, node_info)
+        self._send_to_all(node_info)
         for member, relayed_status in self._others.statuses_to_relay():
             self._send(member, relayed_status)
 

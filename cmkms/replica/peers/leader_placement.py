@@ -172,7 +172,7 @@ class LeaderPlacement:
         An operator's choice comes first, then a much faster replica, and then the one that forwards the most requests.
         """
         self._track_leader()
-        self._speed.update(self._last_leader)
+        self._speed.update()
         faster = self._speed.faster_replica()
         if self._should_pass_on(is_slow=faster is not None):
             return self._pass_on()
@@ -181,8 +181,6 @@ class LeaderPlacement:
         request_counts = self._affinity.take_counts() if self._affinity.is_due else None
         if faster is None:
             self._log_objection(Trigger.SPEED, self._speed.candidate)
-        elif faster == self._others.me:
-            self._request_leadership()
         elif self._give_way_to(faster):
             return faster
 
@@ -205,7 +203,7 @@ class LeaderPlacement:
             self._speed.note_succession(former, leader)
         if leader == self._others.me and self._leadership.was_transferred:
             # Restart the speed comparison, so that an operator who chose this replica sees it lead at least briefly.
-            self._speed.restart_waits()
+            self._speed.restart_wait()
 
     def _should_pass_on(self, *, is_slow: bool) -> bool:
         """Return True if it is time to hand over to the operator's choice."""
@@ -226,10 +224,6 @@ class LeaderPlacement:
         except OperatorError:
             return None  # The reason has been logged.
         return chosen
-
-    def _request_leadership(self) -> None:
-        if self._last_leader is not None:
-            self._leadership.request_leadership(self._last_leader)
 
     def _give_way_to(self, faster: str) -> bool:
         """Hand over to a faster peer unless the leadership would flap. Return True if the transfer has started."""

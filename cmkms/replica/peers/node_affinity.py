@@ -165,7 +165,7 @@ class NodeAffinity:
         """Return False if a peer would sign its own node's requests clearly slower than by forwarding them here."""
         peer_time = peer.signing_time
         if peer_time is None:
-            return True  # An earlier release publishes no time.
+            return False  # It has only just connected.
         # The peer's own slow writes inflate our round trip to it, so cap that at its round trip to a majority.
         hop_seconds = min(self._meter.round_trip(peer.member), peer_time.quorum_seconds)
         seconds_if_peer_leads = replace(peer_time, hop_seconds=0.0).seconds

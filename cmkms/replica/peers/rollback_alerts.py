@@ -95,5 +95,4 @@ class RollbackAlerts:
                 chain=key_id,
                 seen=rollback.seen,
                 reported=rollback.reported,
-                told=rollback.reported,  # Alias of `reported`, kept for existing log queries.
             )

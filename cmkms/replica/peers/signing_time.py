@@ -111,8 +111,7 @@ class SigningTimeMeter:
             return inf
         if session.round_trip is not None:
             return pick(session.echoes)
-        # The peer has answered no echo, as with an earlier release, so use the kernel's and the election's
-        # measurements.
+        # No echo has returned yet, so use the kernel's and the election's measurements.
         election_delay = self._others.leadership.election.delays.get(member, 0.0)
         return max(session.kernel_round_trip, election_delay)
 

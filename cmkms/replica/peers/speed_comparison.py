@@ -40,27 +40,20 @@ class SpeedComparison:
         """A peer that was much faster than this replica at the last `update`, however briefly."""
         self._peer_faster_since = inf
         """When an acceptable peer became much faster than this replica, or infinity if none is."""
-        self._leader_slower_since = inf
-        """When a leader that compares no times became much slower than this replica, or infinity if it is not."""
         self.slow_leader: SlowLeader | None = None
         """The previous leader, if it was much slower than the current one."""
 
-    def update(self, leader: str | None) -> None:
-        """Compare the latest times, and start or stop the waits that confirm a difference."""
+    def update(self) -> None:
+        """Compare the latest times, and start or stop the wait that confirms a difference."""
         now = self._clock()
         self.candidate = self._find_candidate()
         if self.candidate is not None and self.candidate.objection is None:
             self._peer_faster_since = min(self._peer_faster_since, now)  # This keeps a wait that has already begun.
-            self._leader_slower_since = inf
-        elif leader is not None and self._outpaces_outdated_leader(leader):
-            self._peer_faster_since = inf
-            self._leader_slower_since = min(self._leader_slower_since, now)
         else:
-            self.restart_waits()
+            self.restart_wait()
 
-    def restart_waits(self) -> None:
+    def restart_wait(self) -> None:
         self._peer_faster_since = inf
-        self._leader_slower_since = inf
 
     def note_succession(self, former: str, leader: str) -> None:
         """Update `slow_leader` after a change of leader."""
@@ -78,11 +71,9 @@ class SpeedComparison:
         return self._clock() < self.slow_leader.replaced_at + HOLD_DOWN_SECONDS
 
     def faster_replica(self) -> str | None:
-        """Return the replica whose advantage has lasted long enough, if any. It may be this replica itself."""
+        """Return the peer whose advantage has lasted long enough, if any."""
         # Allow for half a round trip, which is how long a report takes to arrive.
         confirm_seconds = _CONFIRM_SECONDS + self._meter.typical_time.quorum_seconds / 2
-        if self._clock() > self._leader_slower_since + confirm_seconds:
-            return self._others.me
         if self.candidate is None:
             return None
         peer = self._others.get(self.candidate.member)
@@ -113,27 +104,11 @@ class SpeedComparison:
         times = {voter.member: published_seconds(voter) for voter in self._others.voters}
         return {member: seconds for member, seconds in times.items() if seconds is not None}
 
-    def _outpaces_outdated_leader(self, leader: str) -> bool:
-        """Return True if this replica should ask for the leadership, because the leader's release compares no times."""
-        peer = self._others.get(leader)
-        if peer is None:
-            return False
-        if peer.signing_time is not None:
-            return False
-        if peer.status is None:
-            # A current release sends its time before its first status, so until then we cannot tell the releases apart.
-            return False
-        if self._others.leadership.declines_to_campaign:
-            return False
-        return is_much_lower(self._meter.worst_time.seconds, than=self._seconds_of(leader))
-
     def _seconds_of(self, member: str) -> float:
         """Return a replica's signing time, or infinity if it is unknown."""
         if member == self._others.me:
             return self._meter.worst_time.seconds
         peer = self._others.get(member)
-        if peer is None:
+        if peer is None or peer.signing_time is None:
             return inf
-        if peer.signing_time is None:
-            return self._meter.round_trip(member)  # For an earlier release, we know only how far away it is.
         return peer.signing_time.seconds

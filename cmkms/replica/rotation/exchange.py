@@ -278,8 +278,7 @@ class KeyExchange:
     # --------------------------------------------------------------------------------------------------------- messages
 
     def peer_up(self, member: str) -> None:
-        # The empty messages tell the peer that this release can rotate and exchange keys.
-        for message in (NewKey(), KeyTable(), *self._sent_tables.values()):
+        for message in (KeyTable(), *self._sent_tables.values()):
             self._send(member, message)
 
     @staticmethod

@@ -12,7 +12,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.cluster.compat import exchanges_keys
 from cmkms.cluster.other_replicas import OtherReplica, OtherReplicas
 from cmkms.cluster.peers.messages import MAX_GUARDS, KeyRequest, KeyTable, NewKey, NoiseKey
 from cmkms.common.reports import KeyState
@@ -31,8 +30,8 @@ from cmkms.problems.actions import Action
 from cmkms.problems.keys import (
     AwaitingKeyReports,
     GeneratingKey,
+    MembersConnecting,
     MembersNeedKey,
-    MembersOutdated,
     NewKeyBlocked,
     NewKeyHasOtherMembers,
     NewKeyInactive,
@@ -197,12 +196,8 @@ class KeyRotation:
             self._noise_keys.received(keys, other, message)
         elif isinstance(message, KeyRequest):
             self.exchange.answer_request(keys, other, message)
-        elif not message.makes:
+        else:
             self.exchange.receive_key(keys, other, message)
-        elif other in keys.member_peers:  # With `makes`, an earlier release asks the leader to create the key.
-            with suppress(OperatorError):
-                plan = self.plan(keys, shares=False)
-                self.advance(keys, plan.key_id, shares=False)
 
     # ------------------------------------------------------------------------------------------------- operator actions
 
@@ -289,9 +284,7 @@ class KeyRotation:
             return Obstacle(NewKeyHasOtherMembers())
         # The key is active, but each member must also have confirmed it in its key table.
         reporting = {member for member, report in self.exchange.reports(keys) if report.key_id == key_id}
-        yet_to_report = tuple(
-            other.member for other in keys.member_peers if exchanges_keys(other) and other.member not in reporting
-        )
+        yet_to_report = tuple(other.member for other in keys.member_peers if other.member not in reporting)
         return Obstacle(AwaitingKeyReports(yet_to_report), needs_operator=False) if yet_to_report else None
 
     # -------------------------------------------------------------------------------------------------------- internals
@@ -313,8 +306,9 @@ class KeyRotation:
 
     def _why_not_create(self, keys: ValidatorKeys) -> Obstacle | None:
         """Return the reason, if any, why the chain's next key must not be created yet."""
-        if outdated_members := [other.member for other in keys.member_peers if not exchanges_keys(other)]:
-            return Obstacle(MembersOutdated(tuple(outdated_members)))
+        # A peer sends its key tables before its first status.
+        if connecting := [other.member for other in keys.member_peers if other.status is None]:
+            return Obstacle(MembersConnecting(tuple(connecting)), needs_operator=False)
         if obstacle := self._absence_obstacle(keys) or _why_degraded(keys.in_use):
             return obstacle
         # A member may already have a pending key that is newer than any of ours.

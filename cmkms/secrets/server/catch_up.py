@@ -17,7 +17,6 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from http import HTTPStatus
 from typing import Final, NamedTuple, TypeVar
 
 import httpx
@@ -32,9 +31,9 @@ from cmkms.problems import Problem
 from cmkms.problems.key_server import PublicationsMissing
 from cmkms.secrets.config import Operator, Service
 from cmkms.secrets.developers import Developers
-from cmkms.secrets.http_client import HttpAnswer, fetch
+from cmkms.secrets.http_client import fetch
 from cmkms.secrets.inventory import MAX_INVENTORY_BYTES, Inventory, InventoryRequest, SealedInventory
-from cmkms.secrets.publications import PublicationLog, ReleaseHistory, history_path, latest_number
+from cmkms.secrets.publications import PublicationLog, latest_number
 from cmkms.secrets.server.published import PublishedReleases, servers_by_item, versions_in_effect
 
 _ROUND_SECONDS: Final = 1.0
@@ -45,10 +44,6 @@ _GRACE_SECONDS: Final = 5.0
 """How long this server may be behind before that is a problem. It covers a few rounds."""
 
 _T = TypeVar("_T")
-
-
-class _EarlierReleaseError(PeerError):
-    """The key server runs an earlier release, which does not fetch publications."""
 
 
 class _PeerState(NamedTuple):
@@ -158,7 +153,7 @@ class CatchUp:
 
     def _copy_records(self, service: Service) -> None:
         """Store what has no signature: the peers' pinned keys, and which superseded publications they had revoked."""
-        pins = self._vouched_for(lambda state: _pinned_keys(state, service).items())
+        pins = self._vouched_for(lambda state: (state.inventory.pinned or {}).items())
         missing_pins = {app: key for app, key in pins if not service.pinned_key(app)}
         try:
             if missing_pins:
@@ -181,13 +176,8 @@ class CatchUp:
                     self._log.error("cannot store the releases that other key servers have", app=app, reason=reason)
 
     async def _sync_with(self, peer: Operator, service: Service) -> None:
-        """Fetch a peer's logs or, if its release cannot exchange them, send it the publications that it lacks."""
         try:
-            try:
-                self._peers[peer] = await self._fetch_state(peer, service)
-            except _EarlierReleaseError:
-                self._peers.pop(peer, None)
-                await self._push_publications(peer, service)
+            self._peers[peer] = await self._fetch_state(peer, service)
         except (CmkmsError, ValueError) as error:
             self._peers.pop(peer, None)
             self._log.debug("cannot compare publications", operator=peer.id, reason=str(error))
@@ -211,38 +201,14 @@ class CatchUp:
 
     async def _request_inventory(self, peer: Operator, app_id: str) -> Inventory:
         request = InventoryRequest.create(app_id, self._key)
-        answer = await self._request("POST", f"{peer.url}/publications", request)
-        if answer.status == HTTPStatus.NOT_FOUND:
-            raise _EarlierReleaseError
+        url = f"{peer.url}/publications"
+        content = msgspec.json.encode(request)
+        answer = await fetch(
+            self._http, "POST", url, max_bytes=MAX_INVENTORY_BYTES, seconds=_REQUEST_SECONDS, content=content
+        )
         if not answer.is_signed_by(peer.public_key, request.nonce):
             raise PeerError(f"the response is not signed with the configured key (HTTP status {answer.status})")
         return read_json_as(answer.body, SealedInventory).open(self._key)
-
-    async def _push_publications(self, peer: Operator, service: Service) -> None:
-        """Publish to a key server from an earlier release whatever it lacks, since it cannot fetch that itself."""
-        for app, log in self._published.logs.items():
-            if log.revocation or app not in service.developers:
-                continue
-            response = await self._request("GET", peer.url + history_path(app))
-            history = read_json_as(response.body, ReleaseHistory)
-            latest = latest_number(history.changes)
-            for publication in log.signers:
-                if publication.number > latest and publication.is_signed_by(service.developers[app]):
-                    await self._request("POST", f"{peer.url}/releases", publication)
-
-    async def _request(self, method: str, url: str, body: object = None) -> HttpAnswer:
-        content = None if body is None else msgspec.json.encode(body)
-        return await fetch(
-            self._http, method, url, max_bytes=MAX_INVENTORY_BYTES, seconds=_REQUEST_SECONDS, content=content
-        )
-
-
-def _pinned_keys(state: _PeerState, service: Service) -> Mapping[str, bytes]:
-    """Return the developer keys that a peer has pinned, by application."""
-    if state.inventory.pinned is not None:
-        return state.inventory.pinned
-    # An earlier release does not report them, so assume that the last publisher is still the developer.
-    return {app: log.signer for app, log in state.logs.items() if app not in service.developers}
 
 
 def _revoked_publications(state: _PeerState) -> list[tuple[str, int]]:

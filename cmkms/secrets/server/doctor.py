@@ -97,15 +97,9 @@ def diagnose_servers(
     reported: Mapping[str, ServerStatus | str], service: Service, unserved: Collection[str] = ()
 ) -> Iterator[Finding]:
     """Diagnose each key server, and say whether applications, other than the `unserved`, get their secrets."""
-    statuses = {url: status for url, status in reported.items() if isinstance(status, ServerStatus)}
     outliers = find_outliers(reported)
     for url, status in reported.items():
         yield _diagnose_server(url, status, service, outliers.get(url))
-    unreporting = [status.operator for status in statuses.values() if service.developers and not status.published]
-    if unreporting:
-        names = ", ".join(unreporting)
-        text = f"key server {names} does not report which published releases it has; upgrade cmkms there"
-        yield Finding("doubt", "releases", text)
     with_other_file = find_other_files(reported, service)
     if with_other_file:
         names = ", ".join(with_other_file)
@@ -115,14 +109,13 @@ def diagnose_servers(
             "be unable to retrieve their secrets"
         )
         yield Finding("bad", "files", text)
-    yield _diagnose_availability(reported, unserved, releases_may_differ=bool(with_other_file or unreporting))
+    yield _diagnose_availability(reported, unserved, releases_may_differ=bool(with_other_file))
 
 
 def find_other_files(reported: Mapping[str, ServerStatus | str], service: Service) -> list[str]:
     """Return the key servers whose configuration differs from `service`."""
     statuses = [status for status in reported.values() if isinstance(status, ServerStatus)]
-    # An earlier release reports no digest of its file.
-    return [status.operator for status in statuses if status.file not in {"", service.digest}]
+    return [status.operator for status in statuses if status.file != service.digest]
 
 
 def _diagnose_availability(

@@ -373,9 +373,8 @@ class Server:
 
     def _log_changes(self, previous: Service) -> None:
         changed = "; ".join(map(str, changes(previous, self.service))) or "nothing"
-        # `operators` is the name that earlier releases used for `key_servers`, kept for existing log queries.
         names = ", ".join(self.service.operators)
-        self._log.info("the configuration file has changed", key_servers=names, operators=names, changes=changed)
+        self._log.info("the configuration file has changed", key_servers=names, changes=changed)
 
     def _read_known_operators(self) -> dict[str, Operator]:
         """Return every key server that has ever been listed. A resharing may still need a removed server."""
@@ -532,7 +531,7 @@ class Server:
 
     def _use_registry_operators(self, listed: Mapping[str, Operator]) -> None:
         names = ", ".join(listed)
-        self._log.info("the registry lists key servers", key_servers=names, operators=names)
+        self._log.info("the registry lists key servers", key_servers=names)
         self._registry_operators = listed
         self.service = replace(self.service, operators=listed)
         self._operators_known.set()

@@ -27,7 +27,7 @@ from cmkms.signing.shares.epoch import Epoch
 from cmkms.signing.shares.store import ShareStore
 
 MAX_ANNOUNCED: Final = 4
-"""Upper bound on the epochs in an announcement. Older releases reject longer lists."""
+"""Upper bound on the epochs in an announcement. It is part of the wire format."""
 
 
 class StoredEpoch(Struct, frozen=True):

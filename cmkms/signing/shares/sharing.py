@@ -602,7 +602,7 @@ class Sharing(DealingPolicy):
             self._send(member, SessionRefused(session_id, str(objection)))
             return
         if self._origin.session != session_id:
-            # We do not know who started it: that replica runs an older release, or chose not to tell us.
+            # The replica that started it has not told us so.
             self._origin = _Origin("somebody", session_id, f"according to {member}")
         self._open_session(plan)
 

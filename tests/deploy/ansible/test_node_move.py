@@ -9,7 +9,7 @@ import pytest
 from tests.deploy.ansible.chain import HOME, deploy_and_sign
 from tests.deploy.ansible.site import REPLICAS, Run
 from tests.support.binaries import MINID
-from tests.support.releases import Build
+from tests.support.releases import PREVIOUS
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(900)]
 PROGRAMS = (MINID,)
@@ -249,7 +249,7 @@ def test_upgrade_leaves_the_second_relay_alone_until_the_first_works(site, sdk_c
 def test_relays_that_go_first_are_checked_although_the_replicas_run_the_previous_release(
     site, sdk_chain, archive, build_archive, tmp_path
 ):
-    released = build_archive(Build.PREVIOUS)
+    released = build_archive(PREVIOUS)
     playbook = site.playbook
     subprocess.run(["tar", "-xf", released, "-C", tmp_path], check=True)
     [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")

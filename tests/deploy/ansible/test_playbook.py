@@ -15,12 +15,11 @@ import pytest
 from nacl.public import PrivateKey
 from nacl.signing import SigningKey
 
-from tests.chain.outage_budgets import INTERRUPTION
 from tests.deploy.ansible.chain import deploy_and_sign
 from tests.deploy.ansible.site import REPLICAS
 from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
-from tests.support.releases import Build, previous_and
+from tests.support.releases import PREVIOUS
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
@@ -167,11 +166,8 @@ def test_upgrade_first_repairs_a_relay_that_accepts_only_one_replica(site, chain
 
 
 @pytest.mark.proof
-@previous_and(Build.WITHOUT_CUSTODY_COUNTER)
-def test_upgrade_from_the_released_playbook_interrupts_the_guards_at_most_once(
-    site, chain, archive, build_archive, tmp_path, figure, build
-):
-    released = build_archive(build)
+def test_upgrade_from_the_released_playbook_misses_no_block(site, chain, archive, build_archive, tmp_path, figure):
+    released = build_archive(PREVIOUS)
     playbook = site.playbook
     subprocess.run(["tar", "-xf", released, "-C", tmp_path], check=True)
     [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
@@ -187,16 +183,14 @@ def test_upgrade_from_the_released_playbook_interrupts_the_guards_at_most_once(
     assert_running(site, archive)
     last = chain.wait_for_vote()
     missed = chain.missed(first, last)
-    # The older build's relay cannot pass on its connections, so the node reconnects once.
-    longest_gap = 0 if build is Build.PREVIOUS else INTERRUPTION
-    assert not missed or max(missed) - min(missed) < longest_gap, missed
+    assert missed == []
     assert read_homes(site) == homes
     figure(f"{len(missed)} of {last - first + 1} blocks missed")
 
 
 @pytest.mark.proof
 def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, archive, build_archive):
-    released = build_archive(Build.WITHOUT_KEY_STATES)
+    released = build_archive(PREVIOUS)
     first = site[REPLICAS[0]]
     installers = {name: site.unpack(name, released) for name in (*REPLICAS, "validator")}
     for name in REPLICAS:

@@ -1,7 +1,6 @@
 """Setup, restarts and upgrades with one node, each within a budget of missed blocks."""
 
 import re
-import shlex
 from contextlib import ExitStack
 
 import pytest
@@ -14,9 +13,7 @@ from tests.deploy.kubernetes.site import (
     RELAYS,
     REPLICAS,
 )
-from tests.support.markdown import repository
 from tests.support.packaging import kubernetes_readme as readme
-from tests.support.releases import Build
 
 TYPO = ("config.toml", "http_addr", "http_adr")
 IMPATIENT = "TIMEOUT_SECONDS=25"
@@ -212,34 +209,3 @@ class TestNewDeployment:
         with pytest.raises(AssertionError, match="already exists"), ExitStack() as cleanup:
             Cluster(kubeconfig, tmp_path, cleanup)
         assert all(map(site.cluster.is_ready, REPLICAS))
-
-
-class TestOlderDeployment:
-    @pytest.fixture(autouse=True)
-    def deployed(self, site):
-        git = f"git -C {shlex.quote(str(repository()))}"
-        site.cluster.run(f"{git} archive {Build.WITHOUT_REJECTION_REASONS}:configs/kubernetes | tar -x")
-        site.name_image("without-relay")
-        site.cluster.run(readme.START)
-        site.wait_for_replicas()
-        # Those manifests set a rule under which the node's pod could not be recreated.
-        site.cluster.run(readme.REMOVE_LABEL)
-        site.network.use_remote_signer("validator", "tcp://0.0.0.0:26659")
-        site.cluster.run(f"{KUBECTL} delete pod validator-0")
-        site.network.wait_until_ready("validator")
-        site.cluster.run(readme.ACTIVATE, typed="y\n")
-        site.wait_for_recovery()
-
-    def test_upgrade_costs_only_one_restart_of_the_node(self, site, budget):
-        with budget(0):
-            site.copy_recipe("config.toml")
-            # An operator who has not read the new README applies the manifests as before.
-            site.cluster.run(readme.START)
-            site.network.wait_for_votes()
-            site.cluster.run(readme.REPLACE_SERVICES)
-        with budget(POD_RESTART_BLOCKS):
-            site.add_relays()
-        with budget(0):
-            site.cluster.run(readme.RENAME_PEERS)
-            site.cluster.run(readme.PIN_RELAY)
-        assert_recommended_setup(site)

@@ -23,9 +23,8 @@ from tests.process.drills import drill, plans
 from tests.process.drills.drill import Report, Setting, Verdict
 from tests.process.drills.events import DURING
 from tests.process.drills.layout import STARTS
-from tests.process.drills.program import program_at
-from tests.process.drills.secrets.drill import BUILDS, SecretsPlan
 from tests.process.drills.secrets.drill import START as SECRETS
+from tests.process.drills.secrets.drill import SecretsPlan
 from tests.process.drills.secrets.procedures import PROCEDURES
 from tests.process.drills.steps import STEPS
 from tests.support import child_processes, releases
@@ -93,8 +92,7 @@ def _list_steps():
 
 def _copy_sources(directory, release):
     """Give each version its own copy, so that edits to the working tree do not affect a run in progress."""
-    commits = {"": release} | {step.upgrades_from: step.upgrades_from for step in STEPS.values() if step.upgrades_from}
-    commits |= {commit: commit for commit in BUILDS}
+    commits = {"": release, releases.PREVIOUS: releases.PREVIOUS}
     sources = {}
     for name, commit in commits.items():
         source = directory / "source" / (name or "tested")
@@ -112,7 +110,7 @@ def _copy_sources(directory, release):
     return sources
 
 
-def _choose_plans(parser, arguments, has_key_states):
+def _choose_plans(parser, arguments):
     is_broad = arguments.random or arguments.turn is not None
     starts = arguments.start or (["all"] if is_broad else ["whole"] if arguments.steps else ["whole", "shares"])
     starts = list(STARTS) if "all" in starts else starts
@@ -131,10 +129,10 @@ def _choose_plans(parser, arguments, has_key_states):
     if arguments.random:
         deadline = time.monotonic() + 60 * arguments.random
         seeds = takewhile(lambda _: time.monotonic() < deadline, count(arguments.seed))
-        return (plans.random_plan(n, starts, names, arguments.length, has_key_states=has_key_states) for n in seeds)
+        return (plans.random_plan(n, starts, names, arguments.length) for n in seeds)
     chosen = _pairs(arguments, starts, names, plans.Plan)
     if arguments.turn is not None:
-        possible = [plan for plan in chosen if not plan.obstacle(has_key_states=has_key_states)]
+        possible = [plan for plan in chosen if not plan.obstacle()]
         chosen = plans.slice_of(possible, arguments.turn, _SLICE_SIZE)
     is_narrowed = arguments.start or arguments.only or arguments.including
     return chosen if is_narrowed else [*_secrets_pairs(arguments), *chosen]
@@ -169,7 +167,7 @@ def _run(plan, setting, shrinks):
     """Run a plan in a worker. If it fails and `shrinks` is set, report the shortest sequence that still fails."""
     if plan.first_release not in setting.sources:
         return Report(plan, Verdict.SKIPPED, f"this checkout lacks commit {plan.first_release}")
-    if obstacle := plan.obstacle(has_key_states=program_at(setting.sources[""]).has_key_states):
+    if obstacle := plan.obstacle():
         return Report(plan, Verdict.SKIPPED, obstacle)
     report = drill.run(plan, setting)
     if not (shrinks and report.is_failure):
@@ -183,7 +181,7 @@ def _run(plan, setting, shrinks):
         return reports[candidate].is_failure
 
     shortest = plans.shrink(reached, fails)
-    # A cluster that started on an earlier release needs the full plan, which includes its upgrade step.
+    # A cluster that started on the previous release needs the full plan, which includes its upgrade step.
     return reports.get(shortest) or replace(report, plan=plan if plan.first_release else reached)
 
 
@@ -225,10 +223,9 @@ def main():
     began = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="drills-"))
     setting = Setting(directory, _copy_sources(directory, arguments.release), arguments.keep)
-    has_key_states = _probe(setting.sources[""])
     failed = directory / "failed.txt"
     verdicts = Counter()
-    for report in _run_all(_choose_plans(parser, arguments, has_key_states), setting, arguments):
+    for report in _run_all(_choose_plans(parser, arguments), setting, arguments):
         _print_report(report, arguments.release)
         verdicts[report.verdict] += 1
         if report.is_failure:
@@ -239,16 +236,6 @@ def main():
     _say(f"{totals} in {time.monotonic() - began:.0f} s" + (f"; repeat with --failed {failed}" if failures else ""))
     shutil.rmtree(directory / "source" if failures or arguments.keep else directory)
     return int(failures > 0)
-
-
-def _has_key_states(source):
-    return program_at(source).has_key_states
-
-
-def _probe(source):
-    """Probe in a subprocess, because the workers are forked from this process and must not share its launcher."""
-    with ProcessPoolExecutor(1, get_context("fork"), _prepare_worker) as pool:
-        return pool.submit(_has_key_states, source).result()
 
 
 if __name__ == "__main__":

@@ -14,8 +14,7 @@ _STREAK = 3
 """Consecutive blocks that must contain our precommit. Isolated misses are normal on a busy host."""
 _SELF_HEALING_SECONDS = DEADLINE_SECONDS / 5
 """How long the operator lets a degraded cluster recover on its own before following the advice in its status."""
-_DRASTIC_ADVICE = re.compile(f"cmkms ({'|'.join(DRASTIC)}|cluster begin)")
-"""Earlier releases advise `cluster begin` instead of `cluster activate`."""
+_DRASTIC_ADVICE = re.compile(f"cmkms ({'|'.join(DRASTIC)})")
 
 
 def check_safety(site):
@@ -102,7 +101,7 @@ async def _discrepancy(site, machine):
         if status["spare"] != spare:
             troubles = [part for part in status["parts"] if any(part[field] for field in ("guard", "key", "node"))]
             return f"{network.id} tolerates {status['spare']} failures, not {spare}: {troubles or status['roster']}"
-    return _key_state_discrepancy(site, _states_in(chains[site.main.id])) if machine.program.has_key_states else ""
+    return _key_state_discrepancy(site, _states_in(chains[site.main.id]))
 
 
 def _key_state_discrepancy(site, states):

@@ -94,7 +94,7 @@ class _Drill:
 
     async def run(self):
         plan = self._plan
-        layout = replace(STARTS[plan.start], has_key_states=self._first.has_key_states)
+        layout = STARTS[plan.start]
         site = Site(self._directory, layout, self._first, self._target)
         try:
             await set_up(site)
@@ -131,7 +131,7 @@ class _Drill:
         self._enter(site, prefix + text)
         step, during = parse_step(text)
         before = site.layout
-        after = layout_after(text, before, has_key_states=self._target.has_key_states)
+        after = layout_after(text, before)
         # Seeding by name keeps a step's choices the same when shrinking removes other steps.
         site.random = random.Random(f"{self._plan.seed} {step.name}")
         site.terminal.ran.clear()

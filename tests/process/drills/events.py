@@ -8,7 +8,7 @@ from tests.process.drills.checks import check_signing
 from tests.process.drills.outcomes import DEADLINE_SECONDS, DrillError, until
 from tests.process.drills.procedures.membership import renew_guard
 from tests.process.drills.restores import restore_on_halted_chain
-from tests.process.drills.steps import STEPS, UPGRADED, Need, sets, step
+from tests.process.drills.steps import STEPS, Need, sets, step
 
 INTERRUPT = "interrupt"
 DURING = (INTERRUPT, "kill", "reboot", "restore", "node-restart", "sentry-silent", "sentry-behind")
@@ -77,7 +77,7 @@ async def _update_peers_if_asked(site, machine):
         await machine.start()
 
 
-@step(is_event=True, needs=(_RESTORABLE, UPGRADED), may_discard=True)
+@step(is_event=True, needs=(_RESTORABLE,), may_discard=True)
 async def restore(site):
     """A host is restored from the snapshot taken when an operator last reconfigured it."""
     machine = site.any_machine()

@@ -26,13 +26,12 @@ async def set_up(site):
         await move_key(site, site.machines, "vault-transit:validator")
     elif layout.in_aws_kms:
         await move_key(site, site.machines, site.aws_kms.unused_place())
-    can_activate = site.program.options("cluster activate")  # The first release is activated by a flag of `start`.
-    await site.start_all(*([] if can_activate else ["--never-signed", main.id]))
+    await site.start_all()
     await main.launch(key or await _generated_key(site))
     site.used_addresses.add(main.key.address)
     if layout.relay:
         await site.restart_relay(site.machines)
-    if key and can_activate:
+    if key:
         await activate(site, main, "--never-signed")
     await check_signing(site, "at the start")
 
@@ -54,9 +53,8 @@ async def activate(site, network, *flags):
     await site.terminal.run(site.any_machine(), *words, done="is (already active|active already). Continue only if")
 
 
-def chain_flags(site, name=None):
-    rpc = site.main.rpc_flags if "--rpc" in site.program.options("init") else []
-    return ["--chain-id", name or site.main.id, "--validator-addr", site.signer_address, *rpc]
+def chain_flags(site):
+    return ["--chain-id", site.main.id, "--validator-addr", site.signer_address, *site.main.rpc_flags]
 
 
 async def create_homes(site, key, *, imported=None):
@@ -88,23 +86,13 @@ async def create_homes(site, key, *, imported=None):
 
 def _set_recovery_key(site, machine):
     """Give a new home the site's recovery key, which a split and a rotation to shares need as a backup."""
-    if site.program.options("shares recovery-key"):
-        machine.configure("shares", "recovery", RECOVERY)
-        machine.edit_config(r'^recovery = ".*"', f'recovery = "{RECOVERY}"')  # `cluster init` may have created one.
+    machine.configure("shares", "recovery", RECOVERY)
+    machine.edit_config(r'^recovery = ".*"', f'recovery = "{RECOVERY}"')  # `cluster init` may have created one.
 
 
 async def _read_fingerprint(site, machine):
     result = await site.terminal.run(machine, "identity", "show")
     machine.fingerprint = re.search("#([0-9a-f]{64})", result.out)[1]
-
-
-async def _name_for_new_machine(site, sponsor):
-    """Return the chain name for `init`. Releases without key states need a rotated key's numbered key ID."""
-    if site.program.has_key_states:
-        return site.main.id
-    listing = (await site.terminal.run(sponsor, "key", "show")).out
-    pattern = rf"^chain ({re.escape(site.main.id)}#\d+).*\n(?:.+\n)*?.*{site.main.key.address}"
-    return next(iter(re.findall(pattern, listing, re.MULTILINE)), site.main.id)
 
 
 async def _initialise(site, machine, sponsor):
@@ -116,7 +104,7 @@ async def _initialise(site, machine, sponsor):
         flags = [f"--peer={member.line}" for member in site.machines]
     else:
         flags = [f"--peer={sponsor.peer}"]
-    flags += chain_flags(site, await _name_for_new_machine(site, sponsor))
+    flags += chain_flags(site)
     machine.home.parent.mkdir(exist_ok=True)
     await site.terminal.run(machine, "init", "--id", machine.name, f"--peer={machine.peer}", *flags)
     await _read_fingerprint(site, machine)
@@ -171,9 +159,8 @@ async def move_key(site, machines, place, chain_option=None):
 
 
 async def shown_keys(site, machine):
-    """Return what `cmkms key show` lists for the first chain. Earlier releases can only list all chains."""
-    option = site.chain_option if machine.program.has_key_states else []
-    shown = json.loads((await site.terminal.run(machine, "key", "show", *option, "--output", "json")).out)
+    """Return what `cmkms key show` lists for the first chain."""
+    shown = json.loads((await site.terminal.run(machine, "key", "show", *site.chain_option, "--output", "json")).out)
     return shown if isinstance(shown, list) else [shown]
 
 

@@ -39,10 +39,6 @@ class Layout:
     """Whether the key was reconstructed from shares, in which case its seed is unknown."""
     faulty_sentry: bool = False
     steps_taken: int = 0
-    awaits_upgrade: bool = False
-    """Whether the cluster runs an earlier release, which a later step upgrades to the version under test."""
-    has_key_states: bool = True
-    """Whether the release under test reports key states and can abort a rotation."""
 
     @property
     def in_shares(self):

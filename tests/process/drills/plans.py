@@ -9,7 +9,6 @@ from tests.process.drills import events, procedures  # noqa: F401 - registers th
 from tests.process.drills.layout import STARTS
 from tests.process.drills.outcomes import NotApplicableError
 from tests.process.drills.steps import STEPS
-from tests.support.releases import Build
 
 _DISTURBED_SHARE = 0.25
 _RARE_WEIGHT = 0.3
@@ -38,15 +37,12 @@ class Plan:
         """The commit that the cluster starts on, or empty for the version under test."""
         return next(filter(None, (parse_step(text)[0].upgrades_from for text in self.steps)), "")
 
-    def obstacle(self, *, has_key_states=True):
+    def obstacle(self):
         """Return the reason the manual rules out this sequence, or an empty string if it is allowed."""
-        if sum(bool(parse_step(text)[0].upgrades_from) for text in self.steps) > 1:
-            return "the cluster has been upgraded already"
-        is_old = self.first_release not in {"", Build.PREVIOUS}
-        layout = replace(STARTS[self.start], awaits_upgrade=is_old, has_key_states=has_key_states and not is_old)
+        layout = STARTS[self.start]
         try:
             for text in self.steps:
-                layout = layout_after(text, layout, has_key_states=has_key_states)
+                layout = layout_after(text, layout)
         except NotApplicableError as reason:
             return str(reason)
         return ""
@@ -62,7 +58,7 @@ def parse_step(text):
     return STEPS[name], during
 
 
-def layout_after(text, layout, *, has_key_states):
+def layout_after(text, layout):
     step, during = parse_step(text)
     after = step.layout_after(layout)
     if during in STEPS:
@@ -70,7 +66,7 @@ def layout_after(text, layout, *, has_key_states):
         after = replace(STEPS[during].layout_after(after), steps_taken=after.steps_taken)
     if during == "restore" and (step.name not in events.RESTORE_DURING or layout.replicas == 1 or layout.pending):
         raise NotApplicableError(f"{text}: the manual does not say how to continue after a restore at this point")
-    return replace(after, awaits_upgrade=False, has_key_states=has_key_states) if step.upgrades_from else after
+    return after
 
 
 def pairs(starts, names, kind=Plan):
@@ -85,7 +81,7 @@ def slice_of(plans, turn, size):
     return [shuffled[(turn * size + index) % len(shuffled)] for index in range(min(size, len(shuffled)))]
 
 
-def random_plan(seed, starts, names, length, *, has_key_states=True):
+def random_plan(seed, starts, names, length):
     """Return a sequence of up to `length` steps that the manual allows."""
     rng = random.Random(seed)
     plan = Plan(rng.choice(starts), (), seed, thorough=rng.random() < 0.2)
@@ -93,7 +89,7 @@ def random_plan(seed, starts, names, length, *, has_key_states=True):
     for name in rng.choices(names, weights, k=50 * length):
         is_disturbed = STEPS[name].commands and rng.random() < _DISTURBED_SHARE
         longer = replace(plan, steps=(*plan.steps, f"{name}+{rng.choice(events.DURING)}" if is_disturbed else name))
-        if len(plan.steps) < length and not longer.obstacle(has_key_states=has_key_states):
+        if len(plan.steps) < length and not longer.obstacle():
             plan = longer
     return plan
 

@@ -12,7 +12,6 @@ from tests.support.fork_server import ForkServer
 SLOW_DISK_MARKER = "slow-disk"
 """While this file exists in a process's working directory, its disk is slow."""
 _POLL_SECONDS = 0.01
-_FORMER_NAMES = {"activate": "begin", "reset-watermark": "lower", "--standalone": "--alone"}
 
 
 class Program:
@@ -24,10 +23,6 @@ class Program:
     def launch(self, words, out, errors, directory):
         """Start a process with a minimal environment, isolated from the host's settings, proxies and key stores."""
         words = [str(word) for word in words]
-        if words != ["cluster", "--help"] and "reset-watermark" not in self.help("cluster"):
-            words = [_FORMER_NAMES.get(word, word) for word in words]
-            if words[0] in {"cluster", "import"}:
-                words = [re.sub("^--replica=", "--node=", word) for word in words]
         variables = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "NO_COLOR": "1"}
         variables["AWS_EC2_METADATA_DISABLED"] = "true"
         return self._server.start(words, out, errors, variables, directory, {"slow_disk_marker": SLOW_DISK_MARKER})
@@ -47,12 +42,7 @@ class Program:
     def command_in(self, words):
         """Return the leading words of a command line that name its command, such as `cluster add`."""
         is_group = bool(re.search(r"COMMAND\]? \[ARGS\]", self.help(words[0])))
-        current_names = {former: current for current, former in _FORMER_NAMES.items()}
-        return " ".join(current_names.get(word, word) for word in words[: 1 + is_group])
-
-    @property
-    def has_key_states(self):
-        return "--abort" in self.options("key rotate")
+        return " ".join(words[: 1 + is_group])
 
 
 @cache

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from tests.process.drills.layout import Custody, Layout
+from tests.process.drills.layout import Layout
 from tests.process.drills.outcomes import NotApplicableError
 
 
@@ -20,15 +20,6 @@ WHOLE_KEY = Need(lambda layout: not layout.in_shares, "the key is in shares")
 REVEALED = Need(lambda layout: not layout.in_signing_store, "a signing store does not reveal the key")
 IN_KMS = Need(lambda layout: layout.in_aws_kms, "the key is not in AWS KMS")
 SEEDED_KEY = Need(lambda layout: not layout.combined, "only cmkms reads a key that was rebuilt from shares")
-UPGRADED = Need(lambda layout: not layout.awaits_upgrade, "the earlier release has a known fault here")
-SECOND_KEY = Need(
-    lambda layout: not (layout.awaits_upgrade and layout.custody in {Custody.VAULT, Custody.TRANSIT}),
-    "the earlier release crashes on loading a second key if the first is in a store",
-)
-KEY_STATES = Need(lambda layout: layout.has_key_states, "this release cannot discard a key")
-_SUPPORTED_STORE = Need(
-    lambda layout: not (layout.awaits_upgrade and layout.in_aws_kms), "the earlier release does not support AWS KMS"
-)
 
 
 @dataclass(frozen=True)
@@ -52,7 +43,7 @@ class Step:
 
     def layout_after(self, layout):
         """Return the layout after this step, or raise `NotApplicableError` if the manual rules it out."""
-        for need in (*self.needs, _SUPPORTED_STORE):
+        for need in self.needs:
             if not need.holds(layout):
                 raise NotApplicableError(f"{self.name}: {need.otherwise}")
         return replace(self.then(layout), steps_taken=layout.steps_taken + 1)

@@ -5,7 +5,7 @@ import pytest
 from tests.process.drills.layout import STARTS
 from tests.process.drills.plans import Plan, pairs, parse_step, random_plan, shrink, slice_of
 from tests.process.drills.steps import STEPS
-from tests.support.releases import Build
+from tests.support.releases import PREVIOUS
 
 
 def contains_in_order(*wanted):
@@ -41,16 +41,10 @@ def test_sequence_that_the_manual_rules_out_has_a_reason():
     assert Plan("whole", ("prepare", "replace", "late-transaction")).obstacle() == ""
 
 
-@pytest.mark.parametrize(("start", "first"), [("aws-kms", "kill"), ("aws-kms", "import"), ("whole", "move-to-kms")])
-def test_earlier_release_is_never_given_a_store_that_it_lacks(start, first):
-    assert Plan(start, (first, "upgrade-build")).obstacle().endswith("does not support AWS KMS")
-    assert Plan("whole", ("upgrade-build", "move-to-kms")).obstacle() == ""
-
-
 @pytest.mark.parametrize("start", STARTS)
 def test_every_starting_point_is_upgraded_from_the_previous_release(start):
     plan = Plan(start, ("upgrade",))
-    assert (plan.first_release, plan.obstacle()) == (Build.PREVIOUS, "")
+    assert (plan.first_release, plan.obstacle()) == (PREVIOUS, "")
 
 
 def test_random_sequences_are_repeatable_allowed_and_reach_every_step():

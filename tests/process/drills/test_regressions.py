@@ -19,11 +19,9 @@ import pytest
         pytest.param("--start relay --seed 0 refused-rotation", id="relay-with-former-members"),
         pytest.param("--start whole --seed 0 prepare move-to-kms replace", id="new-host-with-pending-key-in-aws-kms"),
         pytest.param("--start secrets hand-over grow", id="new-key-servers-cannot-verify-a-former-developer"),
-        pytest.param("--start secrets grow upgrade", id="histories-diverged-under-an-earlier-release"),
-        pytest.param("--start secrets delist upgrade-build", id="revoked-under-an-earlier-release"),
+        pytest.param("--start secrets delist upgrade", id="revoked-under-the-previous-release"),
         pytest.param("--start secrets outlive-revocation", id="revocation-outlives-every-host"),
         pytest.param("--start relay compromise", id="removed-replica-keeps-asking-for-signatures"),
-        pytest.param("--start relay import upgrade-build", id="homes-imported-by-an-earlier-release"),
         pytest.param("--start openbao --seed 226 replace-before-fork add-consumer", id="activation-after-a-list-edit"),
     ],
 )

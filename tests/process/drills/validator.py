@@ -155,7 +155,7 @@ class Validator:
                 self.chain.receive(proposal)
         for kind in (MessageType.PREVOTE, MessageType.PRECOMMIT):
             if answer := await self._request(self._node.sign_vote(Vote(kind, height, 0, block, Time.now(), voter))):
-                # Earlier releases leave the address out of their reply.
+                # A signer may leave the address out of its reply.
                 self.last_vote = replace(answer.reply.vote, validator_address=voter)
                 self.chain.receive(self.last_vote)
 

@@ -20,7 +20,7 @@ from cmkms.cli.commands.secrets.client import kms_client
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.secrets import KMSClient
 from tests.process.secrets.hosts import Hosts
-from tests.support.releases import Build, command_of
+from tests.support.releases import PREVIOUS, command_of
 from tests.support.secrets.operated import public, run, seed
 from tests.support.timeouts import wait_until, within
 
@@ -46,7 +46,7 @@ def hosts(tmp_path):
 
 @pytest.fixture(scope="module")
 def previous(tmp_path_factory):
-    return command_of(Build.PREVIOUS, tmp_path_factory.mktemp("previous"))
+    return command_of(PREVIOUS, tmp_path_factory.mktemp("previous"))
 
 
 def start_previous(hosts, previous):

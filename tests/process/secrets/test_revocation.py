@@ -1,21 +1,16 @@
 """A revoked publication never returns, and one key server's word revokes nothing that the others serve."""
 
 import asyncio
-import subprocess
-import sys
 from itertools import permutations
 
 import httpx
-import msgspec
 import pytest
 from msgspec.structs import replace
 
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.secrets import KMSClient
-from cmkms.secrets.inventory import InventoryRequest, SealedInventory
 from cmkms.secrets.publications import Revocation
-from cmkms.secrets.server.published import REVOCATIONS_FILE, PublishedReleases
-from tests.support.releases import Build, unpack
+from cmkms.secrets.server.published import PublishedReleases
 from tests.support.secrets.publishing import (
     DEVELOPER,
     SUCCESSOR,
@@ -73,29 +68,11 @@ def test_only_a_new_publication_undoes_a_revocation(server, stored):
     assert images(server) == ["2"]
 
 
-PUBLISH_ANOTHER_APP = """
-import sys
-from pathlib import Path
-from nacl.signing import SigningKey
-from cmkms.secrets.config import Service
-from cmkms.secrets.publications import publish
-from cmkms.secrets.server.published import PublishedReleases
-
-service = Service({}, {}, 60, developers={"shop": bytes(SigningKey(bytes(32)).verify_key)})
-PublishedReleases(Path(sys.argv[1])).accept(publish(sys.argv[2], 1, bytes(32)), service)
-"""
-
-
-def test_revocation_survives_a_rollback_to_a_build_that_drops_it(server, stored, tmp_path):
+def test_revocation_that_only_its_own_file_records_is_restored(server, stored):
+    before = stored.read_bytes()
     delist(server)
-    stored.with_name(REVOCATIONS_FILE).unlink()  # This leaves what the first build with revocations stored.
-    PublishedReleases(stored).save()
-    unpack(Build.GUARD_RECORD_V2, tmp_path)
-    command = sys.executable, "-c", PUBLISH_ANOTHER_APP, stored, publication(1, app="shop").releases
-    subprocess.run(command, cwd=tmp_path, check=True)
-    assert "revocation" not in stored.read_text()
-    logs = PublishedReleases(stored).logs
-    assert (logs["bank"], bool(logs["shop"].revocation)) == (server.published.logs["bank"], False)
+    stored.write_bytes(before)
+    assert PublishedReleases(stored).logs["bank"] == server.published.logs["bank"]
 
 
 def test_recorded_revocation_does_not_affect_the_next_publication(server, stored):
@@ -147,16 +124,6 @@ def test_revocation_takes_effect_although_the_disk_fails_and_is_stored_later(ser
     stored.rmdir()
     server.published.save()
     assert PublishedReleases(stored).logs["bank"].revocation
-
-
-def test_earlier_release_is_never_offered_a_revoked_publication(servers, server):
-    assert b"revocation" not in msgspec.json.encode(server.published.logs)
-    delist(server)
-    with connected(servers) as urls:
-        request = msgspec.json.encode(InventoryRequest.create("bank", servers[1].key))
-        response = httpx.post(f"{urls[0]}/publications", content=request, trust_env=False)
-    inventory = msgspec.json.decode(response.content, type=SealedInventory).open(servers[1].key)
-    assert (inventory.log, inventory.revoked) == (None, server.published.logs["bank"])
 
 
 def remove_for_good(server):

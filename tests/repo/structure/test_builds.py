@@ -1,4 +1,4 @@
-"""`tests/support/releases.py` is the only place where the tests and CI name an earlier commit."""
+"""`tests/support/releases.py` is the only place where the tests and CI name a commit."""
 
 import re
 import subprocess
@@ -8,7 +8,6 @@ import pytest
 
 from tests.support import releases
 from tests.support.markdown import repository
-from tests.support.releases import Build
 
 HASH = re.compile(r"\b[0-9a-f]{7,40}\b")
 
@@ -20,14 +19,8 @@ def git(*arguments):
 @pytest.fixture(scope="module")
 def history(tmp_path_factory):
     """The full hashes of this checkout's commits, oldest first."""
-    releases.unpack(Build.GUARD_RECORD_V1, tmp_path_factory.mktemp("oldest"))  # This rules out a shallow clone.
+    releases.unpack(releases.PREVIOUS, tmp_path_factory.mktemp("previous"))  # This rules out a shallow clone.
     return git("rev-list", "--reverse", "--topo-order", "HEAD").split()
-
-
-def test_builds_are_ancestors_of_this_checkout_and_listed_oldest_first(history):
-    in_history = [build for commit in history for build in Build if commit.startswith(build)]
-    assert in_history == [*Build]
-    assert in_history[-1] is Build.PREVIOUS
 
 
 def test_no_other_file_names_a_commit(history):
@@ -37,9 +30,3 @@ def test_no_other_file_names_a_commit(history):
     files.remove(Path(releases.__file__).resolve())
     named = {(file, word) for file in files for word in HASH.findall(file.read_text(errors="replace"))}
     assert {(file, word) for file, word in named if word in abbreviations} == set()
-
-
-def test_workflow_builds_its_images_from_listed_builds():
-    names = re.findall(r"\$\(commit_of (\w+)\)", (repository() / ".github/workflows/extended.yml").read_text())
-    assert names
-    assert {*names} <= Build.__members__.keys()

@@ -50,10 +50,9 @@ FOREIGN_TEXT = {
     "cmkms/keys/stores/aws_client.py",
     "cmkms/keys/stores/infisical.py",
     "cmkms/nodes/rpc/node_rpc.py",
-    "cmkms/replica/control/compat.py",
     "cmkms/secrets/toml_tables.py",
 }
-"""Modules that must recognize the messages of a library or an earlier release."""
+"""Modules that must recognize the messages of a library."""
 FIXED_SYNTAX = {"cmkms/keys/encrypted_file.py"}
 """Modules that match multi-word text that is not a message, such as a file header."""
 DISPLAY = {"cmkms/cli/terminal.py"}

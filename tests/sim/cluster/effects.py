@@ -70,10 +70,10 @@ TABLE = {
         NOTHING,
     ),
     **dict.fromkeys(("Answered", "Peek", "Peeked", "Cosigned", "CosignRawBytes", "Forwarded"), NOTHING),
-    **dict.fromkeys(("DisableGuard", "GiveUpGuard", "Contacts", "Report", "DelayReport"), NOTHING),
+    **dict.fromkeys(("DisableGuard", "Contacts", "Report", "DelayReport"), NOTHING),
     **dict.fromkeys(("TimingReport", "Echo", "IncludedPrecommit", "PeerList", "SigningTime", "ProofReport"), NOTHING),
     **dict.fromkeys(("VitalsReport", "NodeList", "StartingGuards", "ProvenGuards"), NOTHING),
-    **dict.fromkeys(("NodeInfo", "LatencyWarning", "RelayedStatus", "WatermarkUpdate"), NOTHING),
+    **dict.fromkeys(("NodeInfo", "RelayedStatus", "WatermarkUpdate"), NOTHING),
     "NewKey": NOTHING,  # stored as a separate key, with its own guards
     "NoiseKey": NOTHING,  # stored only if this replica asked for it, because it has a noise:// node and no identity
     **dict.fromkeys(("KeyTable", "KeyRequest"), NOTHING),

@@ -2,7 +2,6 @@
 
 import pytest
 
-from cmkms.cluster.peers.messages import GiveUpGuard
 from tests.sim.cluster.machines import Machines
 from tests.sim.cluster.operators import renew_guard
 from tests.support.votes import CHAIN, prevote
@@ -81,15 +80,12 @@ class TestGuardRenewalRequest:
     def asked(self, machines):
         """A function that asks a replica to renew its guard and returns whether it complied."""
 
-        def ask(name, by=""):
+        def ask(name):
             process = machines.cluster.process(name)
             replica = process.replica
             given_up = process.supervisor.renewed
             given_up.clear()
-            if by:
-                process.network.handlers.received(by, GiveUpGuard(CHAIN))
-            else:
-                replica.renew_guard(CHAIN)
+            replica.renew_guard(CHAIN)
             return given_up == [CHAIN]
 
         return ask
@@ -97,9 +93,8 @@ class TestGuardRenewalRequest:
     def test_working_guard_is_kept(self, asked):
         assert not asked("node-0")
 
-    def test_disabled_guard_is_replaced_only_on_local_request(self, machines, asked):
+    def test_disabled_guard_is_replaced_on_local_request(self, machines, asked):
         machines.cluster.disable("node-0")
-        assert not asked("node-0", "node-2")
         assert asked("node-0")
 
 

@@ -70,7 +70,7 @@ def test_budget_holds_with_five_replicas_and_with_key_shares(tmp_path, slowdown,
     check_budget(tmp_path, slowdown, severity, 0.5, leads=leads, seconds=8, **options)
 
 
-def test_reconnecting_follower_does_not_take_the_leader_for_an_earlier_release(tmp_path):
+def test_reconnecting_follower_causes_no_election(tmp_path):
     cluster, node = relayed(tmp_path, 0.5)
     leader = cluster.leader
     lossy = cluster.others[0]
@@ -243,27 +243,3 @@ def test_one_upgraded_peer_is_enough(tmp_path, monkeypatch, slowdown, severity):
     slowdown(cluster, leader, severity)
     assert node.missed(8) * 0.5 <= BUDGET_SECONDS
     assert cluster.leader == upgraded
-
-
-def test_leader_of_an_earlier_release_is_asked_to_hand_over(tmp_path, monkeypatch):
-    cluster, node = relayed(tmp_path, 0.5)
-    earlier = cluster.others[0]
-    downgrade(cluster, monkeypatch, earlier)
-    operate(cluster.process(cluster.leader).replica, {"do": "hand over", "to": earlier})
-    assert not node.missed(3)
-    assert cluster.leader == earlier
-    peer_links(cluster, earlier, 0.19)
-    assert node.missed(8) * 0.5 <= BUDGET_SECONDS
-    assert cluster.leader in cluster.others_than(earlier)
-
-
-def test_messages_that_an_earlier_release_skips_do_not_replace_heartbeats(tmp_path):
-    cluster, _ = relayed(tmp_path, 2.0)
-    (earlier, sender) = cluster.others
-    others = cluster.process(cluster.others[0]).replica.others
-    handlers = cluster.process(earlier).network.handlers
-    received = handlers.received
-    handlers.received = lambda member, message: isinstance(message, SigningTime) or received(member, message)
-    for _ in range(40):
-        cluster.process(sender).replica.links.send(earlier, SigningTime(1.0, 1.0, 1.0, 1.0))
-        assert not cluster.run(0.05, until=lambda: others.is_silent(others.get(sender)))

@@ -13,7 +13,6 @@ from cmkms.cluster.peers.messages import (
     Contact,
     Contacts,
     DisableGuard,
-    GiveUpGuard,
     Message,
     RaftMessage,
     RosterMessage,
@@ -119,7 +118,9 @@ class Attacker:
         """Choose a new lie to repeat for the next `LIE_SECONDS`."""
         process = self._cluster.hosts[self._name].process
         if process is not None and process.open_key.guard.record is not None:
-            message = self._random.choice((process.replica.broadcast.status(), *samples(process, tuple(self._honest))))
+            message = self._random.choice(
+                (process.replica.broadcast._current_status(), *samples(process, tuple(self._honest)))
+            )
             path, value = self._random.choice([*places(message)])
             self._lie = type(message).__name__, path, self._random.choice(lies(value) or (value,))
         self._thinks_at = self._cluster.events.now + LIE_SECONDS
@@ -397,7 +398,6 @@ class Attacker:
             (
                 DisableGuard(CHAIN, known.file_id, known.sequence + 9),
                 DisableGuard("", bytes(16), 0),
-                GiveUpGuard(CHAIN),
                 SignedSequence(CHAIN, words.body, words.key, words.signature),
                 Contacts((stranger,) * random.randint(1, 16)),
                 RaftMessage(raft.encode(raft.AppendEntries(term, 1.0, 1, 1, 0, ()))),

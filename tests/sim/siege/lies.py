@@ -10,7 +10,6 @@ from cmkms.cluster.peers.messages import (
     DelayReport,
     HelloMember,
     IncludedPrecommit,
-    LatencyWarning,
     NodeInfo,
     NodeList,
     ObservedPrecommit,
@@ -97,7 +96,7 @@ def samples(liar, others):
     claim = liar.open_key.guards.report
     height = liar.open_key.guard.record.hrs.height
     seen = NodeSeen(CHAIN, "tcp://n:1", "waits", 60)
-    status = liar.replica.broadcast.status()
+    status = liar.replica.broadcast._current_status()
     event = SignEvent(CHAIN, "prevote", height, 1, 2, bytes(32), "node", "refused", "conflict", "why", 0.25)
     last = liar.open_key.signatures.last
     observed = () if last is None else (ObservedPrecommit(CHAIN, last.sign_bytes, last.signature),)
@@ -115,7 +114,6 @@ def samples(liar, others):
         StartingGuards((CHAIN,)),
         ProvenGuards((ProvenGuard(CHAIN, height + 1),)),
         ProofReport(1, (UnverifiedGuard(CHAIN, ProofReason.NO_MARKER, 1, height + 1, is_confirmed=False),)),
-        LatencyWarning(0.24),
         NodeInfo(nodes=(seen,), page="n:80"),
         RelayedStatus(others[-1], "0.1.0", status, NodeInfo(page="n:80")),
         Report(0.0005, (event,)),

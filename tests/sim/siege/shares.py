@@ -1,11 +1,10 @@
-"""A seeded simulation of key shares that are upgraded, stolen and renewed while one replica attacks.
+"""A seeded simulation of key shares that are stolen and renewed while one replica attacks.
 
 It checks that everything the attacker has seen is not enough to reconstruct the key, and that the other replicas can
 still sign. No message may crash an honest replica.
 """
 
 from tests.sim.sharing.hostile import AttackerKnowledge, CompromisedCluster, siege
-from tests.sim.siege.first_release import released
 
 SIZES = ((3, 2), (3, 2), (3, 3), (5, 3), (5, 4), (5, 4))
 """(replicas, threshold)."""
@@ -19,11 +18,10 @@ HEALED_SECONDS = 700
 
 
 class _Robbed(CompromisedCluster):
-    """A cluster in which some replicas may run the previous release, and whose disks the attacker can copy."""
+    """A cluster whose disks the attacker can copy."""
 
     def __init__(self, folder, ids, **options):
         super().__init__(folder, ids, **options)
-        self.old = set()
         self.robbed = 0
 
     def rob(self, name):
@@ -33,23 +31,6 @@ class _Robbed(CompromisedCluster):
             self.robbed += 1
             for epoch in epochs:
                 self.seen.shares.setdefault(epoch.id, {})[epoch.index] = epoch.secret_share
-
-    def _open(self, name, store, ports):
-        if name not in self.old:
-            return super()._open(name, store, ports)
-        sharing = released("replica.sharing")
-        stores = released("threshold.store")
-        logs = released("telemetry.logs")
-        logs.configure_logging("none", "json")
-        home = released("home").Home(self.homes[name].path)
-        marker = stores.read_key_marker(home, self.chain) or stores.KeyMarker()
-        ports = sharing.SharingPorts(ports.send, ports.clock, ports.wall, ports.random, logs.Log())
-        store = stores.ShareStore(home, self.chain, marker)
-        old = sharing.Sharing(self.chain, name, self.members, self.homes, store, ports, self.renew)
-        old.run_periodic = old.beat
-        greet = old.peer_up
-        old.peer_up = lambda member, _identity: greet(member)
-        return old
 
 
 def live(random, folder):
@@ -80,7 +61,6 @@ def live(random, folder):
         "shares that it was given": sum(cluster.seen.made for cluster in clusters),
         "disks that it copied": sum(cluster.robbed for cluster in clusters),
         "keys": len(clusters),
-        "upgrades": sum(cluster.upgrades for cluster in clusters),
     }
 
 
@@ -116,27 +96,17 @@ def be_born(folder, random):
 
 
 def _begun(folder, name, size, threshold, random):
-    """Return a cluster and its key, which may have been generated on the previous release before a rolling upgrade."""
+    """Return a cluster and its key."""
     folder.mkdir()
     members = "abcde"[:size]
     cluster = _Robbed(folder, f"{members}x", renew=RENEW_SECONDS, seed=random.random())
     cluster.chain = name
     cluster.members = tuple(members)
     cluster.guards = tuple(members)
-    cluster.old = {*members} if random.random() < 0.3 else set()
-    cluster.upgrades = len(cluster.old)
     cluster.start()
     cluster.until(cluster.settled)
     (key,) = cluster.recoverable()
     cluster.type_key(key, "x")
-    for replica in random.sample(members, size):
-        if replica in cluster.old:
-            cluster.kill(replica)
-            cluster.old.remove(replica)
-            cluster.run(random.choice((0.1, 5, RENEW_SECONDS)))
-            cluster.start(replica)
-            cluster.run(random.choice((0.1, 5, 2 * RENEW_SECONDS)))
-            assert not cluster.is_lost(key), "the upgrade has lost the key"
     if threshold != cluster.live["a"].peer_list.threshold_for(size):
         cluster.have_sign_together(threshold, HEALED_SECONDS)
     cluster.until(lambda: cluster.settled() and cluster.live["a"].current.threshold == threshold, HEALED_SECONDS)

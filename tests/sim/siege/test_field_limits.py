@@ -49,7 +49,7 @@ def test_false_field_does_not_disrupt_other_replicas(tmp_path, threshold, every)
     cluster.run(1)
     liar = Liar(cluster)
     roster = cluster.process("node-0").open_key.roster
-    for message in (liar.process.replica.broadcast.status(), *samples(liar.process, HONEST)):
+    for message in (liar.process.replica.broadcast._current_status(), *samples(liar.process, HONEST)):
         kind = type(message).__name__
         for path, value in places(message):
             for new in lies(value):

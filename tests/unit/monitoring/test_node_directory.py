@@ -47,9 +47,9 @@ def test_relay_with_a_new_id_is_one_node_whichever_replica_reaches_it_first(own,
 
 def test_disconnected_peer_adds_no_node_but_its_addresses_are_still_recognized():
     directory = directory_of({"a": "X"}, {"b": "X", "c": "Y"})
-    assert (directory.count("c-1"), directory.is_reporting("peer")) == (2, True)
+    assert directory.count("c-1") == 2
     directory.peer_down("peer")
-    assert (directory.count("c-1"), directory.is_reporting("peer")) == (1, False)
+    assert directory.count("c-1") == 1
     assert directory.address_of("c-1", "peer", "b") == "a"
 
 

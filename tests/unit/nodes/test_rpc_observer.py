@@ -5,10 +5,10 @@ import re
 import time
 
 import pytest
-from msgspec import msgpack, to_builtins
+from msgspec import msgpack
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
-from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.core.votes.hrs import HRS, Step
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack, unpack
 from tests.unit.nodes.vote_rpc import OTHERS, OURS, blocks_in, doctor, node, rpc, votes_in
@@ -311,19 +311,15 @@ def test_endpoint_must_show_its_latest_commit_if_there_is_one(newest, is_usable)
 
 
 @pytest.mark.parametrize("made", [None, 1e9])
-def test_relay_observation_keeps_the_encoding_of_earlier_releases(made):
-    observed = ChainObservation("c-1", 5, 4, made, is_own=True, needs_key=True)
-    fields = msgpack.decode(pack(observed))
-    assert (fields["made"], fields["round"], fields["voted"]) == (made or 0.0, -1, to_builtins(NEVER))
+def test_relay_observation_survives_encoding(made):
+    observed = ChainObservation("c-1", 5, 4, made, is_own=True, needs_key=True, commit_round=2)
     assert unpack(pack(observed)) == observed
 
 
-def test_relay_reports_the_commits_round_and_an_earlier_releases_date_is_ignored():
-    observed = ChainObservation("c-1", 5, 4, 1e9, is_own=True, needs_key=True, commit_round=2)
-    fields = msgpack.decode(pack(observed))
+def test_relay_observation_without_the_commits_round_is_invalid():
+    fields = msgpack.decode(pack(ChainObservation("c-1", 5, 4, 1e9)))
     del fields["commit_round"]
-    assert (unpack(pack(observed)), unpack(msgpack.encode(fields)).made) == (observed, None)
-    assert unpack(msgpack.encode(fields)).commit_round == 0
+    assert unpack(msgpack.encode(fields)) is None
 
 
 def test_wrong_chain_reports_only_its_chain_id_and_stopped_node_nothing():

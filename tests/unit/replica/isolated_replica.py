@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
-from cmkms.cluster.peers.messages import Hello, HelloMember, Status
+from cmkms.cluster.peers.messages import PROTOCOL_VERSIONS, Hello, HelloMember, Status
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort, LogFormat, LogLevel, NodeConfig, Peer
 from cmkms.core.guard.disk_operations import Disk
@@ -22,7 +22,6 @@ from cmkms.keys.identity import Identity
 from cmkms.monitoring.history import History
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.replica.assembly import Keys, build_replica
-from cmkms.replica.peer_dispatcher import PROTOCOL_VERSION
 from cmkms.replica.periodic import PeriodicWork
 from cmkms.replica.ports import Environment, Ports
 from tests.sim.cluster.hosts import FakeMetrics
@@ -101,7 +100,7 @@ class IsolatedReplica:
 
     def meet(self, member):
         """Simulate the start of a session with another replica."""
-        hello = Hello(PROTOCOL_VERSION, PROTOCOL_VERSION, "tested", member, member.encode().ljust(16), 400, MEMBERS, ())
+        hello = Hello(*PROTOCOL_VERSIONS, "tested", member, member.encode().ljust(16), 400, MEMBERS, ())
         self.handlers.peer_up(member, hashlib.sha256(member.encode()).digest(), hello)
 
     def report_leader(self, leader, *, by, able=()):

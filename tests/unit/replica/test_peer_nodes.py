@@ -38,8 +38,8 @@ class TestReceiving:
             pytest.param([NodeInfo(nodes=(SERVED,)), status(0)], False, id="a later status has no node"),
             pytest.param([NodeInfo(nodes=(SERVED,))], False, id="no status yet"),
             pytest.param([], False, id="no report yet"),
-            pytest.param([status(1)], True, id="earlier release with a node"),
-            pytest.param([status(0)], False, id="earlier release without a node"),
+            pytest.param([status(1)], True, id="just connected with a node"),
+            pytest.param([status(0)], False, id="just connected without a node"),
         ],
     )
     def test_peer_counts_only_while_it_serves_a_node_of_this_chain(self, lone, messages, is_served):

@@ -209,7 +209,7 @@ def remove(
     deadline = Deadline(seconds)
     removed = {parse_given("ID", name, parse_replica_id) for name in member}
     replica = ReplicaClient(home)
-    cluster, chain_clients = _find_members(home, changing=removed, leaving=removed)
+    cluster, chain_clients = _find_members(home, changing=removed)
     if cluster.me in removed:
         raise OperatorError(f"{cluster.me} is the local replica; run this command on a replica that will remain")
     if _was_removed(cluster):
@@ -243,15 +243,12 @@ def _parse_line(text: str) -> Peer:
     return peer
 
 
-def _find_members(
-    home: str | None, *, changing: Collection[str], leaving: Collection[str] = ()
-) -> tuple[MachinesReply, list[ReplicaClient]]:
+def _find_members(home: str | None, *, changing: Collection[str]) -> tuple[MachinesReply, list[ReplicaClient]]:
     """Return the membership of each current or pending key, and a client for each active chain.
 
     Args:
         home: Home directory of the replica to query.
         changing: Replicas that the command adds or removes.
-        leaving: Replicas that it removes. Any other replica that runs an older release blocks the change.
 
     Raises:
         OperatorError: If the membership cannot be changed at the moment.
@@ -260,17 +257,13 @@ def _find_members(
     replica = ReplicaClient(home)
     cluster = replica.call(GetMachines())
     deadline = time.monotonic() + _SETTLE_SECONDS
-    while (cluster.outdated or cluster.is_catching_up) and time.monotonic() < deadline:
+    while cluster.is_catching_up and time.monotonic() < deadline:
         time.sleep(STEP_SECONDS)
         cluster = replica.call(GetMachines())
     if not cluster.members:
         if cluster.others_sign and cluster.unreachable:
             raise OperatorError(_describe_cut_off(cluster))
         raise OperatorError("this replica is not active for any chain yet; run the command on an active member")
-    if older := [name for name in cluster.outdated if name not in leaving]:
-        raise OperatorError(
-            f"the peer list cannot be changed until you upgrade {', '.join(older)} from an older release"
-        )
     chain_clients = [ReplicaClient(home, chain) for chain in dict.fromkeys(map(chain_of, cluster.members))]
     keys = _current_keys(chain_clients)
     if stopped := next((key for key in keys if key.is_exported), None):

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.open_chains import unopened_keys
-from cmkms.cli.replica_client import ReplicaClient
+from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.tables import most_common_problem
 from cmkms.cli.terminal import CommandClock
 from cmkms.config.ids import key_named
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of
-from cmkms.replica.control.compat import ChainSummary, configured_chains
 from cmkms.replica.control.replies import KeyHistory
 from cmkms.replica.control.requests import GetKeyHistory
 
@@ -27,12 +26,23 @@ def ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> K
     return replica.call(GetKeyHistory(chain=chain, is_exact=exact))
 
 
+class ChainSummary(NamedTuple):
+    """A chain to activate, with its validator address and the reason that it cannot sign, if they are known."""
+
+    chain_id: str
+    address: str = ""
+    waiting_for: str = ""
+
+
 def chains_to_activate(home: str | None, named: str | None) -> list[ChainSummary]:
     """Return the named chain or else all configured ones, including any that the replica has not loaded yet."""
     if named is not None:
         return [ChainSummary(named)]
     unopened = unopened_keys(home)
-    chains = {chain.chain_id: chain for chain in configured_chains(ReplicaClient(home))}
+    chains: dict[str, ChainSummary] = {}
+    for chain in ask_status(home).chains:
+        waiting_for = "" if chain.can_sign else chain.verdict.explanation
+        chains[chain.chain_id] = ChainSummary(chain.chain_id, chain.address, waiting_for)
     for key_id, cause in unopened.items():
         if key_id not in chains:
             chains.setdefault(chain_of(key_id), ChainSummary(chain_of(key_id), waiting_for=str(cause)))

@@ -33,4 +33,4 @@ def print_relay_step(
         typer.echo(f"  Add {entry}, in place of any other entry for {name}.")
     for name in sorted(removed):
         typer.echo(f"  Delete the entry for {name}.")
-    typer.echo("The relay then logs `reloaded the list of replicas`. One from an earlier release needs a restart.")
+    typer.echo("The relay then logs `reloaded the list of replicas`.")

@@ -6,7 +6,7 @@ from tests.process.drills.keys import generate_key
 from tests.process.drills.outcomes import until
 from tests.process.drills.procedures import membership
 from tests.process.drills.site import Network
-from tests.process.drills.steps import SECOND_KEY, STEPS, UPGRADED, WHOLE_KEY, Need, sets, step
+from tests.process.drills.steps import STEPS, WHOLE_KEY, Need, sets, step
 
 _ONE_CHAIN = Need(lambda layout: not layout.second_chain, "a second chain has been added already")
 _BEYOND_THE_LIMIT = 20_000_000
@@ -28,7 +28,7 @@ async def _add(site, chain_id, key):
     await activate(site, network, "--never-signed")
 
 
-@step("chain add", "cluster activate", needs=(_ONE_CHAIN, SECOND_KEY), then=sets(second_chain=True), reconfigures=True)
+@step("chain add", "cluster activate", needs=(_ONE_CHAIN,), then=sets(second_chain=True), reconfigures=True)
 async def add_chain(site):
     """Add a chain with its own key. It stays for the rest of the drill."""
     await _add(site, "othernet-1", generate_key(site.directory))
@@ -37,7 +37,7 @@ async def add_chain(site):
 @step(
     "chain add",
     "cluster activate",
-    needs=(_ONE_CHAIN, SECOND_KEY, WHOLE_KEY),
+    needs=(_ONE_CHAIN, WHOLE_KEY),
     then=sets(second_chain=True),
     is_rare=True,
     reconfigures=True,
@@ -86,7 +86,7 @@ async def _switch_chain(site, chain_id, last_vote=None):
     return left
 
 
-_FORK = {"needs": (_SETTLED_KEY, UPGRADED), "is_rare": True, "reconfigures": True}
+_FORK = {"needs": (_SETTLED_KEY,), "is_rare": True, "reconfigures": True}
 
 
 @step("chain add", "cluster activate", "chain remove", **_FORK)
@@ -177,7 +177,7 @@ async def lost_guard(site):
     await machine.start()
 
 
-@step("chain allow-height", needs=(UPGRADED, WHOLE_KEY), is_rare=True, reconfigures=True)
+@step("chain allow-height", needs=(WHOLE_KEY,), is_rare=True, reconfigures=True)
 async def confirm_height(site):
     """Reboot every host during a halt, and confirm the next height."""
     main = site.main
@@ -193,7 +193,7 @@ async def confirm_height(site):
     main.chain.start()
 
 
-@step("state import", needs=(UPGRADED,), is_rare=True, reconfigures=True)
+@step("state import", is_rare=True, reconfigures=True)
 async def large_jump(site):
     """Allow a jump of more than ten million blocks above the last signed height."""
     main = site.main

@@ -7,7 +7,7 @@ from tests.process.drills.homes import KEY_FILE, move_key, place_of, restart_in_
 from tests.process.drills.keys import custody_of
 from tests.process.drills.layout import Custody
 from tests.process.drills.outcomes import require, until
-from tests.process.drills.steps import IN_KMS, REVEALED, SEEDED_KEY, UPGRADED, WHOLE_KEY, Need, step
+from tests.process.drills.steps import IN_KMS, REVEALED, SEEDED_KEY, WHOLE_KEY, Need, step
 
 _IN_SIGNING_STORE = Need(lambda layout: layout.in_signing_store, "the key is not in a signing store")
 _NO_OTHER_KEYS = Need(lambda layout: not (layout.pending or layout.discarded), "a rotation is in progress")
@@ -71,7 +71,7 @@ async def move_to_kms(site):
 
 @step(
     "key move",
-    needs=(_IN_SIGNING_STORE, _NO_OTHER_KEYS, UPGRADED),
+    needs=(_IN_SIGNING_STORE, _NO_OTHER_KEYS),
     then=_moved_to(Custody.FILE),
     is_rare=True,
     reconfigures=True,

@@ -21,7 +21,7 @@ from tests.process.drills.procedures.membership import join
 from tests.process.drills.procedures.rotation import rotate
 from tests.process.drills.procedures.shares import renew
 from tests.process.drills.program import Program
-from tests.process.drills.steps import SPARE, UPGRADED, discarding, step
+from tests.process.drills.steps import SPARE, discarding, step
 
 _PATIENCE_SECONDS = 3.0
 """How long the thief waits for a signature, which takes a member a few milliseconds."""
@@ -119,7 +119,7 @@ def _replaced(layout):
     return layout if layout.in_shares else replace(layout, custody=custody, discarded=None)
 
 
-@step("cluster remove", "cluster add", needs=(SPARE, UPGRADED), then=_replaced, reconfigures=True)
+@step("cluster remove", "cluster add", needs=(SPARE,), then=_replaced, reconfigures=True)
 async def compromise(site):
     """Remove a compromised host that keeps running, add a new one, and rotate the key or renew the shares."""
     stolen = site.any_machine()

@@ -1,6 +1,5 @@
 """Procedures from OPERATING.md and INSTALL.md: rolling restarts, upgrades, and moving to and from the relay."""
 
-import json
 import re
 
 from nacl.exceptions import BadSignatureError
@@ -9,10 +8,9 @@ from nacl.signing import VerifyKey
 from judge.protobuf import delimited
 from tests.process.drills.checks import serving_machine
 from tests.process.drills.homes import restart_in_turn
-from tests.process.drills.layout import Custody
 from tests.process.drills.outcomes import until
 from tests.process.drills.steps import CLUSTER, Need, sets, step
-from tests.support.releases import Build
+from tests.support.releases import PREVIOUS
 
 
 @step("maintenance on", "maintenance off")
@@ -29,46 +27,18 @@ async def handover(site):
     await site.terminal.run(site.any_machine(), "cluster", "handover")
 
 
-async def _upgrade(site):
+_COMES_FIRST = Need(lambda layout: layout.steps_taken == 0, "the other procedures are written for this release")
+
+
+@step(needs=(_COMES_FIRST,), upgrades_from=PREVIOUS, reconfigures=True)
+async def upgrade(site):
+    """Perform a rolling upgrade from the previous release."""
+
     async def install(machine):
-        if "--rpc" not in machine.program.options("init"):
-            machine.edit_config(r"\A", f"rpc = {json.dumps([sentry.url for sentry in site.main.sentries])}\n")
         machine.program = site.target
 
     await restart_in_turn(site, install)
     site.program = site.target
-
-
-_COMES_FIRST = Need(lambda layout: layout.steps_taken == 0, "the other procedures are written for this release")
-
-
-@step(needs=(_COMES_FIRST,), upgrades_from=Build.PREVIOUS, reconfigures=True)
-async def upgrade(site):
-    """Perform a rolling upgrade from the previous release."""
-    await _upgrade(site)
-
-
-@step(
-    needs=(
-        _COMES_FIRST,
-        Need(lambda layout: layout.custody is Custody.FILE and not layout.relay, "that build has only key files"),
-    ),
-    upgrades_from=Build.GUARD_RECORD_V1,
-    reconfigures=True,
-)
-async def upgrade_oldest(site):
-    """Upgrade from the oldest build, so that the next step works on the homes that it wrote."""
-    await _upgrade(site)
-
-
-@step(
-    needs=(Need(lambda layout: layout.steps_taken <= 1, "the earlier build is reliable for only one procedure"),),
-    upgrades_from=Build.WITHOUT_KEY_STATES,
-    reconfigures=True,
-)
-async def upgrade_build(site):
-    """Upgrade from the last build without key states, which runs the preceding step."""
-    await _upgrade(site)
 
 
 async def _point_at(site, machines, old, new):

@@ -69,10 +69,9 @@ async def export(site):
     """Export the state and reclaim the key before another signer starts, twice in a row."""
     await _export(site)
     await _reclaim(site)
-    if site.layout.has_key_states:  # Earlier releases undo an export that directly follows a reclaim.
-        # The guards have had no proof since the reclaim, so the operator names a height just ahead of the chain.
-        await _export(site, "tmkms", "--above", site.main.chain.height + _BLOCKS_PER_COMMAND)
-        await _reclaim(site)
+    # The guards have had no proof since the reclaim, so the operator names a height just ahead of the chain.
+    await _export(site, "tmkms", "--above", site.main.chain.height + _BLOCKS_PER_COMMAND)
+    await _reclaim(site)
     await site.main.node.start()
 
 

@@ -11,10 +11,7 @@ from tests.process.drills.layout import Custody
 from tests.process.drills.outcomes import require, until
 from tests.process.drills.steps import (
     CLUSTER,
-    KEY_STATES,
     REVEALED,
-    SECOND_KEY,
-    UPGRADED,
     WHOLE_KEY,
     Need,
     discarding,
@@ -31,7 +28,6 @@ _ROTATABLE = Need(
     lambda layout: layout.replicas > 1 or layout.pending or not layout.in_signing_store,
     "a key in a signing store is rotated to shares, which need several replicas",
 )
-_LOADABLE = Need(lambda layout: layout.in_signing_store or SECOND_KEY.holds(layout), SECOND_KEY.otherwise)
 
 
 def _next_custody(layout):
@@ -47,8 +43,7 @@ def _switched_to(custody):
 
 
 def _rotate_command(site, *flags):
-    consent = ["--yes"] if site.program.has_key_states else []
-    return ["key", "rotate", *site.chain_argument, *flags, *consent, "--output", "json"]
+    return ["key", "rotate", *site.chain_argument, *flags, "--yes", "--output", "json"]
 
 
 async def _prepare(site, custody):
@@ -116,7 +111,7 @@ def _require_deleted(site, key):
             require(not ("priv_key" in content and key.address in content), f"{path} still holds the deleted key")
 
 
-@step("key rotate", needs=(_ROTATABLE, _LOADABLE), then=_prepared)
+@step("key rotate", needs=(_ROTATABLE,), then=_prepared)
 async def prepare(site):
     """Create a new key, but do not send its transaction yet."""
     await _prepare(site, _next_custody(site.layout))
@@ -129,7 +124,7 @@ async def transaction(site):
     await _switch_to(site, site.pending)
 
 
-@step("key rotate", "key delete-retired", needs=(_ROTATABLE, _LOADABLE), then=_switched_to(_next_custody))
+@step("key rotate", "key delete-retired", needs=(_ROTATABLE,), then=_switched_to(_next_custody))
 async def rotate(site):
     """Rotate the key from start to finish."""
     await prepare(site)
@@ -148,7 +143,7 @@ async def rotate_shares(site):
     await transaction(site)
 
 
-@step("key rotate", needs=(KEY_STATES, _ROTATABLE), then=lambda layout: discarding(_prepared(layout)))
+@step("key rotate", needs=(_ROTATABLE,), then=lambda layout: discarding(_prepared(layout)))
 async def abort(site):
     """Abort a rotation, after starting one if no key is pending."""
     if not site.pending:
@@ -167,7 +162,7 @@ async def late_transaction(site):
         await site.terminal.run(machine, "key", "rotate", *site.chain_argument, "--abort", "--yes")
 
 
-@step("key delete-retired", needs=(KEY_STATES, _DISCARDED), then=sets(discarded=None))
+@step("key delete-retired", needs=(_DISCARDED,), then=sets(discarded=None))
 async def delete_discarded(site):
     """Delete discarded keys whose transactions were never sent."""
     holders = [one for one in site.machines if "discarded" in (await key_states(site, one)).values()]
@@ -179,7 +174,7 @@ async def delete_discarded(site):
     _require_deleted(site, site.discarded)
 
 
-@step("key rotate", needs=(_NONE_PENDING, UPGRADED, REVEALED), is_rare=True)
+@step("key rotate", needs=(_NONE_PENDING, REVEALED), is_rare=True)
 async def refused_rotation(site):
     """Try to rotate without an RPC node, with a read-only Vault policy, behind an outdated relay, and while jailed."""
     main = site.main

@@ -92,9 +92,8 @@ async def routine_work(sh, site):
             status = await machine.chain_status("testnet-1")
             if status is None:
                 return f"{machine.name} reports no status"
-            inclusion = status.get("inclusion")  # Earlier releases do not report it.
-            if inclusion and inclusion["state"] != "included":
-                return inclusion["text"]
+            if status["inclusion"]["state"] != "included":
+                return status["inclusion"]["text"]
         results = [await site.terminal.attempt(machine, "status", "--check") for machine in (a, b)]
         return next((result.out for result in results if result.status), "")
 
@@ -113,7 +112,6 @@ async def routine_work(sh, site):
     await sh.run("key check", a)
     await sh.run("guard show --json", a)
     await sh.run("state show", a)
-    await sh.run("cluster replace kms-2", a)
     await sh.run("maintenance on --for 1h", a)
     await sh.run("maintenance off", a)
     await sh.run("cluster handover", a)
@@ -152,7 +150,6 @@ async def membership(sh, site):
         return len(watermarks) > 1 and f"the replicas disagree on the last vote: {watermarks}"
 
     await until(problem)
-    await sh.run_on(f"cluster lower --to 1 testnet-1 {CONFIRM}", (a, b, c))
     await sh.run_on(f"cluster reset-watermark --to 0 testnet-1 {CONFIRM}", (a, b, c))
 
 
@@ -195,7 +192,7 @@ async def standalone(sh, site):
     await sh.run("state export testnet-1 --to tmkms --out testnet-1-consensus.json", a)
     await sh.run("state import testnet-1 testnet-1-consensus.json", a)
     await a.start()
-    await sh.run(f"cluster begin testnet-1 {CONFIRM}", a)
+    await sh.run(f"cluster activate testnet-1 {CONFIRM}", a)
     await a.stop()
     await sh.run(f"guard replace testnet-1 --above 1234568 {CONFIRM}", a)
     await sh.run(f"guard replace --lower --above 0 testnet-1 {CONFIRM}", a)
@@ -221,9 +218,6 @@ async def activation(sh, site):
         await sh.run("cluster wait", a)
     async with sh.serve("start", b, until="is up"):
         await sh.run(f"cluster activate --from {SIGNERS / 'priv_val_server'} --yes", b)
-    await c.start()
-    await c.stop()
-    await sh.run("cluster birth --restart --confirm golden-1", c)
     await c.start()
     await c.stop()
     await sh.run("cluster retry-activation --restart --confirm golden-1", c)

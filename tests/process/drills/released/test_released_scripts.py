@@ -16,8 +16,6 @@ from tests.support import releases
 from tests.support.command_tree import tree
 from tests.support.markdown import repository
 
-SCRIPTED_BUILDS = releases.Build.WITHOUT_CUSTODY_COUNTER, releases.Build.GUARD_RECORD_V2
-"""The releases whose manuals the scripts cover. The scripts must also run on the first."""
 COMMANDS = sorted((name for name, _, _ in tree()), key=len, reverse=True)
 
 
@@ -41,7 +39,7 @@ async def test_released_script_still_runs(script, has_terminal, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("script", [script for script in scripts.SCRIPTS if script is not scripts.activation])
 async def test_script_runs_on_the_release_that_it_was_written_for(script, tmp_path, tmp_path_factory):
-    releases.unpack(SCRIPTED_BUILDS[0], source := tmp_path_factory.mktemp("release"))
+    releases.unpack(releases.PREVIOUS, source := tmp_path_factory.mktemp("release"))
     await run(script, source, tmp_path, has_terminal=True)
 
 
@@ -64,6 +62,7 @@ def scripted():
 
 def documented(commit, folder):
     releases.unpack(commit, folder)
+    (folder / "docs/DEVELOPMENT_BUILDS.md").unlink()  # It describes other versions.
     texts = [path.read_text() for path in (*folder.glob("docs/*.md"), *folder.glob("docs/secrets/*.md"))]
     texts += [subprocess.check_output(["git", "show", f"{commit}:README.md"], cwd=repository(), text=True)]
     texts += [(folder / "cmkms/cli/help.py").read_text()]
@@ -71,10 +70,11 @@ def documented(commit, folder):
     return {*re.findall(r"""(?m)(?:^ *|\$ |[`"']|-u \S+ )cmkms (?!cmkms)([a-z][^`\n]*)""", joined)}
 
 
-@pytest.mark.parametrize("commit", SCRIPTED_BUILDS)
-def test_scripts_cover_every_documented_combination_of_options(commit, tmp_path):
+def test_scripts_cover_every_documented_combination_of_options(tmp_path):
     covered = [*filter(None, map(parse, scripted()))]
-    wanted = {line: parse(line) for line in documented(commit, tmp_path) if parse(line) and REMOVED not in line}
+    wanted = {
+        line: parse(line) for line in documented(releases.PREVIOUS, tmp_path) if parse(line) and REMOVED not in line
+    }
     missing = [
         line
         for line, (name, options) in wanted.items()

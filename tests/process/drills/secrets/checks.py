@@ -16,7 +16,7 @@ async def check_applications(site):
         result = await site.terminal.run(None, "kms-client", "run", *options, "printenv", "PASSWORD")
         require(result.out == f"{site.passwords[app]}\n", f"{app} got {result.out!r}, not {site.passwords[app]}")
 
-    if not site.upgrades:  # Earlier releases have known faults here.
+    if not site.awaits_upgrade:  # The previous release has known faults here.
         await check_revoked(site)
     await together(map(start, site.passwords))
 
@@ -37,20 +37,19 @@ async def check_service(site, failure):
         require("Traceback" not in log and "-password-" not in log, f"{host.log} shows a traceback or a secret")
 
 
-async def check_histories(site, *, is_complete):
-    """All servers have the whole history. An earlier release may have left its unsigned entries on too few of them."""
+async def check_histories(site):
+    """All servers have the whole history."""
     for app in PUBLISHED_APPS:
 
         async def problem(app=app):
             bodies = [(await server.get(f"/history/{app}"))[1] for server in site.servers]
             found = Counter(body.partition('"changes"')[2] for body in bodies)
-            agreeing = len(site.servers) if is_complete else site.needed
-            return max(found.values()) < agreeing and f"the histories of {app} differ: {found}"
+            return len(found) > 1 and f"the histories of {app} differ: {found}"
 
         await until(problem)
         listed = len((await site.run("kms-client", "history", "--app-id", app)).out.splitlines())
         expected = site.publications[app]
-        require(listed == expected if is_complete else listed, f"{app} has {listed} history entries, not {expected}")
+        require(listed == expected, f"{app} has {listed} history entries, not {expected}")
 
 
 async def _wait_for_doctor(site):

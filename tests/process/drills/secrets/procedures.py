@@ -44,8 +44,8 @@ async def publish_in_outage(site):
 @step("kms-client encrypt", "kms-client migrate")
 async def migrate(site):
     """Publish another application's release from a configuration file, and install the file without it."""
-    if site.upgrades:
-        raise NotApplicableError("the earlier release lacks the command; see tests/process/secrets/test_migration.py")
+    if site.awaits_upgrade:
+        raise NotApplicableError("the previous release lacks the command; see tests/process/secrets/test_migration.py")
     app = f"blog-{len(site.publications)}"
     developer = site.new_key()
     encrypted = await site.run("kms-client", "encrypt", "--app-id", app, "--data", site.new_secrets(app))
@@ -87,13 +87,13 @@ async def delist(site):
         await _reload(site)
 
     del site.developers[app]
-    if not site.upgrades:
+    if not site.awaits_upgrade:
         await _preview_revocation(site, app)
     async with site.any_server().offline():
         site.revoke(app)
         await _reload(site)
-        await _once_upgraded(site, relist)
-    if not site.upgrades:
+        await relist()
+    if not site.awaits_upgrade:
         await site.wait()
         history = await site.run("kms-client", "history", "--app-id", app)
         require("[revoked" in history.out, f"the history of {app} shows no revocation")
@@ -102,8 +102,6 @@ async def delist(site):
 @step("kms-server entry")
 async def outlive_revocation(site):
     """Lock out an application, restore a key server, replace every host, and then list the application again."""
-    if site.upgrades:
-        raise NotApplicableError("the earlier release keeps no record of a revocation")
     await _ensure_spare(site)
     app, developer = await _publish_new_app(site)
     restored = site.any_server()
@@ -141,19 +139,11 @@ async def _preview_revocation(site, app):
     require(doctor.status == 1 and "install it on every key server" in doctor.out, f"doctor reports {doctor.out}")
 
 
-async def _once_upgraded(site, action):
-    """Defer an action while the servers run an earlier release, which keeps no record of a revocation."""
-    if site.upgrades:
-        site.after_upgrade.append(action)
-    else:
-        await action()
-
-
 @step("kms-client release")
 async def stale_start(site):
     """Restore all key servers but one from before a publication, and ask for the revoked release as they start."""
-    if site.upgrades:
-        raise NotApplicableError("the earlier release has a known fault here")
+    if site.awaits_upgrade:
+        raise NotApplicableError("the previous release has a known fault here")
     await _ensure_spare(site)
     current, *stale = site.random.sample(site.servers, len(site.servers))
     snapshots = {server: site.new_path("snapshot") for server in stale}
@@ -351,45 +341,18 @@ async def restore(site):
 
 @step()
 async def upgrade(site):
-    """Stop an older build on every host, and upgrade it. The steps before this one run on that build."""
-    await site.wait()
+    """Upgrade from the previous release, one host at a time. The steps before this one run on that release."""
     old = site.program
-    site.program = site.upgrades.pop(0)
-    await together(server.stop() for server in site.servers)
-    for server in site.servers:
-        server.program = site.program
-    await together(server.start() for server in site.servers)
-    await site.wait()
-    await _finish_upgrade(site, old)
-
-
-async def _finish_upgrade(site, old):
-    for action in () if site.upgrades else site.after_upgrade:
-        await action()
-    if not site.upgrades:
-        # Developers and applications upgrade later, if at all.
-        site.program, new = old, site.program
-        await site.publish(BUSY_APP)
-        await check_applications(site)
-        site.program = new
-
-
-@step()
-async def upgrade_build(site):
-    """Upgrade from the last build whose servers fetch publications but know nothing of revocations."""
-    await upgrade(site)
-
-
-@step()
-async def upgrade_latest(site):
-    """Upgrade from the previous release, one host at a time."""
-    old = site.program
-    site.program = site.upgrades.pop(0)
+    site.program = site.target
     for server in site.random.sample(site.servers, len(site.servers)):
         await _restart(site, server)
         await site.wait()
         await site.publish(BUSY_APP)
-    await _finish_upgrade(site, old)
+    # Developers and applications upgrade later, if at all.
+    site.program = old
+    await site.publish(BUSY_APP)
+    await check_applications(site)
+    site.program = site.target
 
 
 @step("shares recovery-key", "kms-server recover")
@@ -401,9 +364,7 @@ async def recover(site):
     printed = (await site.terminal.run(None, "shares", "recovery-key", "--out", key)).out
     site.settings["recovery"] = re.search("[0-9a-f]{64}", printed)[0]
     await _reload(site)
-    # The manual allows a few seconds for the copies to arrive. Earlier releases make them at the next renewal.
-    if site.upgrades:
-        await site.renew()
+    # The manual allows a few seconds for the copies to arrive.
     await asyncio.sleep(5)
     lost = [server for server in site.servers if server is not survivor]
     for server in lost:

@@ -1,6 +1,5 @@
 """The environment of one secrets drill: the key servers, the developer, and the applications with their files."""
 
-import asyncio
 import random
 import shutil
 import signal
@@ -72,12 +71,6 @@ class KeyServer(Service):
             *self.passphrase_options,
         )
 
-    def restart_if_crashed(self):
-        """Restart an earlier release, as systemd would. It can crash when a peer resets a connection."""
-        if self.is_started and self._process.poll() == 1 and self.program is not self._site.target:
-            self.log.rename(self.log.with_name("crash.log"))
-            self._spawn_server()
-
     @asynccontextmanager
     async def hung(self):
         self._site.note(f"{self.name} hangs")
@@ -100,13 +93,12 @@ class KeyServer(Service):
 
 
 class Site(Workspace):
-    """A secrets service. It runs the first of `programs`, and each upgrade moves it to the next."""
+    """A secrets service. It runs `program` until an upgrade moves it to `target`, the version under test."""
 
-    def __init__(self, directory, programs):
+    def __init__(self, directory, program, target):
         super().__init__(directory)
-        self.program, *self.upgrades = programs
-        self.target = programs[-1]
-        self.after_upgrade = []
+        self.program = program
+        self.target = target
         self.random = random.Random(0)
         self.terminal = Terminal(self)
         self.servers = []
@@ -129,6 +121,10 @@ class Site(Workspace):
         self._publishers = {}
         """The key and the program that last published each application. Only they know the names of its secrets."""
         self._numbers = count(1)
+
+    @property
+    def awaits_upgrade(self):
+        return self.program is not self.target
 
     @property
     def needed(self):
@@ -224,12 +220,6 @@ class Site(Workspace):
         options = ("--remove", "*") if is_taking_over and self.program is self.target else ()
         await self.run("kms-client", "release", releases, "--env", env, "--key-file", key, *options)
         self._publishers[app] = key, self.program
-
-    async def supervise(self):
-        while True:
-            for server in self.servers:
-                server.restart_if_crashed()
-            await asyncio.sleep(0.2)
 
     async def close(self):
         with self._reservation:

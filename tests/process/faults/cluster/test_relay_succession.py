@@ -9,7 +9,7 @@ import pytest
 
 from judge.node import SimulatedNode, witnesses
 from tests.support.relay_process import accepted_by, behind_relay
-from tests.support.releases import NOW, Build, command_of
+from tests.support.releases import NOW, PREVIOUS, command_of
 from tests.support.replica_processes import CHAIN, READY, events, eventually, signed, vote
 
 
@@ -115,7 +115,7 @@ async def test_successor_that_has_exited_is_passed_over_and_a_crash_is_survived(
 
 @pytest.mark.slow
 async def test_releases_with_and_without_membership_reports_work_together(unborn, node):
-    earlier = command_of(Build.PREVIOUS, unborn.directory)
+    earlier = command_of(PREVIOUS, unborn.directory)
     unborn.replica("node-2").program = earlier
     heights = count(1)
     with behind_relay(unborn, node, unborn.members, earlier) as relay:

@@ -21,7 +21,7 @@ from judge.signer_process import CMKMS, environment, run_cmkms
 from judge.values import NIL_BLOCK, MessageType
 from tests.support.key_stores import OpenBao
 from tests.support.relay_process import Relay, accepted_by
-from tests.support.releases import Build, command_of, previous_and
+from tests.support.releases import PREVIOUS, command_of
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote, warnings
 from tests.support.screens import unwrapped
 from tests.support.sentry_rpc import HEIGHT, sentry
@@ -271,10 +271,9 @@ async def test_prevote_is_signed_unless_a_sentry_shows_that_the_chain_can_do_wit
 
 
 @pytest.mark.slow
-@previous_and(Build.WITHOUT_REJECTION_REASONS)
-async def test_both_nodes_are_served_while_the_replicas_are_being_upgraded(site, build):
+async def test_both_nodes_are_served_while_the_replicas_are_being_upgraded(site):
     await asyncio.to_thread(site.create)
-    site.cluster.replica("node-2").program = command_of(build, site.directory)
+    site.cluster.replica("node-2").program = command_of(PREVIOUS, site.directory)
     await site.start()
     for height, leader in enumerate(("node-2", "node-0"), HEIGHT):
         await asyncio.to_thread(site.run, "cluster", "handover", leader)

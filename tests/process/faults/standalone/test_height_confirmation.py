@@ -10,7 +10,7 @@ import pytest
 from cmkms.core.guard.liveness_marker import FOLDER
 from judge.errors import NodeSideError
 from tests.support import standalone_replica
-from tests.support.releases import Build, command_of
+from tests.support.releases import PREVIOUS, command_of
 from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, precommit, signs, vote
 
@@ -49,7 +49,7 @@ def has_heard_sentry(chain):
 
 async def test_upgrade_during_a_halt_needs_no_operator(replica, node, halted, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(standalone_replica, "CMKMS", command_of(Build.PREVIOUS, tmp_path))
+        patch.setattr(standalone_replica, "CMKMS", command_of(PREVIOUS, tmp_path))
         await stop_at_the_halt(replica, node, halted[0], reboots=False)
     await replica.start()
     assert (await replica.chain_status())["guard"]["verification"]["trust"] == "intact"

@@ -19,7 +19,6 @@ from cmkms.cluster.peers.messages import (
     DisableGuard,
     Echo,
     FailingKey,
-    GiveUpGuard,
     Goodbye,
     Hello,
     HelloMember,
@@ -27,7 +26,6 @@ from cmkms.cluster.peers.messages import (
     KeyReport,
     KeyRequest,
     KeyTable,
-    LatencyWarning,
     NewKey,
     NodeInfo,
     NodeList,
@@ -154,8 +152,6 @@ MESSAGES = (
     ),
     CosignRawBytes(16, 2, (SIGNATORIES,), None, SignRawBytesRequest(CHAIN, b"raw bytes", "compactBlock")),
     Contacts((Contact("node-3", "::1", 9430, DIGEST),)),
-    GiveUpGuard(CHAIN),
-    LatencyWarning(0.24),
     RelayedStatus("node-2", "0.1.0", Status(4, "node-1", ("node-1",), 1, (CHAIN,), (CLAIM,)), NodeInfo(page="n:80")),
     UnsignedHeight(CHAIN, 9, 8, 1_800_000_000.5, by_operator=True, round=1, voted=PLACE),
     ObservedPrecommit(CHAIN, SIGN_BYTES, b"signature"),
@@ -216,8 +212,8 @@ def test_truncated_or_padded_message_is_rejected(message):
             decode(damaged)
 
 
-@pytest.mark.parametrize("kind", [166, 173])
-def test_retired_message_from_an_earlier_release_is_skipped(kind):
+@pytest.mark.parametrize("kind", [140, 150, 166, 173])
+def test_message_of_a_reserved_type_is_skipped(kind):
     assert decode(bytes([kind])) is None
 
 

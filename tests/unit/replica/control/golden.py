@@ -20,7 +20,6 @@ from cmkms.replica.control.replies import (
     MaintenanceReply,
     PlanReply,
     Progress,
-    ReloadReply,
     RenewGuardReply,
     RotationPlan,
     RotationPlanReply,
@@ -132,7 +131,7 @@ _CHANGE = {"members": ["+d", "!c"], "identities": {"d": "0d"}, "threshold": 3, "
 EXCHANGES = (
     (GetStatus(), StatusReply('{"id": "a"}')),
     (GetSettings(), SettingsReply({"CMKMS_ID": ("a", "--id")})),
-    (Reload(removed="old"), ReloadReply()),
+    (Reload(removed="old"), Done()),
     (Reopen(), Done()),
     (SetPeers(lines=["a=h:1#0a"]), SetPeersReply(is_restarting=True)),
     (AnnounceMaintenance(seconds=60), MaintenanceReply("2027-01-15T08:01:00Z")),
@@ -156,7 +155,6 @@ EXCHANGES = (
             guard_problems={"net#2": {"b": "lost"}},
             peers=["a=h:1#0a"],
             lines={"a": "a=h:1#0a"},
-            outdated=["b"],
             is_catching_up=True,
             is_cut_off=False,
             others_sign=True,
@@ -219,4 +217,4 @@ def tag_of(request):
 
 def golden_reply(tag):
     """Return the pinned reply to a request, encoded as a line."""
-    return encode_line(GOLDEN["current"][tag]["reply"])
+    return encode_line(GOLDEN[tag]["reply"])

@@ -10,7 +10,6 @@ import pytest
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control.client import call
 from cmkms.replica.control.codec import parse_line
-from cmkms.replica.control.compat import UNKNOWN_REQUEST
 from cmkms.replica.control.replies import Done
 from cmkms.replica.control.requests import GetStatus, HandOver, Reopen
 from cmkms.replica.control.server import ControlServer, respond
@@ -80,8 +79,10 @@ def test_malformed_request_is_refused_before_any_handler_runs(line, reason):
     assert (reply["ok"], reason in reply["why"]) == (False, True)
 
 
-def test_unknown_request_is_refused_with_a_code():
-    assert parse_line(respond(b'{"do": "fly"}', pytest.fail, pytest.fail))["code"] == UNKNOWN_REQUEST
+def test_unknown_request_is_refused_with_its_name():
+    assert (
+        'does not support the request "fly"' in parse_line(respond(b'{"do": "fly"}', pytest.fail, pytest.fail))["why"]
+    )
 
 
 async def test_only_the_owner_can_use_the_socket(served):

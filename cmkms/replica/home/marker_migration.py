@@ -1,4 +1,4 @@
-"""Use what the previous release has left on a host."""
+"""Read the first format of the liveness marker, so that an upgrade still counts as a quick restart."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from cmkms.core.guard.liveness_marker import marker_path, open_locked, state_dig
 from cmkms.core.guard.record_file import readable_record
 
 _SEQUENCE_AND_TIME: Final = struct.Struct(">Qd")
-"""The previous release's liveness marker. The current one adds a digest to these fields."""
+"""The first format. The current one adds a digest to these fields."""
 
 
 def upgrade_marker(guard_file: Path) -> None:
-    """Add the digest to a liveness marker of the previous release, or clear the marker if it is for another record.
+    """Add the digest to a liveness marker in the first format, or clear the marker if it is for another record.
 
     Call this before opening the guard file. Opening it advances its sequence number, which could make a restored file
     match.
