@@ -20,7 +20,7 @@ from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES
 from cmkms.keys.file import parse_key
 from cmkms.keys.types import ED25519, KEY_TYPES, KeyType, WholeKey
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.nodes.rpc.standing import Standing
 
 
 def read_key_file(path: Path, rpcs: Iterable[str], stated: KeyType | None = None) -> WholeKey:
@@ -39,7 +39,7 @@ def find_type(content: bytes, path: Path, rpcs: Iterable[str]) -> KeyType:
         return ED25519
     for url in rpcs:
         with suppress(RpcError):
-            validators = types_by_address.keys() & NodeRpc(url).powers().keys()
+            validators = types_by_address.keys() & Standing(url).powers.keys()
             if len(validators) == 1:
                 return types_by_address[validators.pop()]
     readings = " or ".join(f"{address} ({key_type.name})" for address, key_type in types_by_address.items())

@@ -121,10 +121,10 @@ def peer_list(config: NodeConfig) -> tuple[HelloMember, ...]:
 
 def build_sharing(config: NodeConfig, key_id: KeyId, store: ShareStore, ports: Ports, send: Send) -> Sharing:
     """Build the key share manager for one key, using the peer list in `config`."""
-    is_whole = any(epoch.is_whole for epoch in store.epochs)
+    was_whole_at_start = any(epoch.is_whole for epoch in store.epochs)
 
     def on_key(is_new: bool) -> None:
-        if is_whole:
+        if was_whole_at_start:
             ports.supervisor.key_split()
         else:
             ports.supervisor.key_generated(key_id, is_new=is_new)

@@ -90,11 +90,12 @@ class Polling(Generic[_T]):
         """Return True if every server has responded or failed, and retries cannot change the outcome."""
         if len(self.answers) + len(self.errors) != len(self._urls):
             return False
-        retryable_errors = [error for error in self.errors.values() if not isinstance(error, PeerError)]
-        if not self.answers:  # If all servers refuse, only a temporary failure is worth retrying.
-            return not any(isinstance(error, UnavailableError) for error in retryable_errors)
+        outages = [error for error in self.errors.values() if isinstance(error, UnavailableError)]
+        refusals = [error for error in self.errors.values() if not isinstance(error, UnavailableError | PeerError)]
+        if not self.answers:
+            return not outages  # A refusal by every server is final.
         # Servers differ briefly during a resharing or a configuration rollout, so retry while some refuse or disagree.
-        if retryable_errors:
+        if outages or refusals:
             return False
         first, *others = (answer.common for answer in self.answers.values())
         return all(other == first for other in others)

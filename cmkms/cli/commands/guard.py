@@ -6,6 +6,7 @@ Any operation that makes a guard forget a vote requires the operator's confirmat
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from shlex import quote
 from typing import Annotated, Any, Final
@@ -37,8 +38,8 @@ from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.status import describe_guard
 from cmkms.monitoring.times import rfc3339
-from cmkms.nodes.rpc.node_rpc import NodeRpc
-from cmkms.nodes.rpc.validator import ValidatorReader
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.standing import Standing
 from cmkms.replica.home import guard_recovery
 from cmkms.replica.home.guard_opening import GuardReport, inspect_guard, member_ids, others_that_sign
 from cmkms.replica.home.key_loading import LoadedKey
@@ -265,12 +266,14 @@ def _in_use_or_active(keys: Sequence[LoadedKey]) -> list[LoadedKey]:
 
 
 def _require_not_behind_chain(key: LoadedKey, above: int) -> None:
-    newest = _latest_block_height(key)
-    if newest > above:
-        raise OperatorError(
-            f"--above {above}: the chain is at height {newest}, and the key may have signed up to that point; specify "
-            "a greater height"
-        )
+    for url in key.config.rpc:
+        with suppress(RpcError):
+            newest = Standing(url).for_key(key.config.id).latest_block
+            if newest > above:
+                raise OperatorError(
+                    f"--above {above}: the chain is at height {newest}, and the key may have signed up to that point; "
+                    "specify a greater height"
+                )
 
 
 def _needs_replacement(files: GuardFiles) -> bool:
@@ -306,11 +309,6 @@ def _plan_replacements(
 def _is_watermark_above(files: GuardFiles, height: int) -> bool:
     record = inspect_guard(files).record
     return record is not None and record.hrs.height > height
-
-
-def _latest_block_height(loaded: LoadedKey) -> int:
-    readers = (ValidatorReader(NodeRpc(url), loaded.config.id, loaded.key.address) for url in loaded.config.rpc)
-    return max((reader.read().report.height for reader in readers), default=0)
 
 
 def _discard_guards(guards: Sequence[GuardFiles], confirm: str | None, *, yes: bool) -> None:

@@ -29,8 +29,8 @@ from cmkms.keys.types import address_of
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.node_rpc import NodeRpc
-from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, ValidatorReader
+from cmkms.nodes.rpc.standing import Standing
+from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.problems.actions import Action
 from cmkms.replica.control.replies import (
     RotationPlan,
@@ -155,14 +155,11 @@ def _check_relays(chain: ChainStatus) -> None:
 
 def _query_endpoint(plan: RotationPlan, rpc: str) -> OnChain:
     """Return what an endpoint reports about the validator, with `trouble` set if it fails or is behind."""
-    node = NodeRpc(rpc)
-    report = ValidatorReader(node, plan.signing, plan.address).read().report
-    if report.trouble:
-        return report
-    if report.height < plan.height - MAX_LAG_BLOCKS:
-        return OnChain(trouble=f"{node.name} is {plan.height - report.height} blocks behind")
     try:
-        return replace(report, is_outside=plan.address not in node.powers())
+        standing = Standing(rpc).for_key(plan.signing)
+        standing.require_current(plan.height)
+        report = ValidatorReader(standing.node, plan.signing, plan.address).read().report
+        return replace(report, is_outside=plan.address not in standing.powers)
     except RpcError as error:
         return OnChain(trouble=str(error))
 

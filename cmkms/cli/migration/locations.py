@@ -44,8 +44,9 @@ def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
     distinct_keys = _distinct(all_keys)
     states = _distinct(_candidates(state, folder))
     # If both locations have the same key, one is a copy of the other, so both states belong to that key.
-    is_copy = len(all_keys) > 1 and len(distinct_keys) == 1
-    if len(states) > 1 and not is_copy:
+    has_same_key_twice = len(all_keys) > 1 and len(distinct_keys) == 1
+    is_state_ambiguous = len(states) > 1 and not has_same_key_twice
+    if is_state_ambiguous:
         return Files(distinct_keys, candidate_states=states, folder=folder)
     return Files(distinct_keys, states)
 

@@ -21,6 +21,7 @@ from cmkms.monitoring.times import to_minute
 from cmkms.nodes.rpc.agreement import combine
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.nodes.rpc.standing import Standing
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.problems.host import (
@@ -105,10 +106,10 @@ def _diagnose_peer(peer: PeerStatus, notes: str, own_release: str) -> Finding:
 
 def diagnose_validators(rpc: str, all_keys: list[LoadedKey]) -> Iterator[Finding]:
     """Check that our key for the node's chain is in that chain's validator set."""
-    node = NodeRpc(rpc)
     try:
-        status = node.status()
-        network = status.node_info.network
+        standing = Standing(rpc)
+        node = standing.node
+        network = standing.network
         keys = [loaded for loaded in all_keys if signs_for(loaded.config.id, network)]
         if not keys:
             ours = ", ".join(dict.fromkeys(key.config.chain_id for key in all_keys))
@@ -116,9 +117,9 @@ def diagnose_validators(rpc: str, all_keys: list[LoadedKey]) -> Iterator[Finding
             other = node.endpoint.quote(network)
             yield Finding.of("bad", "validator", RpcOfOtherChain(node.name, other, ours))
             return
-        if status.sync_info.catching_up:
+        if standing.is_catching_up:
             yield Finding.of("doubt", "validator", RpcCatchingUp(node.name))
-        yield from _diagnose_validator_set(node, keys)
+        yield from _diagnose_validator_set(standing, keys)
     except RpcError as error:
         yield Finding("bad", "validator", str(error))
 
@@ -168,8 +169,9 @@ def _summarize_sentries(chain_id: str, sentries: list[str], problems: list[str])
     return Finding.of("doubt", "rpc", NoSentry(chain_id))
 
 
-def _diagnose_validator_set(node: NodeRpc, keys: list[LoadedKey]) -> Iterator[Finding]:
-    powers = node.powers()
+def _diagnose_validator_set(standing: Standing, keys: list[LoadedKey]) -> Iterator[Finding]:
+    node = standing.node
+    powers = standing.powers
     # During a rotation, only one of the keys is in the set.
     current = next((loaded for loaded in keys if loaded.key.address.upper() in powers), keys[0])
     chain_id = current.config.chain_id

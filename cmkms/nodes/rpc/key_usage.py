@@ -7,12 +7,12 @@ from contextlib import suppress
 
 from msgspec import Struct
 
-from cmkms.core.votes.names import KeyId, chain_of, signs_for
+from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc import slashing
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
-from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, lag_of
+from cmkms.nodes.rpc.standing import Standing
 
 
 class Needed(Struct, frozen=True):
@@ -38,36 +38,30 @@ class Unknown(Struct, frozen=True):
 KeyUsage = Needed | Unused | Unknown
 
 
-def read_key_usage(node: NodeRpc, key_id: KeyId, pub_key: bytes, last_vote: int) -> KeyUsage:
+def read_key_usage(url: str, key_id: KeyId, pub_key: bytes, last_vote: int) -> KeyUsage:
     """Return what a node knows about a key. `last_vote` is a height that the chain is known to have reached."""
     try:
-        status = node.status()
-        network = status.node_info.network
-        if not signs_for(key_id, network):
-            return Unknown(f"{node.name} is on chain {node.endpoint.quote(network)}, not {chain_of(key_id)}")
-        sync = status.sync_info
-        # A node that is catching up does not serve the set for its next height.
-        height = max(1, sync.latest_block_height) if sync.catching_up else sync.latest_block_height + 1
-        validators = node.validators(height)
+        standing = Standing(url).for_key(key_id)
+        if finding := _find_key(standing, pub_key):
+            return Needed(standing.node.name, standing.height, finding)
+        standing.require_current(last_vote)  # Absence from the set proves something only if the node is up to date.
     except RpcError as error:
         return Unknown(str(error))
-    if address_of(pub_key) in validators:
-        return Needed(node.name, height, "is in the validator set")
+    return Unused(standing.powers)
+
+
+def _find_key(standing: Standing, pub_key: bytes) -> str | None:
+    """Return how the chain uses a key, in words that follow "the key", or None if the node shows no use of it."""
+    address = address_of(pub_key)
+    if address in standing.powers:
+        return "is in the validator set"
     # An update takes effect two blocks later, so `/validators` does not show the latest block's updates yet.
     with suppress(RpcError):  # Many nodes discard their block results.
-        if node.adds_validator(sync.latest_block_height, pub_key):
-            return Needed(node.name, height, "is about to enter the validator set")
-    try:
-        if _is_jailed(node, bytes.fromhex(address_of(pub_key))):
-            return Needed(node.name, height, "belongs to a jailed validator")
-    except RpcError as error:
-        return Unknown(str(error))
-    # Absence from the set proves something only if the node is up to date.
-    if reason := lag_of(sync):
-        return Unknown(f"{node.name} is not up to date: {reason}")
-    if height < last_vote - MAX_LAG_BLOCKS:
-        return Unknown(f"{node.name} is {last_vote - height} blocks behind")
-    return Unused(validators)
+        if standing.node.adds_validator(standing.latest_block, pub_key):
+            return "is about to enter the validator set"
+    if _is_jailed(standing.node, bytes.fromhex(address)):
+        return "belongs to a jailed validator"
+    return None
 
 
 def _is_jailed(node: NodeRpc, address: bytes) -> bool:

@@ -115,9 +115,9 @@ class NodeRpc:
         """Return the addresses in the complete validator set at `height`."""
         return frozenset(self.all_powers(height))
 
-    def all_powers(self, height: int = 0) -> dict[str, int]:
+    def all_powers(self, height: int = 0, seconds: float = TIMEOUT_SECONDS) -> dict[str, int]:
         """Like `powers`, but reject an incomplete set."""
-        return {address: validator.voting_power for address, validator in self._complete_set(height).items()}
+        return {address: validator.voting_power for address, validator in self._complete_set(height, seconds).items()}
 
     def proposers(self, height: int, turns: int) -> list[str]:
         """Predict the proposers of the `turns` heights after `height`, or none if the node omits the priorities.
@@ -142,8 +142,8 @@ class NodeRpc:
             proposers.append(proposer)
         return proposers
 
-    def _complete_set(self, height: int) -> dict[str, replies.Validator]:
-        validators, total = self._read_validator_pages(TIMEOUT_SECONDS, height)
+    def _complete_set(self, height: int, seconds: float = TIMEOUT_SECONDS) -> dict[str, replies.Validator]:
+        validators, total = self._read_validator_pages(seconds, height)
         if not validators or len(validators) < total:
             raise RpcError(
                 EndpointFails.of(

@@ -14,7 +14,6 @@ from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc.key_usage import KeyUsage, Needed, Unknown, Unused, read_key_usage
-from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.replica.home.key_deletion import KeyInUseError
 from cmkms.replica.home.key_lifecycle import stored_heights
 from cmkms.replica.home.key_loading import public_key_of
@@ -52,8 +51,7 @@ def _query(config: NodeConfig, pub_key: bytes) -> dict[ChainId, list[KeyUsage]]:
         for chain in config.chain_ids:
             keys = config.keys_of(chain)
             last_vote = max(stored_heights(config.home, (key.id for key in keys)).values())
-            nodes = map(NodeRpc, keys[0].rpc)
-            queries[chain] = [pool.submit(read_key_usage, node, keys[0].id, pub_key, last_vote) for node in nodes]
+            queries[chain] = [pool.submit(read_key_usage, url, keys[0].id, pub_key, last_vote) for url in keys[0].rpc]
     return {chain: [query.result() for query in pending] for chain, pending in queries.items()}
 
 

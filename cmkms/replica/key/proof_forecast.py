@@ -71,7 +71,8 @@ class ProofForecast:
         self._clock = environment.clock
         self._wall = environment.wall
         self._block_seconds = block_seconds
-        self._reason = reason
+        self._reason: ProofReason | None = reason
+        """Why the guard has its doubt, or None if it has been without one since it was opened."""
         self._tips: dict[str, _Tip] = {}
         self._probed_at = -math.inf
         self._awaiting_proof_since = math.inf
@@ -111,18 +112,19 @@ class ProofForecast:
         record = self._guards.local.record
         if not trust.has_doubt:
             self.reported = None
-            self._reason = ProofReason.MEMBERSHIP  # Only a membership change can make it lose votes from now on.
+            self._reason = None
             return
         # Keep reporting during a membership change, so that the guards that join inherit the doubt.
         is_member = self._guards.local.phase is GuardPhase.ARMED or self._guards.is_closed
         if record is None or not is_member or not record.custody.is_ours:
             self.reported = None  # The guard would accept no vote even with proof.
             return
+        reason = self._reason or ProofReason.MEMBERSHIP  # Nothing else makes a running guard lose votes.
         is_handed_over = trust.had_other_signer and self._reason is not ProofReason.UNKNOWN_VOTE
         case = self._next_case(record)
         self.reported = UnverifiedGuard(
             self._guards.key_id,
-            ProofReason.HANDED_OVER if is_handed_over else self._reason,
+            ProofReason.HANDED_OVER if is_handed_over else reason,
             last_vote_time(record),
             needs_proof_at=case.asked.height if _would_need_proof(case) else 0,
             is_confirmed=self._filters.evidence.confirmed is not None,

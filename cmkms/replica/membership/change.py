@@ -255,8 +255,7 @@ class RosterChange:
         our_roster = self._guards.roster
         self._peer_rosters[member] = news.roster
 
-        # A peer without a roster may have opened this key after we connected, and so missed our news. An earlier
-        # release does not set `wants_reply` in that case, so we reply anyway.
+        # A peer without a roster may have opened this key after we connected, and so missed our news.
         lacks_our_roster = news.roster is None and our_roster is not None
         if news.wants_reply or lacks_our_roster:
             self._send(member, self.approvals.news)
@@ -267,9 +266,13 @@ class RosterChange:
         roster = news.roster or our_roster
         if roster is None:
             return
-        is_our_roster = our_roster is not None and our_roster.id == roster.id
-        if not is_our_roster and not self._learn_roster(member, roster):
-            return
+        if our_roster is None or our_roster.id != roster.id:
+            if not self._may_learn(member, roster):
+                return
+            if self._is_confirmed(roster):
+                self._on_roster(roster)
+            elif our_roster is not None:
+                return  # Only a new replica needs the approvals earlier, to sign its join statement.
 
         other = self._guards.others.get(member)
         if other is None:
@@ -291,25 +294,20 @@ class RosterChange:
         missed_proofs = tuple(proof for proof in self.proofs if proof.roster.number > peer_roster.number)
         return missed_proofs or latest_proof
 
-    def _learn_roster(self, member: str, peer_roster: Roster) -> bool:
-        """Consider adopting the roster that a peer reports, which only a replica with a new guard may do.
-
-        Returns:
-            True if the peer's statements about that roster should be stored, even if it has not been adopted yet.
-        """
+    def _may_learn(self, member: str, peer_roster: Roster) -> bool:
+        """Return True if we may consider the roster that a peer reports, as only a replica with a new guard does."""
         our_roster = self._guards.roster
         # A guard that replaces a lost one may already know a roster. That roster could come from an old backup, with no
         # proofs that lead to the current one, so a peer's roster may supersede it.
         is_replacement = self._guards.local.joins and self._guards.local.phase is GuardPhase.UNBOUND
-        may_adopt = our_roster is None or (is_replacement and peer_roster.number >= our_roster.number)
-        if not may_adopt or not self._may_introduce(member, peer_roster):
-            return False
-        # A roster that includes the local guard is installed only from its proof, never on the peers' word.
-        includes_local_guard = peer_roster.has(self._guards.own.member)
-        if includes_local_guard or not self._is_reported_by_most(peer_roster):
-            return our_roster is None  # A new replica still needs the approvals, in order to sign its join statement.
-        self._on_roster(peer_roster)
-        return True
+        is_open_to_it = our_roster is None or (is_replacement and peer_roster.number >= our_roster.number)
+        return is_open_to_it and self._may_introduce(member, peer_roster)
+
+    def _is_confirmed(self, peer_roster: Roster) -> bool:
+        """Return True if the peers' word is enough to adopt a roster."""
+        if peer_roster.has(self._guards.own.member):
+            return False  # A roster that includes the local guard is installed only from its proof.
+        return self._is_reported_by_most(peer_roster)
 
     def _may_introduce(self, member: str, roster: Roster) -> bool:
         """Return True if a new replica may trust `member` to introduce `roster`.

@@ -86,6 +86,7 @@ class Sentry:
 def sentry():
     sentry = Sentry()
     with web(sentry.answer) as url:
+        sentry.url = url
         sentry.rpc = NodeRpc(url)
         sentry.reader = ValidatorReader(sentry.rpc, "c-1", ADDRESS)
         yield sentry
@@ -182,7 +183,7 @@ def test_key_counts_as_unused_only_if_it_is_known_not_to_be_jailed(sentry, info,
     sentry.is_in_set = False
     sentry.info = info
     sentry.errors = {STAKING: error}
-    assert type(read_key_usage(sentry.rpc, "c-1", PUB_KEY, 100)) is usage
+    assert type(read_key_usage(sentry.url, "c-1", PUB_KEY, 100)) is usage
 
 
 # ---------------------------------------------------------------------------------------------------------------- clock

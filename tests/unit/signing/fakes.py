@@ -177,7 +177,7 @@ class LocalRoutes:
         return None
 
 
-ALONE = Routing(LocalRoutes(), lambda *_: False, lambda *_: False, lambda *_: False, lambda _: False)
+ALONE = Routing(LocalRoutes(), lambda *_: False, lambda *_: False, lambda *_: False)
 
 
 class FixedOutlook:

@@ -69,8 +69,7 @@ class RoutedSigner:
         self.arbiter = NodeArbiter(
             lambda: self.node_ids, self.seconds_served.__getitem__, self.chain, self.signatures, lambda: self.clock.now
         )
-        self.upgraded = {"node-1", "node-2"}
-        routing = Routing(self.routes, self._link, verify, lambda *_: self.barred, lambda peer: peer in self.upgraded)
+        routing = Routing(self.routes, self._link, verify, lambda *_: self.barred)
         self.signing_key = UnsharedKey(self.key)
         self.signer = Signer(
             CHAIN,

@@ -5,7 +5,7 @@ import math
 import pytest
 
 from cmkms.privval.messages import encode_request
-from cmkms.signing.messages import Forward, ForwardFromNode, node_id_of
+from cmkms.signing.messages import ForwardFromNode, node_id_of
 from cmkms.signing.node_arbiter import BREAKS_LOCK, FAR_AHEAD, FAR_HEIGHTS
 from cmkms.signing.route_types import LocalLeader
 from cmkms.signing.voting_nodes import MAX_WAIT_SECONDS, WAIT_SECONDS
@@ -170,14 +170,10 @@ def test_forwarded_prevote_is_ruled_on_again_after_waiting(locked):
     assert [reply.answer for _, reply in locked.replies] == [BREAKS_LOCK]
 
 
-@pytest.mark.parametrize(
-    ("upgraded", "kind", "node_id"), [({"node-1"}, ForwardFromNode, "second"), ((), Forward, None)]
-)
-def test_node_id_is_sent_and_relayed_only_to_upgraded_peers(follower, upgraded, kind, node_id):
-    follower.upgraded = upgraded
+def test_node_id_is_sent_and_relayed(follower):
     follower.ask(prevote(), "second")
     follower.signer.serve("node-2", forward(prevote(), "second", "node-1", hops=2))
-    assert [(type(sent), node_id_of(sent)) for _, sent in follower.forwards] == [(kind, node_id)] * 2
+    assert [(type(sent), node_id_of(sent)) for _, sent in follower.forwards] == [(ForwardFromNode, "second")] * 2
 
 
 def test_follower_leaves_a_second_nodes_replay_to_the_leader(follower):

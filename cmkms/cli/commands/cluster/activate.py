@@ -41,13 +41,14 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step
-from cmkms.core.votes.names import KeyId, chain_of, signs_for
+from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
+from cmkms.nodes.rpc.standing import Standing
 from cmkms.problems import Problem
 from cmkms.problems.commands import NoBlockToWaitFor, NoBlockWithoutKey
 from cmkms.problems.host import NoBlockSource
@@ -315,13 +316,10 @@ def _chain_needs_validator(home: str | None, history: KeyHistory) -> bool:
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     url_hosts = [f"[{host}]" if ":" in host else host for host in hosts]
     default_urls = [f"http://{host}:{_NODE_RPC_PORT}" for host in url_hosts]
-    for node in map(NodeRpc, chain.rpc or default_urls):
+    address = address_of(bytes.fromhex(history.pub_key))
+    for url in chain.rpc or default_urls:
         with suppress(RpcError):
-            if signs_for(history.key_id, node.status(_NODE_RPC_SECONDS).node_info.network):
-                powers = node.powers(_NODE_RPC_SECONDS)
-                our_power = powers.get(address_of(bytes.fromhex(history.pub_key)), 0)
-                # A block needs more than two thirds of the voting power.
-                return 3 * our_power >= sum(powers.values())
+            return Standing(url, _NODE_RPC_SECONDS).for_key(history.key_id).needs(address)
     return False
 
 
