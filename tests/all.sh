@@ -47,7 +47,7 @@ requirements/system.sh
 make venv
 "$python" -m tests.support.binaries
 
-# As in CI, the drills fail if an earlier release is missing from the history, and Hypothesis draws fixed examples.
+# As in CI, the drills fail if the previous release is missing from the history, and Hypothesis draws fixed examples.
 export CI=true
 # Keep the results out of docs/proof, whose figures the documentation quotes.
 export CMKMS_TEST_RESULTS=$PWD/build/test-all

@@ -15,10 +15,7 @@ from cmkms.common.dns import ResolveError
 from cmkms.common.tcp import given_to_loop
 from cmkms.core.sandbox_hints import explain_limit
 
-OTHER_KEY: Final = (
-    "a different consensus key, or none; compare the output of `cmkms key show` there and here (older releases also "
-    "need a fingerprint)"
-)
+OTHER_KEY: Final = "a different consensus key, or none; compare the output of `cmkms key show` there and here"
 """The explanation shown when a peer's identity is not certified by any of this replica's consensus keys."""
 
 

@@ -24,7 +24,7 @@ FOLDER: Final = Path("/dev/shm")  # noqa: S108 - always in memory, and outlives 
 LIFETIME_SECONDS: Final = 60.0
 """Long enough for a restart or an upgrade, and too short to move a home, sign there and move a backup of it back."""
 _LAYOUT: Final = struct.Struct(">Qd32s")
-"""The record's sequence number, which only the previous release reads after a downgrade, the time and the digest."""
+"""The record's sequence number, which is all that identifies it in the first format, the time and the digest."""
 
 
 def state_digest(record: GuardRecord) -> bytes:

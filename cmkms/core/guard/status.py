@@ -4,10 +4,10 @@ Replicas use these reports to agree on an activation and to verify a guard that 
 counts toward a vote's quorum.
 
 The peer protocol has no fields for verification and custody. An active guard no longer needs its initial watermark, so
-it reports both in `GuardStatus.initial`, in a form that older releases can read:
+it reports both in `GuardStatus.initial`:
 
     The guard                        kind            hrs
-    has lost no votes                STATE           the end of height 1 (older releases report a later height)
+    has lost no votes                STATE           the end of height 1
     is skipping a height             NEVER_SIGNED    the end of that height
     is waiting for proof             NEVER_SIGNED    round 0 of the height that an operator would have to confirm
     has a key that is not ours       NEVER_SIGNED    the end of `_NOT_OURS_HEIGHT`
@@ -145,20 +145,19 @@ class GuardStatus(Struct, frozen=True):
 def encode_verification(
     *, is_intact: bool = False, skipped: int | None = None, height_to_confirm: int | None = None
 ) -> InitialWatermark:
-    """Encode an active guard's verification status as `GuardStatus.initial`, in a form that older releases can read.
+    """Encode an active guard's verification status as `GuardStatus.initial` for the wire.
 
     The kinds and positions are mere codes here, and do not have their usual meaning (see the module docstring).
 
     Args:
         is_intact: Whether the guard has no doubt.
         skipped: The last height that an unverified guard skipped, or None.
-        height_to_confirm: What an operator would have to confirm, or None. Older releases read it as skipped.
+        height_to_confirm: What an operator would have to confirm, or None.
     """
     if height_to_confirm:
         # Only the round tells this apart from a skip, whose `end_of` has the highest round.
         return InitialWatermark(WatermarkKind.NEVER_SIGNED, HRS(height_to_confirm, 0, Step.PRECOMMIT))
     if is_intact:
-        # To older releases, this says that the guard has missed no vote since height 1.
         return InitialWatermark(WatermarkKind.STATE, end_of(1))
     if skipped:
         return InitialWatermark(WatermarkKind.NEVER_SIGNED, end_of(skipped))

@@ -8,9 +8,8 @@ The leader therefore hands over to a peer that is fitter (`leader_ranking.py`), 
 and on request. A transfer is only an offer: the successor still has to win an election, and safety depends on neither.
 
 Reports can be stale or false, and each transfer delays the votes. A difference in speed must therefore last before it
-counts, and a replica that is handed the leadership back does not give way again for a while. A leader from an earlier
-release compares no times, so a much faster follower asks it to hand over. If a transfer is declined, the leader stays,
-and `declined_transfers.py` logs the reason.
+counts, and a replica that is handed the leadership back does not give way again for a while. If a transfer is
+declined, the leader stays, and `declined_transfers.py` logs the reason.
 """
 
 from __future__ import annotations

@@ -108,7 +108,7 @@ class NoiseKeyExchange:
     def _most_common_seed(self, keys: ValidatorKeys) -> bytes:
         """Return the seed that the most members sent, if any. A member that is serving a node breaks a tie.
 
-        Members can disagree, because a host that joined under an earlier release kept the identity that it derived.
+        Members can disagree, because a host may have stored an identity that it derived itself.
         """
         responses = self._responses.get(keys.chain, {})
         senders = [other for other in keys.member_peers if responses.get(other.identity)]

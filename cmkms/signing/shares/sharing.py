@@ -303,7 +303,7 @@ class Sharing(DealingPolicy):
             case EncryptedShare(number=number, data=sealed) if self._admit_backup(member, number):
                 self._try_write(lambda: self._store.keep_sealed(member, number, sealed))
             case _:
-                pass  # It is for another session, is a backup that we declined, or comes from a newer release.
+                pass  # It is for another session, is a backup that we declined, or is of an unknown type.
 
     def _admit_backup(self, member: str, number: int) -> bool:
         """Return True if we should store a peer's encrypted backup of its share of epoch `number`.

@@ -57,7 +57,7 @@ class TestNewDeployment:
         [
             pytest.param(
                 "kubectl label namespace validators pod-security.kubernetes.io/enforce=restricted",
-                readme.REMOVE_LABEL,
+                "kubectl label namespace validators pod-security.kubernetes.io/enforce-",
                 "violates PodSecurity",
                 id="policy",
             ),

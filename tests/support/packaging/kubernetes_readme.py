@@ -21,4 +21,3 @@ DISCARD_VOLUME, READMIT, REMOVE_COMPROMISED = code_blocks(_README, "Recovering f
 ADD_CHAIN, ACTIVATE_CHAIN, REMOVE_CHAIN = code_blocks(_README, "Adding and removing a chain")
 SPLIT_KEY, REMOVE_KEY, MOVE_KEY, BACK_UP_NEW_KEY, PUBLISH_NEW_KEY, COPY_HOMES = code_blocks(_README, "Changing the key")
 EXPORT, REMOVE_SIDECARS = code_blocks(_README, "Migrating back")
-REMOVE_LABEL, REPLACE_SERVICES, RENAME_PEERS = code_blocks(_README, "Upgrading from older manifests")
