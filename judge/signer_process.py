@@ -235,8 +235,7 @@ class CmkmsProcess:
             raise SignerProcessError(f"{self.id} is already running")
         if never_signed is None:
             never_signed = not self._was_started
-        # `program` may be an earlier build, which has `--allow-unsafe-disk` only under this older name.
-        arguments = ["start", "--home", str(self.home), "--http-addr", self.http_addr, "--allow-unsafe"]
+        arguments = ["start", "--home", str(self.home), "--http-addr", self.http_addr, "--allow-unsafe-disk"]
         if never_signed:
             arguments += ["--never-signed", self.chain_id]
         arguments += _repeat_flag("--peer", self.peers)

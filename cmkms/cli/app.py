@@ -24,7 +24,6 @@ from typer.core import TyperOption
 from typer.main import get_group
 
 from cmkms import __version__
-from cmkms.cli.compat import RENAMED_COMMANDS, add_aliases, upgrade_arguments
 from cmkms.cli.help import SectionedGroup, complete_help
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
 from cmkms.common.retries import needs_operator
@@ -69,35 +68,9 @@ _TRANSIENT_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, err
 """Disk errors that may clear up without operator action."""
 
 _READ_ONLY_COMMANDS: Final = frozenset({"status", "history", "explain"})
-_DASH: Final = re.compile("^[\u2010-\u2015\u2212]{1,2}(?=[a-z][a-z-]+(?:=|$))")
-"""Matches the typographic dashes that web pages and editors substitute for a flag's leading `--`."""
 
-_SWITCH: Final = re.compile(r"^(--)(allow-unsafe(?:-disk)?)=(?:(true|t|1)|false|f|0)$", re.IGNORECASE)
-"""Matches the `--flag=true` syntax that the Go CometKMS accepts for these boolean flags."""
-
-_FOREIGN_COMMANDS: Final = {
-    ("softsign", "keygen"): ("tmkms", "cmkms key generate"),
-    ("softsign",): ("tmkms", "cmkms import priv_validator_key.json --chain-id CHAIN --out DIR"),
-    ("yubihsm",): ("tmkms", "cmkms key move --to pkcs11:LABEL"),
-    ("init", "-n"): ("tmkms", "cmkms init --chain-id CHAIN --validator-addr tcp://NODE:26659"),
-    ("start", "-c"): ("tmkms", "cmkms import tmkms.toml --out DIR, then cmkms start --home DIR/node-0"),
-    ("member", "add"): ("etcdctl", "cmkms cluster add LINE"),
-    ("member", "remove"): ("etcdctl", "cmkms cluster remove ID"),
-    ("member",): ("etcdctl", "cmkms status"),
-    ("members",): ("other cluster tools", "cmkms status"),
-    ("leader",): ("other cluster tools", "cmkms status"),
-    ("list",): ("patronictl", "cmkms status, or cmkms chain list"),
-    ("failover",): ("patronictl", "cmkms cluster handover"),
-    ("switchover",): ("patronictl", "cmkms cluster handover"),
-    ("endpoint",): ("etcdctl", "cmkms status --check"),
-    ("health",): ("other cluster tools", "cmkms status --check"),
-}
-"""Commands from other tools that operators type out of habit, with the cmkms equivalent to suggest.
-
-Each key is the first word of the command line, optionally followed by a word that must appear anywhere in it. See
-docs/MIGRATING.md#tmkms for the full tmkms mapping.
-"""
-
+_IGNORED_FLAG: Final = re.compile(r"--allow-unsafe(=\w+)?")
+"""Matches the Go CometKMS flag for an HTTP endpoint that cmkms does not have (see `settings.IGNORED_SETTING`)."""
 
 _ALIASES: Final = {"--version": "version", "-V": "version", "help": "--help"}
 """Alternative spellings of `version` and `--help`."""
@@ -120,17 +93,14 @@ class _Commands(SectionedGroup):
             sys.exit(EXIT_FAILED if error.errno in _TRANSIENT_ERRORS else EXIT_OPERATOR)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        plain = [_SWITCH.sub(_plain_switch, _DASH.sub("--", word)) for word in args]
+        words = [word for word in args if not _IGNORED_FLAG.fullmatch(word)]
         with _short_usage_errors():
-            return super().parse_args(ctx, _resolve_alias(plain))
+            return super().parse_args(ctx, _resolve_alias(words))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """Look up and load a subcommand, raising OperatorError with a suggestion for common mistakes."""
+        """Look up and load a subcommand."""
         from cmkms.common.systemd import CriticalStream, is_journal  # noqa: PLC0415 - `--help` does not need it
 
-        _reject_foreign_command(args)
-        if args[0] not in _COMMANDS and (commands := _subcommands_named(args[0])):
-            raise OperatorError(f"no such command '{args[0]}'; did you mean {' or '.join(commands)}?")
         name, _, rest = super().resolve_command(ctx, args)
         if name is None:  # Shell completion tolerates an unknown command.
             return name, None, rest
@@ -138,7 +108,8 @@ class _Commands(SectionedGroup):
             # The log bypasses `sys.stderr`, which carries only what ends a service: an error or a traceback.
             sys.stderr = CriticalStream(sys.stderr.buffer, "utf-8", "backslashreplace", line_buffering=True)
         command = _load(name)
-        return name, command, _normalize_arguments(command, rest)
+        is_group = hasattr(command, "commands")
+        return name, command, _resolve_alias(rest) if is_group else rest
 
     def invoke(self, ctx: Any) -> Any:
         """Run the subcommand and report expected errors.
@@ -198,12 +169,6 @@ def _translate_os_error(error: OSError) -> CmkmsError | None:
     return None
 
 
-def _plain_switch(match: re.Match[str]) -> str:
-    """Rewrite `--flag=true` as `--flag`, and `--flag=false` as `--no-flag`."""
-    dashes, name, true_value = match.groups()
-    return f"{dashes}{name}" if true_value else f"{dashes}no-{name}"
-
-
 def _print_error(message: str) -> None:
     """Print an error, redacting any argument that looks like a key."""
     for word in filter(is_key, sys.argv[1:]):
@@ -212,13 +177,6 @@ def _print_error(message: str) -> None:
     typer.secho(f"cmkms: {first}", fg="red", bold=True, err=True)
     for line in rest:
         typer.echo(line, err=True)
-
-
-def _subcommands_named(word: str) -> list[str]:
-    """Return the current full name of every subcommand called `word`, for use in a suggestion."""
-    groups = {name: getattr(_load(name), "commands", {}) for name in _COMMANDS if name not in _SECRETS_COMMANDS}
-    full_names = [f"{name} {word}" for name, subcommands in groups.items() if word in subcommands]
-    return [f"cmkms {RENAMED_COMMANDS.get(name, name)}" for name in full_names]
 
 
 def _resolve_alias(words: list[str]) -> list[str]:
@@ -230,35 +188,6 @@ def _resolve_alias(words: list[str]) -> list[str]:
     if first == "--help":
         return [*rest, first]
     return [first, *rest]
-
-
-def _reject_foreign_command(words: list[str]) -> None:
-    """Raise OperatorError, with the cmkms equivalent, if the words are another tool's command."""
-    from cmkms.problems.actions import Action  # noqa: PLC0415 - `--help` does not need it
-
-    if action := {"stop": Action.STOP, "restart": Action.RESTART, "logs": Action.READ_LOG}.get(words[0]):
-        raise OperatorError(f"'{words[0]}' is a command from systemd; use this instead: {action.render_line()}")
-    for foreign_words, (program, equivalent) in _FOREIGN_COMMANDS.items():
-        if words[0] == foreign_words[0] and set(foreign_words) <= set(words):
-            raise OperatorError(
-                f"'{' '.join(foreign_words)}' is a command from {program}; use this instead: {equivalent}"
-            )
-
-
-def _normalize_arguments(command: Any, words: list[str]) -> list[str]:
-    """Rewrite `help`, and the syntax of earlier releases, into arguments that `command` accepts."""
-    subcommands = getattr(command, "commands", None)
-    if subcommands is None:
-        return upgrade_arguments(command.name, words)
-    if not (words := _resolve_alias(words)):
-        return words
-    name, *arguments = words
-    if name in subcommands:
-        return [name, *_normalize_arguments(subcommands[name], arguments)]
-    _reject_foreign_command(words)
-    if name in _COMMANDS:
-        raise OperatorError(f"no such command '{command.name} {name}'; did you mean cmkms {name}?")
-    return words
 
 
 @cache
@@ -296,7 +225,7 @@ def _missing_packages_command(name: str, reason: str) -> Any:
 
 
 def _extend_command(command: Any, name: str) -> None:
-    """Add the help text, `--json`, the `--home` check and the aliases to a command and its subcommands."""
+    """Add the help text, `--json` and the `--home` check to a command and its subcommands."""
     complete_help(command, name)
     for subname, subcommand in getattr(command, "commands", {}).items():
         _extend_command(subcommand, f"{name} {subname}")
@@ -314,7 +243,6 @@ def _extend_command(command: Any, name: str) -> None:
         )
     if any(item.name == "home" for item in command.params):
         command.callback = partial(_run_checked, command.callback, name)
-    add_aliases(command, name)
 
 
 def _as_json(ctx: Any, _option: Any, wanted: bool) -> None:

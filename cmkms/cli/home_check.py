@@ -57,7 +57,7 @@ def check_and_use_home(command: str, options: Mapping[str, Any]) -> None:
 
     may_use_running_replica = command not in {"init", "relay", "start"}
     if may_use_running_replica and directory.kind in _REPLICA_KINDS:
-        with suppress(CmkmsError):  # The replica is not running, or runs an older release.
+        with suppress(CmkmsError):  # The replica is not running.
             adopt_settings(call(home.control_socket, GetSettings()).settings)
     _set_command_prefix(options["home"], home, directory)
 

@@ -206,8 +206,7 @@ def _check_keys(reader: Reader) -> None:
         settings.HOME.key: f"cannot be set in this file; use {settings.HOME.flag}",
         settings.NEVER_SIGNED: "can only be set on the command line: --never-signed CHAIN",
     }
-    former_names = [*settings.FORMER_KEYS, *(setting.formerly for setting in top_level)]
-    reader.check_keys([*(setting.key for setting in top_level), *tables], misplaced, ignored=former_names)
+    reader.check_keys([*(setting.key for setting in top_level), *tables], misplaced, ignored=[settings.IGNORED_SETTING])
 
 
 def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Reader:
@@ -447,7 +446,7 @@ def _read_chain_table(
     belongs_on_top = f"must be at the top of the file, before the first [[{CHAIN_TABLE}]]"
     misplaced = {setting.key: belongs_on_top for setting in settings.NODE_SETTINGS}
     allowed = [setting.key for setting in settings.CHAIN_TABLE_SETTINGS]
-    table_reader.check_keys(allowed, misplaced, ignored=settings.FORMER_KEYS)
+    table_reader.check_keys(allowed, misplaced)
     chain = _read_chain(table_reader, settings.CHAIN_TABLE_SETTINGS, home, has_own_directory=has_own_directory)
     if reader.faulty is not None and table_reader.problems:
         reader.faulty[chain.id or KeyId(table_reader.name)] = "; ".join(table_reader.problems)

@@ -20,6 +20,9 @@ CHAIN_TABLE: Final = "chain"
 NEVER_SIGNED: Final = "never_signed"
 """Accepted only as a flag of `cmkms start`, because in a file it would reactivate a lost guard on every start."""
 
+IGNORED_SETTING: Final = "allow_unsafe"
+"""A Go CometKMS setting that enables an HTTP endpoint. It is accepted and ignored, and never affects the disk check."""
+
 
 class Kind(Enum):
     """The TOML type of a setting. Each value describes the type in error messages."""
@@ -37,7 +40,6 @@ class Setting(Struct, frozen=True):
         example: A value for the sample file and for advice. A key or a fingerprint must be a placeholder.
         default: The default as text, or None if there is none.
         hint: The `--help` text. A setting without a hint has no flag and no variables other than those in `environ`.
-        formerly: An earlier name that still works as a key, flag and variable.
         secret: Whether to show only the value's source, never the value itself.
     """
 
@@ -48,7 +50,6 @@ class Setting(Struct, frozen=True):
     kind: Kind = Kind.TEXT
     metavar: str = ""
     hint: str = ""
-    formerly: str = ""
     environ: tuple[str, ...] = ()
     secret: bool = False
 
@@ -61,8 +62,6 @@ class Setting(Struct, frozen=True):
     def variables(self) -> tuple[str, ...]:
         """The environment variables that set this setting, in order of precedence."""
         names = [prefix + self.key for prefix in ENV_PREFIXES] if self.hint else []
-        if self.formerly:
-            names.append(ENV_PREFIXES[0] + self.formerly)
         return (*(name.upper() for name in names), *self.environ)
 
 
@@ -134,13 +133,7 @@ ALLOW_UNSAFE_DISK: Final = Setting(
     "false",
     kind=Kind.SWITCH,
     hint="For testing only: allow a file system that can lose the guard's record.",
-    formerly="allow_unsafe",
 )
-"""The switch that permits unsafe file systems.
-
-In the Go CometKMS, `allow_unsafe` enables an HTTP endpoint instead, so its variable and config.toml must not weaken the
-guard. `cli/commands/init.py` handles the file.
-"""
 
 CHAIN_ID: Final = Setting(
     "chain_id",
@@ -354,8 +347,6 @@ SEALED_BY: Final = Setting(
 )
 SHARES_TABLE: Final = "shares"
 
-FORMER_KEYS: Final = ("max_block_rate",)
-"""Obsolete chain settings, which are accepted and ignored."""
 
 NODE_SETTINGS: Final = (ID, RAFT_ADDR, HTTP_ADDR, DEFAULT_TTL, PEER, LOG_LEVEL, LOG_FORMAT, ALLOW_UNSAFE_DISK)
 

@@ -24,6 +24,7 @@ from cmkms.config.settings import (
     CHAIN_SETTINGS,
     ENV_PREFIXES,
     HOME,
+    IGNORED_SETTING,
     KEY_STORES,
     NEVER_SIGNED,
     NODE_SETTINGS,
@@ -330,12 +331,10 @@ def split_list(texts: Iterable[str]) -> tuple[str, ...]:
 
 
 def _from_table(setting: Setting, table: Mapping[str, object], where: str, source: str) -> Given | None:
-    """Return a setting's value from a table of the file, under its current or its former name."""
-    key = next((key for key in (setting.key, setting.formerly) if key in table), None)
-    if key is None:
+    if setting.key not in table:
         return None
-    label = f"{where}: {key}"
-    match setting.kind, table[key]:
+    label = f"{where}: {setting.key}"
+    match setting.kind, table[setting.key]:
         case Kind.LIST, str() as text:
             return Given(split_list([text]), source, label)
         case _, str() as text:
@@ -394,7 +393,7 @@ def read_config_file(home: Home) -> Mapping[str, object]:
 
 def check_variables(environ: Mapping[str, str], problems: list[str]) -> None:
     """Report misspelled environment variables, and variables for settings that must be flags."""
-    names = [*Flags.__struct_fields__] + [setting.formerly for setting in NODE_SETTINGS if setting.formerly]
+    names = [*Flags.__struct_fields__]
     for variable in environ:
         prefix = next((prefix for prefix in ENV_PREFIXES if variable.startswith(prefix)), None)
         if prefix is None:
@@ -402,7 +401,7 @@ def check_variables(environ: Mapping[str, str], problems: list[str]) -> None:
         key = variable.removeprefix(prefix).lower()
         if key == NEVER_SIGNED:
             problems.append(f"{variable}: can only be set on the command line: --never-signed CHAIN")
-        elif key not in names:
+        elif key not in {*names, IGNORED_SETTING}:
             similar = difflib.get_close_matches(key, names, n=1, cutoff=_TYPO_SIMILARITY)
             if similar:
                 problems.append(f"{variable}: unknown variable; did you mean {prefix}{similar[0].upper()}?")

@@ -228,7 +228,7 @@ def _if_parses_to(edited: str, expected: Mapping[str, Any]) -> str | None:
 def with_chain(content: str, values: Mapping[str, str | Sequence[str]]) -> tuple[str, str]:
     """Return the file with a new table for a chain, and that table on its own."""
     added = _chain_table(values)
-    return f"{_with_tables_only(content).rstrip()}\n\n{added}", added
+    return f"{content.rstrip()}\n\n{added}", added
 
 
 def _chain_table(values: Mapping[str, str | bool | Sequence[str]]) -> str:
@@ -242,26 +242,6 @@ def _chain_table(values: Mapping[str, str | bool | Sequence[str]]) -> str:
             text = f"[{', '.join(map(toml_string, value))}]"
         lines.append(f"{key} = {text}")
     return "\n".join(lines) + "\n"
-
-
-def _with_tables_only(content: str) -> str:
-    """Move a top-level chain into a table, because older releases cannot read a file that uses both forms."""
-    # Work out what the edited file must parse to: the top-level settings become the first table.
-    expected = parse_toml(content)
-    chain_keys = [setting.key for setting in settings.CHAIN_SETTINGS]
-    top_level_chain = {key: expected.pop(key) for key in chain_keys if key in expected}
-    if settings.CHAIN_ID.key not in top_level_chain:
-        return content
-    chain_id = top_level_chain.pop(settings.CHAIN_ID.key)
-    new_table = {CHAIN_TABLE_SETTINGS[0].key: chain_id, **top_level_chain}  # A table has its own name for the ID.
-    expected[CHAIN_TABLE] = [new_table, *expected.get(CHAIN_TABLE, [])]
-
-    # Make the same edit in the text. If the result does not parse as expected, leave the file as it is.
-    first_header = _TABLE_HEADER.search(content)
-    top_level_end = first_header.start() if first_header else len(content)
-    top_level = _commented_out(content[:top_level_end], chain_keys)
-    edited = f"{top_level.rstrip()}\n\n{_chain_table(new_table)}\n{content[top_level_end:]}"
-    return _if_parses_to(edited, expected) or content
 
 
 def without_chain(content: str, chain_id: str) -> str | None:

@@ -20,7 +20,6 @@ from typing import Any, Final
 
 from cmkms.common.systemd import is_journal, with_priority
 from cmkms.config.shortening import shorten
-from cmkms.monitoring.compat import event_fields
 
 _STDERR_FD: Final = 2
 
@@ -127,7 +126,7 @@ class _Sink:
             # Omit local variables, which may hold a key.
             redacted["exception"] = "".join(traceback.format_exception(cause)).rstrip()
         if self._json:
-            return _as_json({"ts": self._now(), "level": level, **event_fields(shorten(event)), **redacted})
+            return _as_json({"ts": self._now(), "level": level, "event": shorten(event), **redacted})
         return self._as_text(level, event, redacted)
 
     def _as_text(self, level: str, event: str, fields: dict[str, object]) -> str:

@@ -113,8 +113,6 @@ def add(
     how_to_apply = _how_to_apply(on_host=". The replica will load it without a restart")
     manual_steps = f"Run this command on every replica, and add the following to config.toml{how_to_apply}"
     _write_config(replica_home, content, f"{manual_steps}:\n\n{lines}")
-    if len(urls) > 1:
-        typer.echo("Earlier releases of cmkms accept only one URL in rpc. Remove the others before you downgrade.")
     _reload_and_report(home, chain, should_serve=True)
 
 

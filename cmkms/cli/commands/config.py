@@ -10,7 +10,6 @@ from typing import Annotated
 import typer
 from msgspec.structs import asdict
 
-from cmkms.cli.compat import with_former_keys
 from cmkms.cli.options import Output, OutputFormat, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import status_after_election
 from cmkms.cli.tables import worst_first
@@ -63,7 +62,7 @@ def show(flags: Flags, output: Output = OutputFormat.TEXT) -> None:
     """Print every setting with its effective value and source."""
     _, values = resolve_config(flags, os.environ)
     if output is OutputFormat.JSON:
-        print_json([asdict(value) for value in with_former_keys(values)])
+        print_json([asdict(value) for value in values])
         return
     key_width = max(len(value.key) for value in values)
     source_width = max(len(value.source) for value in values)

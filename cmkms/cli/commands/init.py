@@ -24,9 +24,8 @@ from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import fingerprint_problem, load_unfinished
 from cmkms.config.model import ChainConfig, Peer
-from cmkms.config.settings import ALLOW_UNSAFE_DISK
-from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, read_config_file, read_config_text, split_list
-from cmkms.config.writing import DEFAULT_ID, check_flags, render_sample, with_standalone_peer, write_config
+from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, split_list
+from cmkms.config.writing import DEFAULT_ID, check_flags, render_sample, with_standalone_peer
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.core.votes.names import KeyId
@@ -40,7 +39,7 @@ from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_mar
 @takes_settings()
 def init(
     flags: Flags,
-    alone: Annotated[
+    standalone: Annotated[
         bool, flag("--standalone", "Run this replica as the only signer for its key, with no peers.")
     ] = False,
     shares: Annotated[bool, flag("--shares", "Prepare this replica to receive a key share (docs/KEYS.md).")] = False,
@@ -67,11 +66,11 @@ def init(
         if key and flags.chain_id and has_only_chain_id:
             _set_public_key(home, flags.chain_id, key)
             return
-        _add_missing_files(home, has_options=alone or flags != Flags(home=flags.home))
+        _add_missing_files(home, has_options=standalone or flags != Flags(home=flags.home))
         return
 
     peers = check_flags(flags)
-    if shares and (alone or flags.chain_id is None):
+    if shares and (standalone or flags.chain_id is None):
         raise OperatorError("--shares requires --chain-id and other replicas to share the key with")
     if shares and not key:
         # Homes without a public key would generate a new key together, and that key would have no backup.
@@ -79,7 +78,7 @@ def init(
             "--shares requires --public-key, which `cmkms key show` prints on a member. To generate a new key as "
             "shares, use `cmkms cluster init --shares`"
         )
-    if alone:
+    if standalone:
         flags = with_standalone_peer(flags)
     identity = make_home(home)
     own_entry = next((peer for peer in peers if peer.id == (flags.id or DEFAULT_ID)), None)
@@ -89,7 +88,7 @@ def init(
         write_key_marker(home, key_named(flags.chain_id or ""), KeyMarker(key))
     create_durably(home.config_file, render_sample(flags).encode())
 
-    role = "a standalone replica" if alone or len(peers) == 1 else "a replica"
+    role = "a standalone replica" if standalone or len(peers) == 1 else "a replica"
     typer.echo(f"Created the home directory for {role}: {home.path}")
     typer.echo("  config.toml  all settings, with comments")
     typer.echo("  data/        the guard's record of what was signed; never copy or restore it")
@@ -156,28 +155,10 @@ def _add_missing_files(home: Home, *, has_options: bool) -> None:
     if not missing:
         typer.echo(f"{home.path}: nothing is missing. Nothing was changed")
         return
-    rewritten = False
-    if home.identity_file in missing:  # The home was not created by cmkms.
-        rewritten = _disallow_unsafe_disk(home)
     make_home(home)
     added = [str(path.relative_to(home.path)) for path in missing]
-    if rewritten:
-        added.append("allow_unsafe_disk = false in config.toml")
     typer.echo(f"{home.path}: added {', '.join(added)}. Nothing else was changed")
     typer.echo(f"Next: cmkms config check --home {shlex.quote(str(home.path))}")
-
-
-def _disallow_unsafe_disk(home: Home) -> bool:
-    """Add `allow_unsafe_disk = false` if the file sets the Go CometKMS's `allow_unsafe`; return True if so.
-
-    Otherwise cmkms would interpret `allow_unsafe` as the old name of `allow_unsafe_disk`.
-    """
-    table = read_config_file(home)
-    if ALLOW_UNSAFE_DISK.key in table or not table.get(ALLOW_UNSAFE_DISK.formerly):
-        return False
-    # Prepend the setting, because at the end of the file it could fall inside a table.
-    write_config(home.config_file, f"{ALLOW_UNSAFE_DISK.key} = false\n{read_config_text(home.config_file)}")
-    return True
 
 
 def _next_steps(home: Home, flags: Flags, join_command: str, *, in_shares: bool) -> list[str]:

@@ -19,7 +19,6 @@ from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.diagnosis.outages import NO_NODE, NO_RELAY
 from cmkms.diagnosis.summary import NO_CHAINS, one_line_each, summary, worst_first
 from cmkms.monitoring.chain_status import ChainStatus
-from cmkms.monitoring.compat import search_terms
 from cmkms.monitoring.history import read_history
 from cmkms.monitoring.status import NodeStatus, status_json
 from cmkms.monitoring.summaries import name_some
@@ -150,8 +149,7 @@ def explain(
 ) -> None:
     """Look up a problem code, message or alert, and show its cause and remedy."""
     text = " ".join(words)
-    results_by_term = (search(term) for term in search_terms(text))
-    matches = next((results for results in results_by_term if results), None)
+    matches = search(text)
     if not matches:
         raise OperatorError(
             f"no entry matches '{printable(text)}'; try a single word from the message, or run `cmkms doctor`"

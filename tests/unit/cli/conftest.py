@@ -31,6 +31,6 @@ def served():
 @pytest.fixture
 def ready(operator):
     """An operator whose home is configured as a standalone replica and has a key."""
-    assert operator.init("--alone").code == 0
+    assert operator.init("--standalone").code == 0
     assert operator.at_home("key", "generate").code == 0
     return operator

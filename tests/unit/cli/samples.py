@@ -2,7 +2,7 @@
 
 ADDRESS = "4905C02ED60034A6497FEFE7883C047EC1154640"
 
-NODES = ("--node", "a=10.0.0.10:9430", "--node", "b=10.0.0.11:9430", "--node", "c=10.0.0.12:9430")
+NODES = ("--replica", "a=10.0.0.10:9430", "--replica", "b=10.0.0.11:9430", "--replica", "c=10.0.0.12:9430")
 
 
 def tree(directory):

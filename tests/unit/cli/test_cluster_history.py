@@ -31,7 +31,7 @@ def rosters(tmp_path_factory):
 
 @pytest.fixture
 def kept(operator, rosters):
-    assert operator.init("--alone").code == 0
+    assert operator.init("--standalone").code == 0
     write_key_file(operator.key_file, KEY)
     shutil.copytree(rosters, operator.home / "priv" / "born")
     return operator

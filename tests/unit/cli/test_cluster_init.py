@@ -13,7 +13,7 @@ from tests.support.guard_records import OTHER_KEY, precommit, signed
 from tests.support.operator import CHAIN, config_of
 from tests.unit.cli.samples import tree
 
-NODES = ("--node", "a=10.0.0.10:9430", "--node", "b=10.0.0.11:9430", "--node", "c=10.0.0.12:9430")
+NODES = ("--replica", "a=10.0.0.10:9430", "--replica", "b=10.0.0.11:9430", "--replica", "c=10.0.0.12:9430")
 SETTINGS = ("--chain-id", CHAIN, "--validator-addr", "tcp://10.0.0.20:26659")
 
 
@@ -104,7 +104,7 @@ class TestRefusals:
         assert list(tree(out)) == ["b", "b/mine"]
 
     def test_unreachable_replica_address_is_refused(self, operator, out):
-        nodes = ("--node", "a=0.0.0.0:9430", *NODES[2:])
+        nodes = ("--replica", "a=0.0.0.0:9430", *NODES[2:])
         assert "at which the other replicas can reach it" in self.refused(operator, out, *SETTINGS, nodes=nodes)
 
     def test_invalid_settings_are_refused(self, operator, out):

@@ -78,7 +78,7 @@ def test_all_waits_until_every_replica_is_connected_and_ready(operator, served, 
 
 def test_waits_for_state_file_that_no_guard_has_applied(operator, served):
     """The guards could sign heights that this file's signer already has, so it is not safe to start a node."""
-    operator.init("--alone")
+    operator.init("--standalone")
     left = operator.home / "priv" / "priv_validator_state.json"
     left.write_text('{"height": "10')
     ran = operator.at_home("cluster", "wait", "--http-addr", str(served.address), "--timeout", "0.3")
@@ -88,7 +88,7 @@ def test_waits_for_state_file_that_no_guard_has_applied(operator, served):
 
 
 def test_accepts_state_file_of_chain_whose_id_ends_in_a_key_number(operator, served):
-    operator.init("--alone")
+    operator.init("--standalone")
     replace_in(operator.home / "config.toml", CHAIN.chain_id, "net#2")
     hrs, sign_bytes = hrs_and_sign_bytes(replace(precommit(1), chain_id="net#2"))
     (operator.home / "priv" / "priv_validator_state.json").write_bytes(

@@ -21,29 +21,16 @@ def test_unknown_signer_is_not_treated_as_export_file_name(ready, word):
     assert (ran.code, "tmkms" in ran.err) == (2, True)
 
 
+@pytest.mark.parametrize("flag", ["--allow-unsafe", "--allow-unsafe=true", "--allow-unsafe=false"])
+def test_cometkms_allow_unsafe_flag_is_ignored(ready, flag):
+    assert ready.at_home("config", "show", flag) == ready.at_home("config", "show")
+
+
 def test_every_flag_reaches_the_configuration(ready):
     line = "--id a --raft-addr h:1 --http-addr :2 --default-ttl 2s --peer a=h:1 --validator-addr unix:///s --chain-id c"
     words = [*line.split(), "--log-level", "debug", "--log-format", "json"]
-    rows = json.loads(ready.at_home("config", "show", *words, "--allow-unsafe=true", "-o", "json").out)
+    rows = json.loads(ready.at_home("config", "show", *words, "--allow-unsafe-disk", "-o", "json").out)
     assert {row["source"] for row in rows} == {"default", "--home", "--allow-unsafe-disk", *words[::2]}
-
-
-@pytest.mark.parametrize(
-    ("typed", "ours"),
-    [
-        ("softsign import key.json consensus.key", "tmkms; use this instead: cmkms import"),
-        ("init -n kira", "tmkms; use this instead: cmkms init"),
-        ("start -c tmkms.toml", "tmkms; use this instead: cmkms import"),
-        ("stop", "systemd; use this instead: sudo systemctl stop cmkms"),
-        ("restart", "systemd; use this instead: sudo systemctl restart cmkms"),
-        ("logs", "systemd; use this instead: journalctl -u cmkms"),
-        ("cluster list", "patronictl; use this instead: cmkms status"),
-        ("switchover", "patronictl; use this instead: cmkms cluster handover"),
-        ("endpoint health", "etcdctl; use this instead: cmkms status --check"),
-    ],
-)
-def test_command_from_another_tool_suggests_the_equivalent(operator, typed, ours):
-    assert f"is a command from {ours}" in operator.run(*typed.split()).refused
 
 
 @pytest.mark.parametrize(
@@ -54,8 +41,8 @@ def test_command_from_another_tool_suggests_the_equivalent(operator, typed, ours
         ("help", "--help"),
         ("help status", "status --help"),
         ("--help status", "status --help"),
-        ("help cluster begin", "cluster begin --help"),
-        ("cluster help begin", "cluster begin --help"),
+        ("help cluster activate", "cluster activate --help"),
+        ("cluster help activate", "cluster activate --help"),
         ("cluster help", "cluster --help"),
     ],
 )
@@ -63,15 +50,6 @@ def test_help_and_version_aliases_work(operator, typed, same):
     ran = operator.run(*typed.split())
     assert ran.code == 0
     assert ran.out == operator.run(*same.split()).out
-
-
-@pytest.mark.parametrize(
-    ("typed", "right"),
-    [("wait --all", "cluster wait"), ("cluster status", "status"), ("verify", "guard verify")],
-)
-def test_command_in_wrong_group_suggests_the_right_one(operator, typed, right):
-    ran = operator.run(*typed.split())
-    assert (ran.code, ran.err.endswith(f"; did you mean cmkms {right}?\n")) == (2, True)
 
 
 @pytest.mark.parametrize("command", ["config show", "guard show", "state show", "key show", "history"])
@@ -112,7 +90,7 @@ def test_home_defaults_to_the_service_home(ready, monkeypatch, tmp_path):
 
 def test_never_signed_for_unknown_chain_is_refused(ready):
     # Use a subprocess, because `start` hardens the process that runs it.
-    ran = process("start", "--home", str(ready.home), "--never-signed", "other", "--allow-unsafe")
+    ran = process("start", "--home", str(ready.home), "--never-signed", "other", "--allow-unsafe-disk")
     assert (ran.returncode, "--never-signed other: no such chain" in ran.stderr) == (2, True)
 
 
@@ -123,7 +101,7 @@ class TestSubprocess:
         assert (ran.returncode, ran.stdout) == (2, "")
         assert ran.stderr == f"cmkms: {tmp_path}/priv/priv_validator_key.json: no such file\n"
 
-    @pytest.mark.parametrize(("words", "code"), [(("explain", "disabled"), 0), (("init", "--alone"), 1)])
+    @pytest.mark.parametrize(("words", "code"), [(("explain", "disabled"), 0), (("init", "--standalone"), 1)])
     def test_closed_pipe_fails_only_commands_that_change_state(self, tmp_path, words, code):
         reading, writing = os.pipe()
         os.close(reading)
@@ -135,7 +113,7 @@ class TestSubprocess:
 
     def test_settings_are_read_from_the_environment(self, tmp_path):
         home = str(tmp_path / "h")
-        assert process("init", "--id", "kms-1", "--alone", CMKMS_HOME=home).returncode == 0
+        assert process("init", "--id", "kms-1", "--standalone", CMKMS_HOME=home).returncode == 0
         assert process("key", "generate", CMKMS_HOME=home).returncode == 0
         ran = process(
             "config", "check", COMETKMS_HOME=home, CMKMS_CHAIN_ID="c-1", CMKMS_VALIDATOR_ADDR="unix:///a,unix:///b"
@@ -198,7 +176,7 @@ class TestSecrets:
         return found
 
 
-@pytest.mark.parametrize("old", ["--yes {chain}", "--yes={chain}", "--confirm {chain}", "--yes"])
-def test_yes_works_with_or_without_a_chain_id(ready, old):
-    words = ["guard", "replace", CHAIN, "--above", "5", *old.format(chain=CHAIN).split()]
+@pytest.mark.parametrize("flag", ["--confirm {chain}", "--yes"])
+def test_confirmation_works_with_either_flag(ready, flag):
+    words = ["guard", "replace", CHAIN, "--above", "5", *flag.format(chain=CHAIN).split()]
     assert "blocked up to 5" in ready.at_home(*words).out

@@ -60,20 +60,6 @@ def test_config_check_detects_errors_that_would_prevent_startup(ready):
     assert "identity_key.json: no such file" in ready.refused("config", "check")
 
 
-def test_json_includes_key_names_of_earlier_releases(ready):
-    config = ready.config_file
-    one = 'validator_addr = "tcp://127.0.0.1:{0}"\nrpc = "http://127.0.0.1:9"\nkey = "priv/{0}/key.json"\n'
-    table = '[[chain]]\nid = "{1}"\n' + one
-    peer = 'peer = ["node-0=127.0.0.1:9430"]\n'
-    config.write_text(f'id = "node-0"\n{peer}{table.format(1, "one-1")}{table.format(2, "two-1")}')
-    shown = {value["key"]: value["value"] for value in json.loads(ready.at_home("config", "show", "--json").out)}
-    assert {shown["chain 2 id"], shown["chain two-1 id"]} == {'"two-1"'}
-    assert (shown["chain 1 rpc"], shown["chain one-1 rpc"]) == ('"http://127.0.0.1:9"', '["http://127.0.0.1:9"]')
-    config.write_text(f'id = "node-0"\n{peer}chain_id = "one-1"\n{one.format(1)}')
-    shown = {value["key"]: value["value"] for value in json.loads(ready.at_home("config", "show", "--json").out)}
-    assert shown["rpc"] == '"http://127.0.0.1:9"'
-
-
 @pytest.mark.parametrize("flags", [(), ("--json",)])
 @pytest.mark.parametrize("chain", ['chain_id = "one-1"', '[[chain]]\nid = "one-1"'], ids=["top level", "table"])
 def test_config_show_hides_the_credentials_in_rpc(ready, chain, flags):

@@ -12,24 +12,6 @@ def first_code(operator, typed):
 
 
 @pytest.mark.parametrize(
-    ("event", "code"),
-    [
-        ("who signs has changed", "members-changed"),
-        ("the peer list is not who signs", "peer-list-outdated"),
-        ("the event loop complains", "bug"),
-        ("a roster is not taken", "members-rejected"),
-        ("--threshold-override begins", "kms-threshold-changed"),
-        ("A GUARD WENT BACKWARDS", "guard-rolled-back"),
-        ("backwards", "guard-rolled-back"),
-        ("FUSE BLOWN: nothing is signed any more", "guard-stopped"),
-        ('{"level":"error","event":"a replica gave a wrong signature share"}', "wrong-share"),
-    ],
-)
-def test_released_event_name_finds_its_entry(operator, event, code):
-    assert first_code(operator, event) == code
-
-
-@pytest.mark.parametrize(
     ("typed", "section"),
     [
         *((word, "host-rebooted") for word in ("reboot", "restart")),

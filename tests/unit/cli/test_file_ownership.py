@@ -36,5 +36,5 @@ def test_symlinked_guard_exits_with_code_2(ready):
     guard = ready.activate().files.path
     guard.rename(guard.with_name("elsewhere"))
     guard.symlink_to(guard.with_name("elsewhere"))
-    ran = process("start", "--home", str(ready.home), "--allow-unsafe")
+    ran = process("start", "--home", str(ready.home), "--allow-unsafe-disk")
     assert (ran.returncode, "symbolic link" in ran.stderr) == (2, True)

@@ -21,7 +21,7 @@ def test_output_is_a_valid_peer_line(operator):
 
 
 def test_warns_about_loopback_address(operator):
-    operator.init("--alone")
+    operator.init("--standalone")
     ran = operator.at_home("identity", "show")
     assert ran.out.startswith("node-0=127.0.0.1:9430#")
     assert "127.0.0.1:9430 is reachable only from this host" in ran.err

@@ -89,7 +89,7 @@ def test_cometkms_http_addresses_are_preserved(operator, tmp_path, hosts, given,
         config.write_text(re.sub(r'(?m)^http_addr = ".*"', f'http_addr = "{addr}"', config.read_text()))
     first = tmp_path / "old" / "node-1" / "config.toml"
     replace_in(first, 'log_level = "info"', 'log_level = "debug"')
-    nodes = [word for at, host in enumerate(hosts.split()) for word in ("--node", f"{host}:{9430 + at}")]
+    nodes = [word for at, host in enumerate(hosts.split()) for word in ("--replica", f"{host}:{9430 + at}")]
     ran = operator.run("import", str(tmp_path / "old"), *nodes, *given, "--out", str(tmp_path / "homes"))
     assert (ran.code, "not imported allow_unsafe\n" in ran.out) == (0, True), ran.err
     names = [host.partition("=")[0] for host in hosts.split()]
@@ -203,7 +203,7 @@ keys: [{chain_ids: [one], backend: pkcs11, module: /hsm.so, token_label: cmkms, 
 )
 def test_key_in_supported_hsm_stays_there(operator, tmp_path, name, text, key, token):
     (tmp_path / name).write_text(text)
-    nodes = [word for number in range(3) for word in ("--node", f"kms-{number}=10.0.0.1{number}:9430")]
+    nodes = [word for number in range(3) for word in ("--replica", f"kms-{number}=10.0.0.1{number}:9430")]
     ran = operator.run("import", str(tmp_path / name), *nodes, "--out", str(tmp_path / "homes"))
     assert (ran.code, "Write the device's PIN to priv/pin" in ran.out) == (0, True), ran.err
     config = config_of(tmp_path / "homes" / "kms-2")

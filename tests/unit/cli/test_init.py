@@ -30,7 +30,7 @@ def test_second_init_changes_nothing(operator):
 
 def test_home_path_that_is_a_file_is_refused(operator):
     operator.home.write_text("mine")
-    assert f"{operator.home} exists but is not a directory" in operator.init("--alone").failed
+    assert f"{operator.home} exists but is not a directory" in operator.init("--standalone").failed
 
 
 def test_interrupted_init_can_be_repeated(operator):
@@ -77,7 +77,7 @@ class TestStandalone:
         ],
     )
     def test_peer_list_contains_only_this_replica(self, operator, more, listed):
-        ran = operator.init("--alone", *more)
+        ran = operator.init("--standalone", *more)
         assert (ran.code, "the home directory for a standalone replica" in ran.out) == (0, True)
         assert [str(peer) for peer in operator.config().peers] == [listed]
 
@@ -122,16 +122,8 @@ class TestGoCometKMSHome:
     @pytest.mark.usefixtures("theirs")
     def test_cometkms_allow_unsafe_does_not_enable_allow_unsafe_disk(self, operator):
         operator.edit("allow_unsafe = false", "allow_unsafe = true")
-        assert "identity_key.json, allow_unsafe_disk = false in config.toml. Nothing" in operator.at_home("init").out
-        assert not operator.config(COMETKMS_ALLOW_UNSAFE="true").allow_unsafe_disk
-
-
-def test_old_name_of_allow_unsafe_disk_still_works(operator):
-    operator.init("--alone")
-    operator.edit("# allow_unsafe_disk = false", "allow_unsafe = true")
-    operator.at_home("init")
-    assert operator.config().allow_unsafe_disk
-    assert not operator.config(CMKMS_ALLOW_UNSAFE="false").allow_unsafe_disk
+        assert operator.at_home("init").code == 0
+        assert not operator.config(CMKMS_ALLOW_UNSAFE="true", COMETKMS_ALLOW_UNSAFE="true").allow_unsafe_disk
 
 
 class TestKeyShares:

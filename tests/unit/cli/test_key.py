@@ -112,7 +112,7 @@ def test_move_requires_chain_id_with_several_chains(ready):
     ready.config_file.write_text(f'id = "a"\npeer = "a=10.0.0.10:1"\n{tables}')
     assert "specify the chain: one of one, two" in ready.refused("key", "move", "--to", "file:moved.json")
     assert re.findall("chain (.*)\n", ready.at_home("key", "show").out) == ["one", "two"]
-    assert ready.at_home("key", "show", "--chain-id", "two").code == 0
+    assert ready.at_home("key", "show", "two").code == 0
 
 
 def test_move_reports_remaining_copy_of_the_key(ready):

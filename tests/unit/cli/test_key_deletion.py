@@ -102,7 +102,7 @@ def test_move_keeps_a_file_that_another_chain_reads_through_a_symlinked_director
         f'state = "priv/consumer-state.json"\n[encrypted-file]\npassphrase = "file:{passphrase}"\n',
     )
     spare = shutil.copy(ready.key_file, ready.home / "priv/spare.json")
-    assert ready.at_home("key", "move", "--chain-id", CHAIN, "--to", "encrypted-file:priv/sealed").code == 0
+    assert ready.at_home("key", "move", CHAIN, "--to", "encrypted-file:priv/sealed").code == 0
     assert (ready.key_file.exists(), spare.exists()) == (True, False)
 
 

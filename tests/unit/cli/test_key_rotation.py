@@ -38,7 +38,7 @@ def test_next_key_can_be_moved_to_a_key_store(ready):
     former = ready.config().chains[1].key.path
     passphrase = ready.write_secret("passphrase", "a passphrase")
     ready.append(f'[encrypted-file]\npassphrase = "file:{passphrase}"\n')
-    ran = ready.at_home("key", "move", "--chain-id", NEXT, "--to", "encrypted-file:priv/next.sealed")
+    ran = ready.at_home("key", "move", NEXT, "--to", "encrypted-file:priv/next.sealed")
     assert ran.code == 0, ran
     assert ready.config().chains[1].key.written(ready.home).startswith("encrypted-file:priv/next.sealed#")
     assert not former.exists()

@@ -225,12 +225,10 @@ def test_rename_moves_the_key_in_use_and_its_successor(operator, shared):
 
 
 @pytest.mark.parametrize("group", ["key", "guard", "state"])
-def test_chain_can_be_an_argument_or_a_flag(home, group):
-    run = home.operator.at_home
-    selected = run(group, "show", NEXT)
+def test_argument_selects_one_of_a_chains_keys(home, group):
+    selected = home.operator.at_home(group, "show", NEXT)
     assert selected.code == 0
-    assert selected == run(group, "show", "--chain-id", NEXT) != run(group, "show")
-    assert "a different chain" in run(group, "show", NEXT, "--chain-id", "other-1").refused
+    assert selected != home.operator.at_home(group, "show")
 
 
 def test_every_command_that_selects_a_chain_takes_it_as_an_argument():

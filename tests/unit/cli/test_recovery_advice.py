@@ -276,7 +276,7 @@ def test_new_key_needs_a_new_home(ready):
     ran = ready.at_home("guard", "verify")
     assert (ran.code, "`cmkms init --standalone`" in ran.out, "guard replace" in ran.out) == (1, True, False)
     new = type(ready)(ready.home.with_name("new"))
-    assert new.init("--alone").code == 0
+    assert new.init("--standalone").code == 0
     shutil.copy(ready.key_file, new.key_file)
     new.activate()
 

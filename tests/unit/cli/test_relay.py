@@ -64,7 +64,7 @@ def test_saved_settings_are_loaded(operator, tmp_path):
 
 
 def test_relay_command_printed_by_cluster_init_is_complete(operator, tmp_path):
-    nodes = [f"--node={name}=10.0.0.1{number}:9430" for number, name in enumerate("abc")]
+    nodes = [f"--replica={name}=10.0.0.1{number}:9430" for number, name in enumerate("abc")]
     chain = ("--chain-id", "test-1", "--validator-addr", "tcp://10.0.0.20:9440", "--generate-key")
     ran = operator.run("cluster", "init", *nodes, *chain, "--out", str(tmp_path / "set"))
     (command,) = re.findall(r"^ +cmkms (relay .+)$", ran.out, re.MULTILINE)

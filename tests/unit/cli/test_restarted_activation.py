@@ -25,7 +25,7 @@ def guard_file(operator):
 
 
 def test_restart_sets_the_old_guard_aside(begun):
-    ran = begun.at_home("cluster", "birth", "--restart", typed=f"{CHAIN}\n")
+    ran = begun.at_home("cluster", "retry-activation", "--restart", typed=f"{CHAIN}\n")
     assert ran.code == 0
     assert "moved the guard to guard.restarted-at-" in ran.out
     assert "every other replica" in ran.err
@@ -35,16 +35,16 @@ def test_restart_sets_the_old_guard_aside(begun):
 
 @pytest.mark.parametrize("flag", ["--yes", "--confirm"])
 def test_chain_id_can_be_confirmed_with_an_option(begun, flag):
-    assert begun.at_home("cluster", "birth", CHAIN, "--restart", flag, CHAIN).code == 0
+    assert begun.at_home("cluster", "retry-activation", CHAIN, "--restart", flag, CHAIN).code == 0
 
 
 def test_nothing_is_changed_without_confirmation(begun):
-    assert "nothing was changed" in begun.refused("cluster", "birth", "--restart", typed="yes\n")
+    assert "nothing was changed" in begun.refused("cluster", "retry-activation", "--restart", typed="yes\n")
     assert guard_file(begun).exists()
 
 
 def test_non_interactive_run_suggests_confirm_option(begun):
-    ran = begun.at_home("cluster", "birth", "--restart")
+    ran = begun.at_home("cluster", "retry-activation", "--restart")
     assert (ran.code, ran.err.splitlines()[-1]) == (
         1,
         ("nothing was changed; to run this non-interactively, pass --confirm testnet-1"),
@@ -53,7 +53,7 @@ def test_non_interactive_run_suggests_confirm_option(begun):
 
 
 def test_without_restart_only_shows_the_guard(begun):
-    ran = begun.at_home("cluster", "birth")
+    ran = begun.at_home("cluster", "retry-activation")
     assert ran.code == 0
     assert ran.out.startswith(f"{CHAIN}: unbound\n{CHAIN}: not activated yet; permanently stop the old signer")
     assert guard_file(begun).exists()
@@ -61,5 +61,5 @@ def test_without_restart_only_shows_the_guard(begun):
 
 def test_active_guard_is_refused(ready):
     ready.activate()
-    assert "never start over" in ready.refused("cluster", "birth", "--restart", "--yes", CHAIN)
+    assert "never start over" in ready.refused("cluster", "retry-activation", "--restart", "--confirm", CHAIN)
     assert guard_file(ready).exists()

@@ -134,7 +134,7 @@ class FakeShareHolder(FakeReplica):
 
 def test_show_lists_holders_and_reason_for_overdue_renewal(operator, tmp_path):
     (tmp_path / "sim").mkdir()
-    operator.init("--alone")
+    operator.init("--standalone")
     cluster = SharingCluster(tmp_path / "sim", "abc", renew=60)
     cluster.guards = tuple("abc")
     cluster.start()
@@ -169,7 +169,7 @@ class FakeClusterMember(FakeReplica):
 
 def test_threshold_change_needs_enough_approvals(operator, tmp_path):
     (tmp_path / "sim").mkdir()
-    operator.init("--alone")
+    operator.init("--standalone")
     with FakeClusterMember(Cluster(tmp_path / "sim", threshold=2).up(), operator.home):
         done = operator.at_home("shares", "threshold", "3", "--why", "two may be stolen")
         assert (done.code, "requires     this command on 3 of node-0, node-1, node-2" in done.out) == (0, True)
@@ -187,7 +187,7 @@ def by_itself(store):
 
 
 def test_shares_dealt_by_a_single_host_are_overdue_immediately(operator, homes):
-    operator.init("--alone")
+    operator.init("--standalone")
     with FakeShareHolder(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         shown = operator.at_home("shares", "show").out
     assert "set 1, dealt by a single host; renewed every 24h" in shown
@@ -195,7 +195,7 @@ def test_shares_dealt_by_a_single_host_are_overdue_immediately(operator, homes):
 
 
 def test_split_plan_is_a_dry_run(operator, tmp_path):
-    operator.init("--alone")
+    operator.init("--standalone")
     secret = ED25519.random_scalar()
     store = ShareStore(Home(tmp_path), "x", KeyMarker(), whole_key(ED25519.base(secret), secret, "abc", "a"))
     with FakeShareHolder(by_itself(store), operator.home):
@@ -204,7 +204,7 @@ def test_split_plan_is_a_dry_run(operator, tmp_path):
 
 
 def test_key_in_shares_is_not_split_again(operator, homes):
-    operator.init("--alone")
+    operator.init("--standalone")
     with FakeShareHolder(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         assert "is already split into shares" in operator.at_home("cluster", "change", "--shares", "--plan").refused
 

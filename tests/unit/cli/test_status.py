@@ -84,8 +84,8 @@ SHOWN = {
         "serves 1 node  disabled at 20",
     ),
     "a guard that must be lowered": (
-        with_guard(reason="run `cmkms cluster lower testnet-1 --to 0`"),
-        "needs attention: run `cmkms cluster lower testnet-1 --to 0`",
+        with_guard(reason="run `cmkms cluster reset-watermark testnet-1 --to 0`"),
+        "needs attention: run `cmkms cluster reset-watermark testnet-1 --to 0`",
     ),
 }
 

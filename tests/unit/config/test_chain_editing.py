@@ -7,7 +7,6 @@ import pytest
 from cmkms.config.writing import with_chain, without_chain
 
 TOP = 'id = "kms-0"\nchain_id = "one-1"\nvalidator_addr = [\n    "tcp://h:1",  # the node\n    "tcp://h:2",\n]\n'
-ONE = {"id": "one-1", "validator_addr": ["tcp://h:1", "tcp://h:2"]}
 VALUES = {"id": "two-1", "validator_addr": ["tcp://h:3"], "key": "priv/two.json"}
 
 
@@ -15,16 +14,9 @@ VALUES = {"id": "two-1", "validator_addr": ["tcp://h:3"], "key": "priv/two.json"
 def test_added_chain_can_be_removed(before):
     content, added = with_chain(before, VALUES)
     known = tomllib.loads(before)
-    others = {name: value for name, value in known.items() if name not in {"chain", "chain_id", "validator_addr"}}
-    assert tomllib.loads(content) == others | {"chain": [ONE, *known.get("chain", []), VALUES]}
+    assert tomllib.loads(content) == known | {"chain": [*known.get("chain", []), VALUES]}
     assert added in content
-    assert tomllib.loads(without_chain(content, "two-1")) == others | {"chain": [ONE, *known.get("chain", [])]}
-
-
-@pytest.mark.parametrize("text", ["true", "false"])
-def test_switch_moves_into_its_own_chains_table(text):
-    content, _ = with_chain(f"sign_without_proof = {text}\n{TOP}", VALUES)
-    assert tomllib.loads(content) == {"id": "kms-0", "chain": [ONE | {"sign_without_proof": text == "true"}, VALUES]}
+    assert tomllib.loads(without_chain(content, "two-1")) == known
 
 
 def test_top_level_chain_is_commented_out_on_removal():

@@ -43,7 +43,7 @@ def test_advice_does_not_depend_on_any_message(finding):
     def worded(text):
         return advised(**{finding: Verbatim(text)})
 
-    assert worded("restart this replica, or run `cmkms cluster begin` on one replica") == worded("reworded")
+    assert worded("restart this replica, or run `cmkms cluster activate` on one replica") == worded("reworded")
 
 
 def test_problem_without_a_remedy_advises_doctor():

@@ -146,22 +146,8 @@ async def test_same_event_on_many_chains_is_one_line(log_pipe):
     assert [(line["chain"], line["why"]) for line in reported] == [("a-1, b-1, c-1", "an election"), ("d-1", "no key")]
 
 
-@pytest.mark.parametrize(
-    ("wording", "expected"),
-    [
-        ("the membership has changed", {"event": "who signs has changed"}),
-        ("this replica is the leader", {"event": "this replica leads", "formerly": "this replica holds the lease"}),
-    ],
-)
-def test_reworded_event_keeps_its_released_value_in_json(log_pipe, wording, expected):
+def test_json_event_has_the_wording_that_was_logged(log_pipe):
     log_pipe.configure("json")
-    Log().warning(wording, chain="a-1")
+    Log().warning("the membership has changed", chain="a-1")
     [line] = log_pipe.objects()
-    assert line == {"ts": line["ts"], "level": "warning", "message": wording, "chain": "a-1", **expected}
-
-
-def test_text_log_shows_only_the_current_wording(log_pipe):
-    log_pipe.configure("plain")
-    Log().info("this replica is the leader", epoch=3)
-    [line] = log_pipe.lines()
-    assert line.endswith("] this replica is the leader epoch=3")
+    assert line == {"ts": line["ts"], "level": "warning", "event": "the membership has changed", "chain": "a-1"}

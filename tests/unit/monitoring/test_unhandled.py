@@ -59,7 +59,7 @@ def test_unhandled_exception_in_a_task_is_fatal(watched):
 def test_library_error_is_logged_with_its_traceback(watched, log_pipe):
     watched.calls(json.loads, "{")
     [line] = log_pipe.objects()
-    assert (line["level"], line["event"]) == ("error", "an error in a library")
+    assert (line["level"], line["event"]) == ("error", "unhandled exception in a library")
     assert "JSONDecodeError" in line["exception"]
     assert "loads" in line["source"]
     assert watched.bugs == []
@@ -68,4 +68,4 @@ def test_library_error_is_logged_with_its_traceback(watched, log_pipe):
 def test_http_server_error_is_not_fatal(watched):
     watched.calls(HttpServer.__init__, None, None)
     assert watched.bugs == []
-    assert watched.lines() == [("error", "an error in a library")]
+    assert watched.lines() == [("error", "unhandled exception in a library")]

@@ -13,7 +13,7 @@ from tests.support.operator import config_of
 
 FIRST = Ed25519Key(b"1" * 32)
 SECOND = Ed25519Key(b"2" * 32)
-NODES = [f"--node=kms-{number}=127.0.0.1:{9430 + number}" for number in range(3)]
+NODES = [f"--replica=kms-{number}=127.0.0.1:{9430 + number}" for number in range(3)]
 
 
 def write(path, text):
