@@ -24,9 +24,9 @@ from cmkms.cli.key_backup import write_recovery_key
 from cmkms.cli.options import parse_given
 from cmkms.cli.terminal import print_steps
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
-from cmkms.config.directory_kind import DirectoryKind, classify_directory
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
+from cmkms.config.home_kind import refuse_nested_home
 from cmkms.config.ids import key_named
 from cmkms.config.load import peer_list_errors
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
@@ -54,9 +54,8 @@ FROM_STATE: Final = "--from STATE_FILE    (or --above HEIGHT, or --never-signed 
 
 def make_home(home: Home) -> Identity:
     """Create a home's directories and identity key if they are missing, and return the identity."""
-    if (existing := classify_directory(home.path)).kind is DirectoryKind.INSIDE_HOME:
-        # A new home nested inside the old one would let the replica start without its guard.
-        raise OperatorError(f"{existing.description}; use that home, or choose a different --home")
+    if is_missing(home.identity_file):
+        refuse_nested_home(home.path)
     for directory in (home.path, home.data_dir, home.priv_dir):
         make_private_dir(directory, parents=directory == home.path)
     return create_identity(home.identity_file) if is_missing(home.identity_file) else load_identity(home.identity_file)

@@ -1,4 +1,4 @@
-"""File helpers: existence checks, change detection, and decoding of text saved by Windows editors."""
+"""File helpers: existence checks, change detection, and text decoding."""
 
 from __future__ import annotations
 
@@ -50,11 +50,14 @@ def is_open_for_writing(path: Path) -> bool:
 
 def read_text_file(path: Path, max_bytes: int) -> str:
     """Read a non-secret text file, raising the same errors as `read_bounded`, or UnicodeDecodeError."""
-    return normalize_utf8(read_bounded(path, max_bytes)).decode()
+    return read_bounded(path, max_bytes).decode("utf-8-sig")
 
 
 def normalize_utf8(content: bytes) -> bytes:
-    """Convert text with a byte order mark to plain UTF-8, leaving any other content unchanged."""
+    """Convert text with a byte order mark to plain UTF-8, leaving any other content unchanged.
+
+    This is only for passphrases and published secrets, whose existing ciphertexts depend on it.
+    """
     encodings = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
     for mark, encoding in encodings.items():
         if content.startswith(mark):

@@ -26,16 +26,14 @@ from cmkms.config.redaction import redact
 from cmkms.core.errors import DiskError, OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import (
     OPEN_FOR_READING,
-    is_in_home,
     make_private_dir,
     read_at_most,
     too_long,
     user_name,
     why_denied,
 )
-from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
-from cmkms.problems.actions import Action, as_other_user, as_root
+from cmkms.problems.actions import Action, as_other_user
 
 IF_EXISTING: Final = "If this host already has a {}, mount its disk or correct --home"
 """The first advice for a missing home. Creating another would abandon the identity and state in the real one."""
@@ -294,7 +292,7 @@ def _check_directory(directory: Path, descriptor: int) -> None:
     status = os.fstat(descriptor)
     if status.st_uid not in {os.geteuid(), 0}:
         message = f"{directory} is owned by user {status.st_uid}, who could replace the secrets in it"
-        raise SecretFileError(f"{message}; {_remedy_for_owner(directory, status)}")
+        raise SecretFileError(f"{message}; {_remedy_for_owner(status)}")
     # In a sticky directory such as /tmp, users cannot replace each other's files.
     is_sticky = bool(status.st_mode & stat.S_ISVTX)
     if not is_sticky and _exposed_bits(status, status, f"/proc/self/fd/{descriptor}", stat.S_IWGRP | stat.S_IWOTH):
@@ -311,48 +309,19 @@ def _check_secret(path: Path, descriptor: int, directory_fd: int, max_bytes: int
         raise SecretFileError(f"{path} is not a regular file; put the file itself at this path")
     if status.st_uid not in {os.geteuid(), 0}:
         message = f"{path} is owned by user {status.st_uid}, not by the user that runs cmkms"
-        raise SecretFileError(f"{message}; {_remedy_for_mount(path, status) or _remedy_for_owner(path, status)}")
+        raise SecretFileError(f"{message}; {_remedy_for_owner(status)}")
     if _exposed_bits(status, os.fstat(directory_fd), f"/proc/self/fd/{descriptor}", 0o077, is_volume=is_volume):
         message = (
             f"{path} is accessible to group or others (mode {_octal_mode(status)}), but a secret must be private to "
             "its owner"
         )
-        remedy = _remedy_for_mount(path, status) or f"run: chmod 600 {_shell_quoted(path)}"
-        raise SecretFileError(f"{message}; {remedy}")
+        raise SecretFileError(f"{message}; run: chmod 600 {_shell_quoted(path)}")
     if status.st_size > max_bytes:
         raise SecretFileError(too_long(path, status, max_bytes))
 
 
-def _remedy_for_mount(path: Path, status: os.stat_result) -> str:
-    """Explain how to set a mounted secret's owner and mode, or return an empty string if chmod would work.
-
-    Mounted secrets are world-readable by default: Docker uses mode 0444, and Kubernetes and the Vault Agent Injector
-    use 0644.
-    """
-    # Compare with the grandparent's device, so that a mount of either the file or its directory is noticed.
-    is_mounted = status.st_dev != path.parent.parent.stat().st_dev
-    if not is_mounted:
-        return ""
-    can_chmod = status.st_uid == os.geteuid() and not os.statvfs(path).f_flag & os.ST_RDONLY
-    if can_chmod:
-        return ""
-    return (
-        "the file is mounted, so set its owner and mode at the source: on the host, with defaultMode: 0400 "
-        "(Kubernetes), with uid and mode: 0400 (Docker secrets), or with agent-run-as-same-user and "
-        "agent-inject-perms (Vault Agent Injector)"
-    )
-
-
-def _remedy_for_owner(path: Path, status: os.stat_result) -> str:
-    """Return advice for a file or directory that belongs to another user."""
-    user = shlex.quote(user_name(os.geteuid()))
-    if os.geteuid() != 0 and path.parent.stat().st_uid == os.geteuid():
-        # This usually means that the file was copied into the home as root.
-        return f"run {as_root(f'chown {user} {_shell_quoted(path)}')}"
-    if os.geteuid() != 0 and not is_in_home(path):
-        # The file's owner could read it, but could not then open the service's home.
-        return f"use a copy of the file: run {as_root(f'install -o {user} -m 600 FILE /run/')}"
-    return f"run {as_user(status.st_uid)}"
+def _remedy_for_owner(status: os.stat_result) -> str:
+    return f"run cmkms as user {user_name(status.st_uid)}, or use a copy that user {user_name(os.geteuid())} owns"
 
 
 def as_user(uid: int) -> str:
@@ -446,11 +415,10 @@ class HomeLock:
 def _why_unreadable(path: Path, error: OSError) -> str:
     """Return a message that explains why a secret file cannot be read and how to fix it."""
     if error.errno == errno.ENOENT:
-        hint = hint_if_hidden(str(path)) if is_service() else ""
-        return f"{path}: no such file{hint}"
+        return f"{path}: no such file"
     if error.errno == errno.ELOOP:
         return (
             f"{path} is a symbolic link, but secrets are read only from regular files; replace the link with the "
             "file itself"
         )
-    return f"{path} cannot be read{why_denied(error, path)}"
+    return f"{path} cannot be read{why_denied(error)}"

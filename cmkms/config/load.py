@@ -163,10 +163,11 @@ def save_peer_list(config: NodeConfig, lines: Sequence[str]) -> NodeConfig:
 def load_unfinished(flags: Flags, environ: Mapping[str, str]) -> NodeConfig:
     """Load a possibly incomplete configuration, in which missing values are None or empty.
 
-    Malformed values still raise ConfigError.
+    Unknown keys and malformed values still raise ConfigError.
     """
     home, _ = find_home(flags, environ)
     reader = Reader(home.config_file, read_config_file(home), flags, environ, partial=True)
+    _check_keys(reader)
     config = read_values(reader, home)
     raise_problems(reader.problems)
     return config
@@ -199,19 +200,15 @@ def read_values(reader: Reader, home: Home) -> NodeConfig:
 
 
 def _check_keys(reader: Reader) -> None:
-    """Report any unknown or misplaced key at the top level of the file."""
+    """Report any unknown key at the top level of the file."""
     top_level = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
     tables = (CHAIN_TABLE, settings.SHARES_TABLE, *settings.KEY_STORES, *settings.KEY_STORE_ALIASES)
-    misplaced = {
-        settings.HOME.key: f"cannot be set in this file; use {settings.HOME.flag}",
-        settings.NEVER_SIGNED: "can only be set on the command line: --never-signed CHAIN",
-    }
-    reader.check_keys([*(setting.key for setting in top_level), *tables], misplaced, ignored=[settings.IGNORED_SETTING])
+    reader.check_keys([*(setting.key for setting in top_level), *tables], ignored=[settings.IGNORED_SETTING])
 
 
 def _open_table(reader: Reader, name: str, allowed: tuple[Setting, ...]) -> Reader:
     table_reader = reader.within(name, reader.table.get(name, {}))
-    table_reader.check_keys([setting.key for setting in allowed], misplaced={})
+    table_reader.check_keys([setting.key for setting in allowed])
     return table_reader
 
 
@@ -443,10 +440,7 @@ def _read_chain_table(
     table_reader = reader.within(_table_label(table, number), table)
     if reader.faulty is not None:
         table_reader.problems = []  # Collect this chain's problems separately, so that they do not fail the others.
-    belongs_on_top = f"must be at the top of the file, before the first [[{CHAIN_TABLE}]]"
-    misplaced = {setting.key: belongs_on_top for setting in settings.NODE_SETTINGS}
-    allowed = [setting.key for setting in settings.CHAIN_TABLE_SETTINGS]
-    table_reader.check_keys(allowed, misplaced)
+    table_reader.check_keys([setting.key for setting in settings.CHAIN_TABLE_SETTINGS])
     chain = _read_chain(table_reader, settings.CHAIN_TABLE_SETTINGS, home, has_own_directory=has_own_directory)
     if reader.faulty is not None and table_reader.problems:
         reader.faulty[chain.id or KeyId(table_reader.name)] = "; ".join(table_reader.problems)

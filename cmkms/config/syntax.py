@@ -16,7 +16,6 @@ from urllib.parse import urlsplit
 from cmkms.config.model import HostPort, LogFormat, LogLevel, Peer, Scheme, ValidatorAddress
 from cmkms.config.redaction import is_key
 from cmkms.config.secret_sources import FORMS, names_source
-from cmkms.config.toml_mistakes import hint_for_value
 from cmkms.privval.messages import MAX_UNIQUE_ID_BYTES
 from cmkms.privval.noise import parse_peer_id
 
@@ -78,10 +77,8 @@ def _parse_duration(text: str, examples: str) -> Decimal:
         amount, unit = part.groups()
         total += Decimal(amount) * Decimal(_UNITS[unit])
         parsed_length = part.end()
-    if text.replace(".", "").isdecimal():
-        raise ValueError(f"expected a duration with a unit, such as {examples}")
     if parsed_length == 0 or parsed_length != len(text):
-        raise ValueError(f"expected a duration such as {examples}")
+        raise ValueError(f"expected a duration with a unit, such as {examples}")
     return total
 
 
@@ -130,8 +127,6 @@ def parse_replica_id(text: str) -> str:
 def parse_chain_id(text: str) -> str:
     if is_key(text):
         raise ValueError("expected the chain_id from the genesis file, but this looks like a key")
-    if hint := hint_for_value(text):
-        raise ValueError(hint)
     if not text or not text.isprintable() or text != text.strip():
         raise ValueError('expected the chain_id from the genesis file, such as "testnet-1"')
     if (size := len(text.encode())) > MAX_CHAIN_ID_BYTES:
@@ -156,13 +151,9 @@ def parse_listen_addr(text: str) -> HostPort:
 
 def _split_host_port(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
-    if "://" in text:
-        raise ValueError('expected "host:port", without a scheme')
-    if text.isdecimal():
-        raise ValueError(f'expected "host:port", such as ":{text}" for all interfaces')
     is_port = _PORT.fullmatch(port) is not None and int(port) <= _MAX_PORT
-    if not colon or not is_port:
-        raise ValueError('expected "host:port", with a port up to 65535')
+    if not colon or not is_port or "://" in text:
+        raise ValueError('expected "host:port", without a scheme and with a port up to 65535')
     if host.startswith("[") and host.endswith("]"):
         return _parse_ipv6(host[1:-1]), int(port)
     if ":" in host:
@@ -261,7 +252,6 @@ def parse_log_level(text: str) -> LogLevel:
 
 
 def parse_log_format(text: str) -> LogFormat:
-    """Parse a log format. `plain` exists for compatibility with the Go CometKMS."""
     return parse_choice(text, LogFormat)
 
 
@@ -273,7 +263,7 @@ def parse_rpc(text: str) -> str:
         parts = urlsplit(text if "://" in text else f"http://{text}")
         scheme = "http" if parts.scheme == "tcp" else parts.scheme
         has_address = bool(parts.hostname) and parts.port != 0
-        if scheme in {"http", "https"} and has_address and text.isprintable():
+        if scheme in {"http", "https"} and has_address and text.isprintable() and " " not in text:
             return parts._replace(scheme=scheme).geturl()
     raise ValueError("expected http://HOST:PORT; a node's default RPC port is 26657")
 
@@ -286,9 +276,6 @@ def parse_raw_bytes(text: str) -> frozenset[str]:
         return frozenset(_CELESTIA_IDS)
     if not text or not text.isprintable() or len(text.encode()) > MAX_UNIQUE_ID_BYTES:
         raise ValueError('expected "celestia", "none", or an ID such as "compactBlock"')
-    for celestia_id in _CELESTIA_IDS:
-        if text != celestia_id and text.lower() == celestia_id.lower():
-            raise ValueError(f"IDs are case-sensitive; did you mean {celestia_id}?")
     return frozenset({text})
 
 

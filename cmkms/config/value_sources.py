@@ -10,12 +10,13 @@ import difflib
 import json
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, TypeVar, cast
 
 from msgspec import Struct
 
+from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.files import read_text_file
 from cmkms.config.home import Home
 from cmkms.config.redaction import REDACTED, redact, redact_url
@@ -33,7 +34,6 @@ from cmkms.config.settings import (
     Setting,
 )
 from cmkms.config.shortening import excerpt
-from cmkms.config.toml_mistakes import hint_for_value, read_toml
 from cmkms.core.errors import ConfigError, OperatorError
 from cmkms.core.votes.names import KeyId
 
@@ -50,11 +50,6 @@ _TYPO_SIMILARITY: Final = 0.8
 Other unknown variables are ignored, because Kubernetes sets CMKMS_PORT and others for a Service named cmkms.
 """
 
-_SEPARATOR: Final = re.compile(r"[,;\n]|(?<!-)\s+(?=(?:- +)?[\w.-]+(?:=|://))")
-"""Matches a list separator. Whitespace counts only if the next word looks like an item."""
-
-_PADDING: Final = " \t\r\"'"
-"""Characters to strip from both ends of a list item."""
 
 SERVICE_HOME: Final = "/var/lib/cmkms"
 """The home directory of the installed service."""
@@ -205,7 +200,7 @@ class Reader:
             try:
                 values.append(parse(text))
             except ValueError as error:
-                self.problems.append(f"{given.label}: {shown(text)}: {hint_for_value(text) or error}")
+                self.problems.append(f"{given.label}: {shown(text)}: {error}")
         are_all_valid = len(values) == len(texts)
         return tuple(values) if are_all_valid else no_value
 
@@ -229,17 +224,11 @@ class Reader:
             texts = tuple(map(redact, texts))
         self.values.append(EffectiveValue(f"{self.name} {setting.key}".strip(), show_toml(setting, texts), source))
 
-    def check_keys(self, allowed: Iterable[str], misplaced: Mapping[str, str], ignored: Iterable[str] = ()) -> None:
-        """Report every key that is neither `allowed` nor `ignored`.
-
-        `misplaced` gives specific errors for keys that belong elsewhere.
-        """
-        names = [*allowed]
+    def check_keys(self, allowed: Sequence[str], ignored: Container[str] = ()) -> None:
+        """Report every key that is neither `allowed` nor `ignored`."""
         for key in self.table:
-            if key not in {*names, *ignored}:
-                similar = difflib.get_close_matches(key.lower().replace("-", "_"), names, n=1)
-                hint = f"did you mean {similar[0]}?" if similar else f"valid keys are {', '.join(names)}"
-                self.refuse_key(key, misplaced.get(key, f"unknown key; {hint}"))
+            if key not in allowed and key not in ignored:
+                self.refuse_key(key, f"unknown key; valid keys are {', '.join(allowed)}")
 
     def refuse_key(self, key: str, reason: str) -> None:
         self.problems.append(f"{self.where}: {excerpt(redact(key))}: {reason}")
@@ -313,20 +302,12 @@ def _unquoted(text: str) -> str:
 
 
 def split_list(texts: Iterable[str]) -> tuple[str, ...]:
-    """Split values into items, accepting commas, newlines and YAML, JSON or TOML list syntax.
-
-    A trailing comma is ignored, since templates often leave one. A single socket path may contain commas.
-    """
+    """Split values at commas and newlines, and drop empty items. A single socket path may contain commas."""
     items: list[str] = []
     for text in texts:
         is_single_socket = text.startswith("unix:") and "://" not in text.removeprefix("unix://")
-        if is_single_socket:
-            parts = [text.strip().removesuffix(",")]
-        else:
-            without_brackets = text.strip().strip("[]")
-            parts = _SEPARATOR.split(without_brackets)
-        # Strip each item's YAML dash, and any quotes around it.
-        items += [part.strip().removeprefix("- ").strip(_PADDING) for part in parts]
+        parts = [text.strip().removesuffix(",")] if is_single_socket else re.split(r"[,\n]", text)
+        items += map(str.strip, parts)
     return tuple(item for item in items if item)
 
 
@@ -371,7 +352,6 @@ def find_home(flags: Flags | RelayFlags, environ: Mapping[str, str], setting: Se
 
 
 def read_config_text(file: Path) -> str:
-    """Read a configuration file in any encoding that Windows editors produce."""
     return read_text_file(file, MAX_CONFIG_FILE_BYTES)
 
 
@@ -379,7 +359,7 @@ def read_config_file(home: Home) -> Mapping[str, object]:
     """Parse a home's config.toml, treating a missing file as empty. Raises ConfigError if it is invalid."""
     path = home.config_file
     try:
-        return read_toml(read_config_text(path))
+        return parse_toml(read_config_text(path))
     except FileNotFoundError:
         return {}
     except OperatorError as error:

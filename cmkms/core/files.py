@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from cmkms.core.errors import AlreadyThereError, DiskError, OperatorError
-from cmkms.core.sandbox_hints import explain_limit
 
 PRIVATE_DIR_MODE: Final = 0o700
 """Owner-only access, because a home directory holds keys and guard files."""
@@ -41,7 +40,7 @@ def read_bounded(path: Path, max_bytes: int) -> bytes:
     except FileNotFoundError:
         raise
     except OSError as error:
-        raise OperatorError(f"{path} cannot be read{why_denied(error, path)}") from error
+        raise OperatorError(f"{path} cannot be read{why_denied(error)}") from error
     try:
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):
@@ -179,26 +178,11 @@ def user_name(uid: int) -> str:
         return f"#{uid}"
 
 
-def is_in_home(path: Path) -> bool:
-    """Return whether `path` is a home directory or is inside one. A home is recognized by its `priv/`."""
-    parents = Path(os.path.realpath(path)).parents
-    return any(os.path.lexists(directory / "priv") for directory in (path, *parents))
-
-
-def why_denied(error: OSError, path: Path | None = None) -> str:
-    """Return a message suffix for `error`, with the fix if access to `path` (by default, its file) was denied."""
-    hint = explain_limit(error)
-    if hint or not isinstance(error, PermissionError):
-        return f": {error.strerror}{hint}"
-    denied_path = path or Path(str(error.filename))
-    if is_in_home(denied_path):
-        remedy = (
-            "Everything in the home directory must be owned by the user that cmkms runs as: run the command as that "
-            "user, or run `chown -R USER HOME` as root"
-        )
-    else:
-        remedy = "That user needs access to both the file and its directory; use a directory and a file that it owns"
-    return f" by user {user_name(os.geteuid())}: {error.strerror}. {remedy}"
+def why_denied(error: OSError) -> str:
+    """Return a message suffix for `error`, which names the user if access was denied."""
+    if isinstance(error, PermissionError):
+        return f" by user {user_name(os.geteuid())}: {error.strerror}; check the owner of the file and its directory"
+    return f": {error.strerror}"
 
 
 def too_long(path: Path, status: os.stat_result, max_bytes: int) -> str:

@@ -6,10 +6,10 @@ The graceful shutdown sequence itself is in `process.py`.
 from __future__ import annotations
 
 import asyncio
+import errno
 from typing import Final
 
 from cmkms.core.guard.roster import Roster
-from cmkms.core.sandbox_hints import explain_limit
 from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.logs import Log
 
@@ -48,8 +48,8 @@ class Lifecycle:
 
     def fatal(self, error: BaseException) -> None:
         """Terminate the process because of a bug. The next process recovers from the state on disk."""
-        if explanation := explain_limit(error):
-            self._log.critical("exiting because of a limit or disk fault", reason=f"{error}{explanation}")
+        if isinstance(error, OSError) and error.errno in {errno.EMFILE, errno.EROFS}:
+            self._log.critical("exiting because of a limit or disk fault", reason=str(error))
         else:
             self._log.critical("exiting because of a bug; please report it", exc_info=error)
         self.exit_code = 1

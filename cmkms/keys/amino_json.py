@@ -12,10 +12,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, TypeVar, cast
 
-from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import SecretFileError
 from cmkms.core.json_text import read_json
-from cmkms.keys.ed25519 import GO_PRIVATE_BYTES, SEED_BYTES
 
 T = TypeVar("T")
 
@@ -33,17 +31,8 @@ _OTHER_KEY_TYPES: Final = ("secp256k1eth", "sr25519", "bls12_381", "mldsa65")
 
 _HEX_KEY: Final = re.compile(r"[0-9A-Fa-f]{128}")
 """Go's 64-byte key format in hex. Its second half proves that it is an Ed25519 key."""
-_HEX_SEED: Final = re.compile(rb"[0-9A-Fa-f]{64}")
-"""32 bytes in hex, which is ambiguous: it could be a private key of any type, or a public key."""
 
 _RESTORE: Final = "the file was corrupted or edited; restore an unmodified copy from your backup"
-
-_BARE_FORMS: Final = {
-    32: "a bare 32-byte seed in base64 (the format of tmkms softsign and identity files)",
-    64: "a bare 64-byte key in base64 (the cosmos/kms format, or an expanded tmkms key)",
-    96: "a bare 96-byte key in base64 (a YubiHSM export)",
-}
-"""Descriptions of bare key formats by size (see `src/keyring/ed25519/signing_key.rs` in tmkms)."""
 
 
 def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, object]:
@@ -51,19 +40,14 @@ def parse_key_document(content: bytes, path: Path, expected: str) -> dict[str, o
 
     Duplicate fields are rejected, because Go and Python interpret them differently.
     """
-    text = normalize_utf8(content).decode(errors="replace")
-    if not text.lstrip().startswith("{"):
-        raise SecretFileError(f"{path} is {_describe_bare(content)}, expected {expected}")
     try:
-        document: object = read_json(text, object_pairs_hook=_reject_duplicate_fields)
+        document: object = read_json(content, object_pairs_hook=_reject_duplicate_fields)
     except _RepeatedFieldError:
         raise SecretFileError(f"{path} has a duplicate field, expected {expected}") from None
     except ValueError:
-        # Suppress the decoder's own error, which contains the file's contents.
-        raise SecretFileError(
-            f"{path} is not valid JSON, expected {expected}; check whether the file is truncated"
-        ) from None
-    # Valid JSON that starts with a brace is always an object.
+        document = None  # The decoder's own error contains the file's contents.
+    if not isinstance(document, dict):
+        raise SecretFileError(f"{path} is not a complete JSON object, expected {expected}")
     return cast("dict[str, object]", document)
 
 
@@ -78,28 +62,13 @@ def _reject_duplicate_fields(pairs: list[tuple[str, object]]) -> dict[str, objec
     return fields
 
 
-def _describe_bare(content: bytes) -> str:
-    """Describe a file that is not a JSON object. We ignore its name, as softsign key files also end in `.json`."""
-    text = content.strip()
-    if not text:
-        return "empty"
-    decoded = _decode_base64(text.decode("latin-1"))
-    if decoded is not None and len(decoded) in _BARE_FORMS:
-        return _BARE_FORMS[len(decoded)]
-    if _HEX_SEED.fullmatch(text):
-        return "32 bytes in hex (if this is an Ed25519 seed, convert it with: xxd -r -p FILE | base64)"
-    if len(content) in {SEED_BYTES, GO_PRIVATE_BYTES}:
-        return f"{len(content)} raw bytes"
-    return "not a JSON object"
-
-
 def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]], path: Path) -> T | None:
     """Load a file that contains only a key, either in base64 or as Go's 64 bytes in hex. Return None otherwise.
 
     `loaders` maps each key length to a function that loads the key or raises `ValueError` with a reason, which is
     re-raised as `SecretFileError`.
     """
-    text = normalize_utf8(content).decode(errors="replace").strip()
+    text = content.decode("utf-8-sig", errors="replace").strip()
     value = bytes.fromhex(text) if _HEX_KEY.fullmatch(text) else _decode_base64(text)
     if value is None or len(value) not in loaders:
         return None

@@ -10,12 +10,10 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.common.dns import ResolveError
-from cmkms.config.model import HostPort, ValidatorAddress
+from cmkms.config.model import ValidatorAddress
 from cmkms.core.files import user_name
-from cmkms.core.sandbox_hints import explain_limit, hint_if_hidden, is_in_container, is_service
 from cmkms.nodes.stale_socket import is_stale
 from cmkms.problems import Problem
-from cmkms.problems.actions import Platform, current_platform
 
 
 class ConnectionProblemKind(Enum):
@@ -81,8 +79,7 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
     if isinstance(error, ConnectionRefusedError):
         return _refused(address, advice)
     if isinstance(error, FileNotFoundError):
-        sandbox_hint = hint_if_hidden(address.path or "") if current_platform() is Platform.HOST else ""
-        return ConnectionProblem(ConnectionProblemKind.ABSENT, "no such socket", f". {advice}{sandbox_hint}")
+        return ConnectionProblem(ConnectionProblemKind.ABSENT, "no such socket", f". {advice}")
     if isinstance(error, PermissionError):
         return _permission_denied(error, address)
     if isinstance(error, ConnectionResetError):
@@ -93,7 +90,7 @@ def from_os_error(error: OSError, address: ValidatorAddress) -> ConnectionProble
         )
     if isinstance(error, ResolveError):
         return ConnectionProblem.of(ConnectionProblemKind.UNRESOLVED, error.problem)
-    return ConnectionProblem(ConnectionProblemKind.UNREACHABLE, error.strerror or str(error), explain_limit(error))
+    return ConnectionProblem(ConnectionProblemKind.UNREACHABLE, error.strerror or str(error))
 
 
 def _listener_kind(address: ValidatorAddress) -> str:
@@ -106,18 +103,14 @@ def _listener_kind(address: ValidatorAddress) -> str:
 
 
 def _permission_denied(error: PermissionError, address: ValidatorAddress) -> ConnectionProblem:
-    """Explain a denied dial. The cause is either systemd's sandbox or, for a Unix socket, its file permissions."""
-    sandbox_hint = hint_if_hidden(address.path) if is_service() else ""
-    if sandbox_hint or address.scheme != "unix":
-        return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}", sandbox_hint)
+    if address.scheme != "unix":
+        return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied: {error.strerror}")
     remedy = f"give user {user_name(os.geteuid())} write permission on the socket and its directories"
-    if is_service():
-        remedy += ", or add it to a group that has that permission (SupplementaryGroups= in the unit)"
     return ConnectionProblem(ConnectionProblemKind.PERMISSION, f"permission denied for {address.path}: {remedy}")
 
 
 def _refused(address: ValidatorAddress, advice: str) -> ConnectionProblem:
-    """Explain a refused dial. `advice` is the default remedy, which a stale socket or a container changes."""
+    """Explain a refused dial. `advice` is the default remedy, which a stale socket changes."""
     if address.scheme == "unix":
         if is_stale(address.path):
             advice = (
@@ -126,11 +119,6 @@ def _refused(address: ValidatorAddress, advice: str) -> ConnectionProblem:
             )
         return ConnectionProblem(
             ConnectionProblemKind.REFUSED, "the socket exists, but nothing is listening on it", f". {advice}"
-        )
-    if HostPort(address.host, address.port).is_loopback and is_in_container():
-        advice += (
-            f". If it runs outside this container, use its external address, because {address.host} is the "
-            "container itself"
         )
     return ConnectionProblem(
         ConnectionProblemKind.REFUSED, "the host is up, but nothing is listening on that port", f". {advice}"

@@ -16,10 +16,10 @@ from enum import Enum, auto
 from pathlib import Path, PurePath
 from typing import Final, NamedTuple
 
-from cmkms.core.sandbox_hints import is_in_container, is_service
-
 _SYSTEMD: Final = Path("/run/systemd/system")
 """Exists if systemd is running (sd_booted(3)), as it is in a system container."""
+_CONTAINER_MARKERS: Final = (Path("/.dockerenv"), Path("/run/.containerenv"))
+"""Files that Docker and Podman create inside a container."""
 _SERVICE: Final = "cmkms"
 
 
@@ -32,14 +32,17 @@ class Platform(Enum):
 
 
 def current_platform() -> Platform:
-    if is_service() or os.access(_SYSTEMD, os.F_OK):
+    is_service = "INVOCATION_ID" in os.environ  # See systemd.exec(5).
+    if is_service or os.access(_SYSTEMD, os.F_OK):
         return Platform.HOST
     # By systemd's convention, this variable identifies a container, and an empty value denies being one.
     declared = os.environ.get("container")  # noqa: SIM112 - it is lowercase
-    is_container = is_in_container() if declared is None else bool(declared)
+    is_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+    has_marker = is_pod or any(path.exists() for path in _CONTAINER_MARKERS)
+    is_container = has_marker if declared is None else bool(declared)
     if not is_container:
         return Platform.HOST
-    return Platform.KUBERNETES if "KUBERNETES_SERVICE_HOST" in os.environ else Platform.CONTAINER
+    return Platform.KUBERNETES if is_pod else Platform.CONTAINER
 
 
 class _Wording(NamedTuple):

@@ -60,7 +60,7 @@ def prepare_secrets(env: bytes) -> PreparedSecrets:
 
 def _names_in_document(content: bytes) -> frozenset[str]:
     with suppress(ValueError):
-        document = read_json(normalize_utf8(content))
+        document = read_json(content)
         if isinstance(document, dict):
             return frozenset(_paths_to_values(document))
     return frozenset({ANY_SECRET})

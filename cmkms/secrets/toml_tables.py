@@ -8,10 +8,10 @@ from typing import Annotated, Final, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, ValidationError
 
+from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.files import read_text_file
 from cmkms.config.redaction import redact
 from cmkms.config.shortening import excerpt
-from cmkms.config.toml_mistakes import read_toml
 from cmkms.core.errors import ConfigError
 from cmkms.secrets.encoding import decoded, from_base64
 
@@ -74,7 +74,7 @@ def read_table(path: Path, form: type[_T]) -> _T:
 def read_text(text: str, form: type[_T], path: str) -> _T:
     """Parse and validate TOML text, or raise `ConfigError`."""
     try:
-        return form.model_validate(read_toml(text))
+        return form.model_validate(parse_toml(text))
     except ValidationError as error:
         first_error = error.errors(include_input=False, include_url=False)[0]
         where = ", ".join(_describe_location(part) for part in first_error["loc"])

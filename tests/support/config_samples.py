@@ -23,5 +23,4 @@ validator_addr = "tcp://10.0.0.30:26659"
 key = "/etc/keys/two.json"
 state = "priv/two.json"
 on_outage = "refuse"
-max_block_rate = 0.5
 """

@@ -155,6 +155,7 @@ def _add_missing_files(home: Home, *, has_options: bool) -> None:
     if not missing:
         typer.echo(f"{home.path}: nothing is missing. Nothing was changed")
         return
+    load_unfinished(Flags(home=str(home.path)), os.environ)  # This rejects another program's config.toml.
     make_home(home)
     added = [str(path.relative_to(home.path)) for path in missing]
     typer.echo(f"{home.path}: added {', '.join(added)}. Nothing else was changed")

@@ -8,7 +8,6 @@ import re
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
 from pathlib import Path
-from shlex import quote
 from typing import Any, Final, cast
 
 import yaml
@@ -17,27 +16,20 @@ from msgspec.structs import asdict
 
 from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.signers import READERS, Document, ForeignChain
-from cmkms.config.bounded_toml import DeepKeyError, parse_toml
-from cmkms.config.directory_kind import CONFIG_FILES, DirectoryKind, classify_directory, has_begun
+from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.files import read_text_file
-from cmkms.config.home import Home
+from cmkms.config.home_kind import home_kind
 from cmkms.core.errors import OperatorError
 
 MAX_FILE_BYTES: Final = 256 * 1024
 """Size limit for configuration, key and state files, which are normally a few KiB."""
 
+_CONFIG_FILES: Final = ("*.toml", "*.yaml", "*.yml", "config/config.toml")
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9+/]{43,128}={0,2}")
 _EXPECTED: Final = (
     "expected a tmkms.toml, a key file, or the home of Horcrux, cosmos/kms, the Go CometKMS or a CometBFT node"
 )
 
-_YAML_SETTINGS: Final = "`chainNodes` (Horcrux) or `chains` (cosmos/kms)"
-_IDENTIFYING_SETTINGS: Final = {
-    ".toml": "[providers] section (tmkms), `priv_validator_laddr` (CometBFT) or `validator_addr` (the Go CometKMS)",
-    ".yaml": _YAML_SETTINGS,
-    ".yml": _YAML_SETTINGS,
-}
-"""The settings by which `READERS` recognizes a configuration, by file name suffix."""
 
 _MAX_YAML_NODES: Final = 100_000
 """Limit on a YAML document's size after alias expansion, which prevents a "billion laughs" attack."""
@@ -63,47 +55,28 @@ def find_chains(paths: Iterable[Path]) -> list[ForeignChain]:
     """Return all chains found in these files and directories. A directory may contain several homes."""
     distinct: dict[tuple[Path, str | None], ForeignChain] = {}
     for path in paths:
-        if path.is_dir() or path.suffix == ".toml":
-            _reject_cmkms_home(path)
+        _reject_cmkms_home(path)
         chains = _chains_in_directory(path) if path.is_dir() else _chains_in_file(path)
         if not chains:
-            raise _unrecognized_path_error(path)
+            raise OperatorError(
+                f"no chain was found in {path}; {_EXPECTED}. For any other signer, pass the key and state files, with "
+                "--chain-id and --validator-addr"
+            )
         distinct |= {(chain.home.resolve(), chain.id): chain for chain in chains}
     return list(distinct.values())
 
 
-def _unrecognized_path_error(path: Path) -> OperatorError:
-    """Return an error that says what a path lacks, for one in which no chain was found."""
-    homes = [path, *sorted(path.iterdir())] if path.is_dir() else []
-    files = _config_files(homes) or [path]
-    documents = {file: parse_document(read_text(file)) or {} for file in files if file.is_file()}
-    instead = "the key and state files instead; `cmkms import` then also needs --chain-id and --validator-addr"
-    for file, document in documents.items():
-        if "state_file_path" in document:
-            return OperatorError(f"{file} is a tmkms-light configuration, which cmkms does not read. Pass {instead}")
-        is_known_signer = any(field in document for field in READERS)
-        if is_known_signer:
-            return OperatorError(f"{file} lists no chains. Pass {instead}")
-    for file in documents:
-        if settings := _IDENTIFYING_SETTINGS.get(file.suffix):
-            return OperatorError(f"{file} has no {settings}. Pass the signer's complete configuration, or {instead}")
-    return OperatorError(f"{path} does not contain a complete signer file; {_EXPECTED}")
-
-
 def _reject_cmkms_home(path: Path) -> None:
-    """Raise OperatorError if the path is a cmkms home or a directory of such homes."""
-    top = classify_directory(path)
-    for directory in (top, *(classify_directory(path / name) for name in top.homes)):
-        if directory.kind is DirectoryKind.REPLICA:
-            where = quote(str(directory.path))
-            advice = (
-                f"To export its last signed height, run `cmkms state export --home {where}`"
-                if has_begun(Home(directory.path))
-                else f"It has not signed anything yet; to use it, run `cmkms start --home {where}`"
-            )
-            raise OperatorError(f"{directory.description}, not another signer's. {advice}")
-        if directory.kind in {DirectoryKind.RELAY, DirectoryKind.KEY_SERVER}:
-            raise OperatorError(f"{directory.description}, which has no consensus key; {_EXPECTED}")
+    """Raise OperatorError for a cmkms home, its config.toml or a directory of homes.
+
+    The new homes would have no record of what the old ones have signed.
+    """
+    directories = [path, *sorted(path.iterdir())] if path.is_dir() else []
+    if path.suffix == ".toml":
+        directories.append(path.parent)
+    for directory in directories:
+        if kind := home_kind(directory):
+            raise OperatorError(f"{directory} is a cmkms {kind}'s home, not another signer's; {_EXPECTED}")
 
 
 def _chains_in_directory(directory: Path) -> list[ForeignChain]:
@@ -131,7 +104,7 @@ def _chains_in_file(path: Path) -> list[ForeignChain]:
 
 
 def _config_files(homes: Iterable[Path]) -> list[Path]:
-    return [file for home in homes for pattern in CONFIG_FILES for file in sorted(home.glob(pattern))]
+    return [file for home in homes for pattern in _CONFIG_FILES for file in sorted(home.glob(pattern))]
 
 
 def _chains_in_config(path: Path) -> list[ForeignChain]:
@@ -170,22 +143,13 @@ def _require_valid_syntax(path: Path, text: str) -> None:
             # Multi-document files are valid YAML, even though no signer uses them.
             for root in yaml.compose_all(text, Loader=yaml.BaseLoader):
                 _check_size(root)
-    except (DeepKeyError, _TooManyAliasesError) as error:
+    except ValueError as error:
         raise OperatorError(f"{path}: {error}") from None
-    except (ValueError, RecursionError, yaml.YAMLError) as error:
-        # The parser's message may quote a password.
-        raise OperatorError(
-            f"{path}: {_line_of(error)} is not valid; correct it, or copy the file from the signer again"
-        ) from None
-
-
-def _line_of(error: Exception) -> str:
-    """Return the line number from a parser error, or "the file" if it has none."""
-    if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark is not None:
-        return f"line {error.problem_mark.line + 1}"
-    # tomllib exposes the line as an attribute only from Python 3.14.
-    match = re.search(r"\(at line (\d+), column \d+\)$", str(error))
-    return f"line {match[1]}" if match else "the file"
+    except (RecursionError, yaml.YAMLError) as error:
+        # The YAML parser's message may quote a password.
+        mark = error.problem_mark if isinstance(error, yaml.MarkedYAMLError) else None
+        where = "the file" if mark is None else f"line {mark.line + 1}"
+        raise OperatorError(f"{path}: {where} is not valid; correct it, or copy it from the signer again") from None
 
 
 def _chains_in_key_or_state(path: Path) -> list[ForeignChain]:
@@ -203,7 +167,7 @@ def _chains_in_key_or_state(path: Path) -> list[ForeignChain]:
 
 
 def read_text(path: Path) -> str:
-    """Read a small text file in any encoding that Windows editors produce."""
+    """Read a small UTF-8 file, or raise OperatorError."""
     try:
         return read_text_file(path, MAX_FILE_BYTES)
     except FileNotFoundError:
@@ -221,10 +185,6 @@ def parse_document(text: str) -> Document | None:
             continue
         return cast("Document", loaded) if isinstance(loaded, dict) else None
     return None
-
-
-class _TooManyAliasesError(ValueError):
-    """A YAML document is too large once its aliases are expanded."""
 
 
 def _parse_yaml(text: str) -> Any:
@@ -246,4 +206,4 @@ def _check_size(root: yaml.Node | None) -> None:
             return
         if len(pending) > _MAX_YAML_NODES:
             break
-    raise _TooManyAliasesError(f"the file expands to more than {_MAX_YAML_NODES:,} values; remove its YAML aliases")
+    raise ValueError(f"the file expands to more than {_MAX_YAML_NODES:,} values; remove its YAML aliases")

@@ -13,7 +13,6 @@ from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECOND
 from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.common.dns import ResolveError
 from cmkms.common.tcp import given_to_loop
-from cmkms.core.sandbox_hints import explain_limit
 
 OTHER_KEY: Final = "a different consensus key, or none; compare the output of `cmkms key show` there and here"
 """The explanation shown when a peer's identity is not certified by any of this replica's consensus keys."""
@@ -83,4 +82,4 @@ def explain_dial_error(error: OSError, link: PeerLink) -> str:
         case ResolveError():
             return str(error)
         case _:
-            return f"cannot reach {address}: {error.strerror or error}{explain_limit(error)}"
+            return f"cannot reach {address}: {error.strerror or error}"

@@ -31,7 +31,6 @@ from cmkms.common.tls_errors import explain_tls
 from cmkms.config.model import HostPort
 from cmkms.core.errors import CmkmsError, ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
-from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.rejections import Rejections
 from cmkms.keys.stores.store import POOL_SIZE, BusyError, StoreTable
@@ -250,25 +249,19 @@ class StoreClient:
         try:
             context = ssl.create_default_context(cafile=self._table.path("ca_file"))
         except OSError as error:
-            raise self._tls_file_error(error, ["ca_file"], "a PEM file") from None
+            raise self._tls_file_error(error, "ca_file", "a PEM file") from None
         if certificate := self._table.path("client_cert"):
             try:
                 # Pass an empty password, or OpenSSL would prompt for one on the terminal.
                 context.load_cert_chain(certificate, self._table.path("client_key"), password="")
             except OSError as error:
                 expected = "a PEM file, with an unencrypted key in client_key or in the same file"
-                raise self._tls_file_error(error, ["client_cert", "client_key"], expected) from None
+                raise self._tls_file_error(error, "client_cert", expected) from None
         return context
 
-    def _tls_file_error(self, error: OSError, settings: list[str], expected: str) -> ConfigError:
-        """Return the error for TLS files that failed to load together. It names the first of their `settings`."""
-        reason = str(error.strerror or error)
-        if is_service():
-            for setting in settings:
-                if hint := hint_if_hidden(str(self._table.path(setting))):
-                    reason += hint
-                    break
-        return ConfigError(f"[{self._table.store}] {settings[0]}: cannot load the file: {reason}. Expected {expected}")
+    def _tls_file_error(self, error: OSError, setting: str, expected: str) -> ConfigError:
+        reason = error.strerror or error
+        return ConfigError(f"[{self._table.store}] {setting}: cannot load the file: {reason}. Expected {expected}")
 
     def _parse_response(self, url: str, status: int, location: str, content: bytes) -> dict[str, Any]:
         """Return a response's JSON object, or raise `UnavailableError` if the next address should be tried instead."""

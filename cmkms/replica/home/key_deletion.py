@@ -81,7 +81,7 @@ def erase(path: Path) -> None:
             if os.fstat(file.fileno()).st_nlink == 0:
                 fill_with_zeros(file)
     except OSError as error:
-        raise DiskError(f"{path} could not be erased{why_denied(error, path)}") from error
+        raise DiskError(f"{path} could not be erased{why_denied(error)}") from error
 
 
 def spare_copies(config: NodeConfig, pub_key: bytes) -> list[Path]:

@@ -27,7 +27,6 @@ from cmkms.config.model import ChainConfig, NodeConfig
 from cmkms.config.secret_sources import is_source
 from cmkms.core.errors import OperatorError, SecretFileError, UnavailableError
 from cmkms.core.files import make_private_dir
-from cmkms.core.sandbox_hints import hint_if_hidden, is_service
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.consensus import ConsensusKey, KeyInShares, key_problem
 from cmkms.keys.derived_identities import identity_for_nodes
@@ -279,10 +278,9 @@ def _explain_missing_file(config: NodeConfig, key_config: ChainConfig) -> str:
             f"if {former_id} is the chain's former ID, stop this replica and run "
             f"`cmkms shares rename {quote(former_id)} {quote(key_config.id)}`"
         )
-    hint = hint_if_hidden(str(key_config.key.path)) if is_service() else ""
     message = (
         f"{key_config.key.path}: no such file; put the key for chain {key_config.id} there (mode 0600), or correct "
-        f"the path in the configuration{hint}"
+        "the path in the configuration"
     )
     if len(config.peers) == 1 or not is_missing(config.home.activation_marker(key_config.id)):
         return message

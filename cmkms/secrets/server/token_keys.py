@@ -12,7 +12,7 @@ from typing import Any, Final
 import httpx
 import jwt
 
-from cmkms.config.files import file_version, normalize_utf8
+from cmkms.config.files import file_version
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.json_text import read_json
@@ -104,7 +104,7 @@ class TokenKeys:
             self._fetched_at = now
             self._file_version = current_version
             try:
-                keys = _parse_key_set(read_json(normalize_utf8(await self._load(source))))
+                keys = _parse_key_set(read_json(await self._load(source)))
             except (CmkmsError, OSError, ValueError) as error:
                 reason = f"cannot read the keys for {rules.issuer} from {source}: {error}"
                 self._failure_by_source = {source: reason}

@@ -21,7 +21,7 @@ def test_problems_are_listed_on_stderr(ready):
     first, *rest = ran.err.splitlines()
     assert first == "cmkms: the configuration has 3 problems"
     assert [line[:4] for line in rest] == ["  - "] * 3
-    assert "log_levl: unknown key; did you mean log_level?" in ran.err
+    assert "log_levl: unknown key; valid keys are" in ran.err
     assert "\\x1b[2J: unknown key" in ran.err
 
 

@@ -113,8 +113,3 @@ def test_new_member_without_a_key_is_not_simply_told_to_copy_it(operator, monkey
     refusal = operator.at_home("config", "check").refused
     assert f"--shares --chain-id {CHAIN} --public-key KEY" in refusal
     assert ("Recovering from a lost volume" in refusal) is (platform is Platform.KUBERNETES)
-
-
-def test_stop_in_a_pod_points_to_the_recipe(operator, monkeypatch):
-    run_on(Platform.KUBERNETES, monkeypatch)
-    assert "Commands that need a stopped replica" in operator.run("stop").refused

@@ -44,12 +44,6 @@ def test_startup_error_is_logged_as_json(operator, mistake, home):
     assert (ran.code, json.loads(ran.err)["level"]) == (2, "critical")
 
 
-def test_flag_with_typographic_dash_is_accepted(ready):
-    for dash in ("\u2014", "\u2013", "\u2013\u2013", "\u2212\u2212"):
-        assert ready.run("config", "check", f"{dash}home", str(ready.home)).code == 0
-        assert ready.run("config", "check", f"{dash}home={ready.home}").code == 0
-
-
 def test_key_on_the_command_line_is_not_echoed(tmp_path):
     key = "PVfGCQx1jSRYmYP0vSLCFg8R9cCMuvxPyg0LXcNVpyU="
     for line in (f"import {key}", f"key move --to file:{key}", f"status --home {key}", f"cluster activate {key}"):

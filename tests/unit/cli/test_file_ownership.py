@@ -29,7 +29,7 @@ def test_root_owned_file_exits_with_code_2(ready, roots):
         ran = ready.at_home(*COMMAND)
     assert (ran.code, ran.err.count("\n")) == (2, 1)
     assert str(ready.home / roots) in ran.err
-    assert "owned by" in ran.err or "start cmkms as the user that owns the home directory" in ran.err
+    assert "own" in ran.err.replace(str(ready.home), "")
 
 
 def test_symlinked_guard_exits_with_code_2(ready):

@@ -33,9 +33,8 @@ def test_restart_sets_the_old_guard_aside(begun):
     assert [path for path in guard_file(begun).parent.iterdir() if path.name.startswith("guard.restarted-at-")]
 
 
-@pytest.mark.parametrize("flag", ["--yes", "--confirm"])
-def test_chain_id_can_be_confirmed_with_an_option(begun, flag):
-    assert begun.at_home("cluster", "retry-activation", CHAIN, "--restart", flag, CHAIN).code == 0
+def test_chain_id_can_be_confirmed_with_an_option(begun):
+    assert begun.at_home("cluster", "retry-activation", CHAIN, "--restart", "--confirm", CHAIN).code == 0
 
 
 def test_nothing_is_changed_without_confirmation(begun):

@@ -17,8 +17,8 @@ def test_mounting_is_advised_before_setting_up(operator, tmp_path, command, home
 @pytest.mark.parametrize("home", ["link", "link/home"])
 def test_dangling_symlink_is_never_taken_for_a_new_home(operator, tmp_path, command, home):
     (tmp_path / "link").symlink_to(tmp_path / "disk")
-    message = operator.run(*command.split(), "--home", str(tmp_path / home)).refused
-    assert ("mount that disk" in message, "cmkms init" in message, (tmp_path / "disk").exists()) == (True, False, False)
+    assert operator.run(*command.split(), "--home", str(tmp_path / home)).code != 0
+    assert not (tmp_path / "disk").exists()
 
 
 @pytest.mark.parametrize("name", ["priv", "data"])
@@ -26,4 +26,6 @@ def test_part_of_a_home_on_another_disk_is_not_initialized_again(operator, tmp_p
     operator.init()
     (operator.home / name).rename(tmp_path / "unmounted")
     (operator.home / name).symlink_to(tmp_path / "disk")
-    assert operator.refused("doctor").endswith("mount that disk, or correct the link\n")
+    assert operator.at_home("doctor").code != 0
+    operator.at_home("init")
+    assert not (tmp_path / "disk").exists()

@@ -98,7 +98,7 @@ class TestReadSecret:
     @as_root
     def test_file_of_another_user_is_refused(self, secret):
         os.chown(secret, 12345, -1)
-        refused(secret, r"is owned by user 12345.*run `sudo -u '#12345' cmkms ")
+        refused(secret, r"is owned by user 12345.*run cmkms as user #12345")
 
 
 @as_root
@@ -194,22 +194,6 @@ class TestExternallyManagedSecrets:
         monkeypatch.setattr(os, "geteuid", lambda: 12345)
         let_in(secret, user=12345, group=4)
         refused(secret, "accessible to group or others")
-
-    def test_error_for_mounted_secret_explains_where_to_set_the_mode(self, directory):
-        read = (
-            f"from pathlib import Path; from cmkms.config.home import read_secret; "
-            f"read_secret(Path('{directory}/key'), 99)"
-        )
-        lines = f"""
-            mount -t tmpfs tmpfs {directory}
-            install -m 444 /dev/null {directory}/key
-            mount -o remount,ro {directory}
-            exec {sys.executable} -c "{read}"
-        """
-        ran = subprocess.run(["unshare", "--mount", "sh", "-ec", lines], capture_output=True, text=True, check=False)
-        message = ran.stderr.splitlines()[-1]
-        assert ("mode 0444" in message, "uid and mode: 0400 (Docker secrets)" in message) == (True, True)
-        assert "chmod" not in message
 
 
 class TestWriteDurably:

@@ -94,7 +94,7 @@ class TestMalformedValues:
             ("http_addr", "8080", "expected a quoted string"),
             ("http_addr", '"8080"', '"8080": expected "host:port"'),
             ("default_ttl", "400", "expected a quoted string"),
-            ("default_ttl", '"4x"', '"4x": expected a duration such as "400ms"'),
+            ("default_ttl", '"4x"', '"4x": expected a duration with a unit, such as "400ms"'),
             ("peer", "[1]", "expected a string or an array of strings"),
             ("peer", "{a = 1}", "expected a string or an array of strings"),
             ("peer", '["x"]', '"x": expected "id=host:port"'),
@@ -116,19 +116,9 @@ class TestMalformedValues:
 
 
 class TestUnknownKeys:
-    @pytest.mark.parametrize(
-        ("key", "meant"),
-        [
-            ("validator_adr", "validator_addr"),
-            ("validator-addr", "validator_addr"),
-            ("Raft_Addr", "raft_addr"),
-            ("peers", "peer"),
-            ("chains", "chain"),
-        ],
-    )
-    def test_similar_key_is_suggested(self, tmp_path, key, meant):
-        found = problem(tmp_path, f"{GOOD}\n{key} = 1\n")
-        assert re.fullmatch(rf"config\.toml: {key}: unknown key; did you mean {meant}\w*\?", found)
+    @pytest.mark.parametrize("key", ["validator_adr", "Raft_Addr", "chains", "never_signed", "home"])
+    def test_unknown_key_is_refused(self, tmp_path, key):
+        assert problem(tmp_path, f"{GOOD}\n{key} = 1\n").startswith(f"config.toml: {key}: unknown key; valid keys are")
 
 
 class TestFileSyntax:

@@ -65,10 +65,9 @@ class TestCelestia:
 
 
 class TestEncodingsAndQuotes:
-    @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-    def test_file_saved_on_windows_is_read(self, tmp_path, encoding):
+    def test_file_saved_on_windows_is_read(self, tmp_path):
         lines = ['id = "a"', 'peer = "a=127.0.0.1:1"', 'chain_id = "c"', 'validator_addr = "TCP://n:26659/"']
-        (tmp_path / "config.toml").write_bytes("\r\n".join([*lines, 'log_level = "INFO"']).encode(encoding))
+        (tmp_path / "config.toml").write_bytes("\r\n".join([*lines, 'log_level = "INFO"']).encode("utf-8-sig"))
         config = load_config(Flags(home=str(tmp_path)), {})
         assert (config.log_level, str(config.chains[0].validator_addrs[0])) == ("info", "tcp://n:26659")
 

@@ -1,4 +1,4 @@
-"""Error messages for typos and for text pasted into the configuration from web pages, YAML, shells and editors."""
+"""Mistakes in the configuration are reported with their place, and never reveal a secret."""
 
 import pytest
 
@@ -25,81 +25,39 @@ def complaint(home, line, environ=None):
 
 
 @pytest.mark.parametrize(
-    ("line", "named"),
+    "line", ["log_level = info", "log_level = \u201cinfo\u201d", "```toml", "log_level: info", "log_level ="]
+)
+def test_syntax_error_names_the_file_and_the_line(tmp_path, line):
+    found = complaint(tmp_path, f"# The first line.\n{line}")
+    assert found.startswith(f"{tmp_path}/config.toml: invalid TOML: ")
+    assert "(at line 2, column " in found
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
     [
-        ("log_level = info", "unquoted"),
-        ("default_ttl = 400ms", "unquoted"),
-        ("rpc = http://127.0.0.1:26657", "unquoted"),
-        ("raft_addr = 10.0.0.10:9430", "unquoted"),
-        ("http_addr = :8080", "unquoted"),
-        ("key = /etc/key.json", "unquoted"),
-        ("key = ~/key.json", "unquoted"),
-        ("raw_bytes = [celestia, compactBlock]", "unquoted"),
-        ("log_level = \u201cinfo\u201d", "straight quote"),
-        ("log_level = \u2018info\u2019", "straight quote"),
-        ("log_level = \u201einfo\u201c", "straight quote"),
-        ("log_level\u00a0= 'info'", "NO-BREAK SPACE"),
-        ("\u200blog_level = 'info'", "ZERO WIDTH SPACE"),
-        ("l\u043eg_level = 'info'", "CYRILLIC SMALL LETTER O"),
-        ("log_level = 'inf\u043e'", "CYRILLIC SMALL LETTER O"),
-        ("raft_addr = '10.0.0.10\uff1a9430'", "FULLWIDTH COLON"),
-        ("default_ttl = '400\u202fms'", "NARROW NO-BREAK SPACE"),
-        ("```toml", "Markdown"),
-        ("~~~", "Markdown"),
-        ("log_level: info", "colon"),
-        ('"log_level": "info",', "colon"),
-        ("- log_level", "YAML"),
-        ("log_level := 'info'", ":="),
-        ("log_level == 'info'", "two equals signs"),
-        ("log_level =", "has no value"),
-        ("log_level", "missing the ="),
-        ("log_level,info", "missing the ="),
-        ("log_level\tinfo", "missing the ="),
-        ('log_level = ""info""', "doubled quotes"),
-        ("log_level = &quot;info&quot;", "HTML"),
-        ("log_level = 'info',", "comma"),
-        ("log_level = 'info';", "semicolon"),
-        ("log_level = 'info' // usual", "after the closing quote"),
-        ("log_level = 'info", "unclosed quote"),
-        ('raw_bytes = "a\nb"', "unclosed quote"),
-        ("raw_bytes = 'a', 'b'", "brackets"),
-        ("raw_bytes = ['a',, 'b']", "extra comma"),
-        ("raw_bytes = ['a' 'b']", "comma"),
-        ("raw_bytes = [\n'a'\n'b'\n]", "comma"),
-        ("raw_bytes = [\n'a',", "not closed"),
-        ('key = "C:\\keys\\key.json"', "backslash"),
-        ("allow_unsafe_disk = True", "in lowercase"),
-        ("allow_unsafe_disk = no", "in lowercase"),
-        ("; log_level = 'info'", "comment"),
-        ("// log_level = 'info'", "comment"),
-        ("<!-- usual -->", "comment"),
-        ("export log_level='info'", "shell"),
-        ("$ cmkms start", "prompt"),
-        ("id = 'a'", "earlier setting"),
-        ("--log-level info", "command-line flag"),
-        ('{ "log_level": "info" }', "JSON"),
-        ('"log_level","info"', "missing the ="),
         ("http_addr = 'http://127.0.0.1:8080'", "without a scheme"),
-        ("http_addr = '8080'", '":8080"'),
-        ("default_ttl = '400'", "unit"),
-        ("rpc = 'http://127.0.0.1:x # the node'", "comment"),
-        ("raft_addr = '<IP>:9430'", "placeholder"),
-        ("raft_addr = '${IP}:9430'", "placeholder"),
-        ("Log_Level = 'info'", "did you mean log_level"),
-        ("log-level = 'info'", "did you mean log_level"),
+        ("raft_addr = '<IP>:9430'", "an IP address or a hostname"),
+        ("default_ttl = '400'", "with a unit"),
+        ("rpc = 'http://one http://two'", "expected http://HOST:PORT"),
+        ("log-level = 'info'", "valid keys are id, raft_addr"),
     ],
 )
-def test_mistake_is_explained(tmp_path, line, named):
+def test_invalid_setting_is_reported_with_what_was_expected(tmp_path, line, expected):
     found = complaint(tmp_path, line)
-    assert named in found, found
-    assert "\n" not in found
+    assert found.startswith(f"{tmp_path}/config.toml: {line.partition(' ')[0]}: ")
+    assert expected in found
 
 
-def test_placeholder_or_lookalike_in_chain_id_is_rejected(tmp_path):
-    (tmp_path / "config.toml").write_text(GOOD)
-    for name, named in (("{{ chain }}", "placeholder"), ("t\u0435stnet-1", "CYRILLIC SMALL LETTER IE")):
-        with pytest.raises(ConfigError, match=named):
-            load_config(Flags(home=str(tmp_path), chain_id=name), {})
+@pytest.mark.parametrize(
+    "content",
+    [GOOD.encode("utf-8-sig"), GOOD.replace("\n", "\r\n").encode(), GOOD.rstrip().encode()],
+    ids=["byte order mark", "CRLF", "no final newline"],
+)
+def test_file_loads_as_editors_save_it(tmp_path, content):
+    (tmp_path / "config.toml").write_bytes(content)
+    config = load_config(Flags(home=str(tmp_path)), {})
+    assert (config.id, str(config.chains[0].validator_addrs[0])) == ("a", "tcp://10.0.0.20:26659")
 
 
 @pytest.mark.parametrize(
@@ -107,21 +65,17 @@ def test_placeholder_or_lookalike_in_chain_id_is_rejected(tmp_path):
     [
         "a=h:1,b=h:2,c=h:3",
         "a=h:1, b=h:2, c=h:3,",
-        "a=h:1,,b=h:2;c=h:3",
+        "a=h:1,,b=h:2,c=h:3",
         "a=h:1\nb=h:2\r\nc=h:3\n",
-        "a=h:1 b=h:2  c=h:3",
-        "- a=h:1\n- b=h:2\n- c=h:3",
-        '["a=h:1", "b=h:2", "c=h:3"]',
-        "'a=h:1','b=h:2','c=h:3'",
         "a = h:1, b = h:2, c = h:3",
     ],
 )
-def test_list_accepts_any_unambiguous_format(tmp_path, listed):
+def test_list_is_split_at_commas_and_newlines(tmp_path, listed):
     (tmp_path / "config.toml").write_text(GOOD.replace('peer = "a=127.0.0.1:9430"\n', ""))
     expected = ["a=h:1", "b=h:2", "c=h:3"]
     config = load_config(Flags(home=str(tmp_path)), {"CMKMS_PEER": listed})
     assert list(map(str, config.peers)) == expected
-    text = GOOD.replace('"a=127.0.0.1:9430"', f"'''{listed}'''" if "'" not in listed else f'"{listed}"')
+    text = GOOD.replace('"a=127.0.0.1:9430"', f"'''{listed}'''")
     (tmp_path / "config.toml").write_text(text)
     assert list(map(str, load_config(Flags(home=str(tmp_path)), {}).peers)) == expected
 
@@ -133,8 +87,8 @@ def test_socket_path_can_contain_a_comma(tmp_path):
 
 
 PLACES = [f"{key} = '{{}}'" for key in ("key", "state", "id", "chain_id", "http_addr", "log_level")]
-PLACES += ["log_level = {}", "peer = 'b=h:1#{}=x'", "rpc = 'tcp://u:{}@h:x'", "raw_bytes = ['{}', 'compactblock']"]
-PLACES += ["{} = 1", "{}", "'{}'", "[vault]\nfallback = '{}'"]
+PLACES += ["log_level = {}", "peer = 'b=h:1#{}=x'", "rpc = 'tcp://u:{}@h:x'", "raw_bytes = ['{}\t.']"]
+PLACES += ["{} = 1", "{}", "'{}'", "[vault]\nfallback = '{}'", "['{0}']\n['{0}']"]
 
 
 @pytest.mark.parametrize("secret", [KEY, LONG, "5f" * 32, "5F" * 64, " ".join(["abandon"] * 23 + ["art"])])

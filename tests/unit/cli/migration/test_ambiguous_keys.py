@@ -147,7 +147,7 @@ def test_serial_number_is_converted_to_pkcs11_format(operator, tmp_path):
 def test_corrupt_explicit_key_does_not_fall_back_to_the_device(operator, tmp_path):
     config = write(tmp_path / "tmkms.toml", chain("a-1", in_yubihsm("a-1")))
     damaged = write(tmp_path / "key.json", '{"priv_key": ')
-    assert "is not valid JSON" in operator.run("import", str(config), str(damaged), f"--out={tmp_path}/homes").refused
+    assert "not a complete JSON" in operator.run("import", str(config), str(damaged), f"--out={tmp_path}/homes").refused
 
 
 @pytest.fixture

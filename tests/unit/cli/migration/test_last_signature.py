@@ -102,25 +102,25 @@ def test_state_without_signature_or_key_is_unproven(tmp_path):
 
 
 def test_unrecognized_or_missing_path_is_refused(tmp_path):
-    with pytest.raises(OperatorError, match="does not contain a complete signer file"):
+    with pytest.raises(OperatorError, match="no chain was found"):
         last(tmp_path)
     with pytest.raises(OperatorError, match="no such file"):
         last(tmp_path / "state.json")
 
 
 @pytest.mark.parametrize(
-    ("name", "content", "cause"),
+    ("name", "content"),
     [
-        ("tmkms.toml", 'consensus_key_path = "secret.key"\nstate_file_path = "state.json"', "is a tmkms-light"),
-        ("tmkms.toml", '[[chain]]\nid = "c"', r"has no \[providers\]"),
-        ("tmkms.toml", "", r"has no \[providers\]"),
-        ("config.yaml", "signMode: threshold", "has no `chainNodes`"),
-        ("kms.yaml", "chains: []", "lists no chains"),
+        ("tmkms.toml", 'consensus_key_path = "secret.key"\nstate_file_path = "state.json"'),
+        ("tmkms.toml", '[[chain]]\nid = "c"'),
+        ("tmkms.toml", ""),
+        ("config.yaml", "signMode: threshold"),
+        ("kms.yaml", "chains: []"),
     ],
 )
-def test_unusable_configuration_is_refused_with_its_cause(tmp_path, name, content, cause):
+def test_unusable_configuration_is_refused(tmp_path, name, content):
     (home := tmp_path / "signer").mkdir()
     (home / name).write_text(content)
     for path in (home / name, home, tmp_path):
-        with pytest.raises(OperatorError, match=f"{name} {cause}"):
+        with pytest.raises(OperatorError, match="no chain was found"):
             last(path)

@@ -1,59 +1,40 @@
-"""Home directory detection: every command classifies its directory before it does anything else."""
+"""Every command refuses a directory that belongs to another service or user, or that is inside a home."""
 
 import os
 import shutil
 
 import pytest
 
-from cmkms.config.directory_kind import DirectoryKind, classify_directory
-from cmkms.config.home import Home
 from cmkms.secrets.server.key_server import Options, entry
-from tests.support.guard_records import SIGNERS
 from tests.unit.cli.processes import SERVICE, as_service
 
 PIN = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
+PUB_KEY = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="
 RELAY = ("--node", "unix:///n.sock", "--listen", "127.0.0.1:1", "--replica", PIN)
 
 
-@pytest.mark.parametrize(
-    ("source", "kind", "signer"),
-    [
-        ("tmkms", DirectoryKind.OTHER_SIGNER, "tmkms"),
-        ("cosmos-kms", DirectoryKind.OTHER_SIGNER, "cosmos/kms"),
-        ("horcrux-single", DirectoryKind.OTHER_SIGNER, "Horcrux"),
-        ("cometkms/node-1", DirectoryKind.GO_COMETKMS, ""),
-        ("cometkms", DirectoryKind.HOMES, ""),
-        ("priv_val_server", DirectoryKind.OTHER, ""),
-        ("tmkms/tmkms.toml", DirectoryKind.OTHER, ""),
-        ("tmkms/tmkms.toml/home", DirectoryKind.MISSING, ""),
-        ("none", DirectoryKind.MISSING, ""),
-    ],
-)
-def test_homes_of_other_signers_are_recognized(source, kind, signer):
-    found = classify_directory(SIGNERS / source)
-    assert (found.kind, found.signer) == (kind, signer)
+def test_relay_can_fill_an_empty_config_file(operator):
+    """A container's bind mount needs a file that exists."""
+    operator.home.mkdir(mode=0o700)
+    operator.config_file.touch()
+    assert operator.at_home("relay", *RELAY, "--pub-key", PUB_KEY, "--save").code == 0
 
 
-def test_directory_with_only_lost_and_found_is_empty(tmp_path):
-    (tmp_path / "lost+found").mkdir()
-    assert classify_directory(tmp_path).kind is DirectoryKind.EMPTY
+def test_init_leaves_another_programs_home_alone(operator):
+    operator.home.mkdir(mode=0o700)
+    operator.config_file.write_text('priv_validator_laddr = ""\n')
+    assert "priv_validator_laddr: unknown key" in operator.refused("init")
+    assert [*operator.home.iterdir()] == [operator.config_file]
 
 
-def test_home_with_invalid_configuration_is_recognized(ready):
-    config = Home(ready.home).config_file
-    for content in ("id = ", "```toml\nid = 1", b"\xff\xfe".decode("latin-1"), ""):
-        config.write_text(content)
-        assert classify_directory(ready.home).kind is DirectoryKind.REPLICA
-    config.unlink()
-    assert classify_directory(ready.home).kind is DirectoryKind.REPLICA
+@pytest.mark.parametrize("command", [("relay", *RELAY, "--save"), ("kms-server", "entry", "--url", "http://[::1]:1")])
+def test_other_services_refuse_a_replicas_home(ready, command):
+    assert "is a replica's home" in ready.refused(*command)
 
 
 def test_relay_or_key_server_home_is_refused(operator, tmp_path):
-    key = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="
-    assert operator.at_home("relay", *RELAY, "--pub-key", key, "--save").code == 0
+    assert operator.at_home("relay", *RELAY, "--pub-key", PUB_KEY, "--save").code == 0
     entry(Options(1, 1, tmp_path / "keys"), "http://127.0.0.1:1")
-    assert classify_directory(operator.home).kind is DirectoryKind.RELAY
-    assert classify_directory(tmp_path / "keys").kind is DirectoryKind.KEY_SERVER
     for words in (["key", "generate"], ["init"], ["start"], ["doctor"], ["identity", "show"]):
         for home, what in ((operator.home, "relay"), (tmp_path / "keys", "key server")):
             ran = operator.run(*words, "--home", str(home))
@@ -75,9 +56,7 @@ def test_home_of_another_user_is_recognized(ready):
         parent.chmod(parent.stat().st_mode | 0o055)
     os.chown(ready.home, SERVICE + 1, -1)
     with as_service():
-        found = classify_directory(ready.home)
         ran = ready.at_home("history")
-    assert (found.kind, found.owner) == (DirectoryKind.UNREADABLE, SERVICE + 1)
     assert (ran.code, f"Run `sudo -u '#{SERVICE + 1}' cmkms " in ran.err) == (2, True)
 
 
