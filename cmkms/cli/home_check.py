@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from cmkms.cli.terminal import CommandPrefix
+from cmkms.config.files import is_missing
 from cmkms.config.home import IF_EXISTING
 from cmkms.config.home_kind import HomeKind, check_home, home_kind
 from cmkms.config.load import find_log_format
@@ -47,7 +48,7 @@ def check_and_use_home(command: str, options: Mapping[str, Any]) -> None:
         check_home(home.path, HomeKind.RELAY if is_relay else HomeKind.REPLICA)
     if command in {"init", "relay"}:  # These create the home if it is missing.
         return
-    if not (os.path.exists(home.config_file) or os.path.exists(home.priv_dir)):  # noqa: PTH110 - never raises
+    if is_missing(home.config_file) and is_missing(home.priv_dir):
         raise OperatorError(
             f"there is no home directory at {home.path}. {IF_EXISTING.format('replica')}. Only for a new replica, run "
             f"`cmkms init --home {shlex.quote(str(home.path))}`"

@@ -106,11 +106,11 @@ class Replicas:
     def __init__(self, directory, source, node):
         out = directory / "homes"
         names = ("a", "b", "c")
-        nodes = [word for name in names for word in ("--node", f"{name}=127.0.0.1:{free_port()}")]
+        nodes = [word for name in names for word in ("--replica", f"{name}=127.0.0.1:{free_port()}")]
         settings = ("--chain-id", CHAIN, "--validator-addr", node.laddr, "--http-addr", f"127.0.0.1:{free_port()}")
         self.imported = run_cmkms("import", str(source), *nodes, *settings, "--out", str(out))
         self.home = str(out / "a")
-        argv = [sys.executable, "-m", "cmkms", "start", "--allow-unsafe", "--log-format", "json", "--home"]
+        argv = [sys.executable, "-m", "cmkms", "start", "--allow-unsafe-disk", "--log-format", "json", "--home"]
         self.children = [Child([*argv, str(out / name)], directory / f"{name}.log") for name in names]
 
     def start(self):

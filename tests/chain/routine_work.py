@@ -41,7 +41,7 @@ class Validator:
         self._running = {}
         self._rpc = self.sentry.rpc
         self._relay = self._make_relay(self.node) if has_relay else None
-        nodes = [f"--node={name}={address}" for name, address in self._addresses.items()]
+        nodes = [f"--replica={name}={address}" for name, address in self._addresses.items()]
         init = ("cluster", "init", *self._settings, *nodes, "--key", self._key_file, "--out", self._home(""))
         subprocess.run([*program, *init], check=True, capture_output=True)
         if self._relay:
@@ -185,7 +185,14 @@ class Validator:
         return str(self._directory / "homes" / name)
 
     def _start(self, name, *options):
-        arguments = ("start", "--home", self._home(name), "--http-addr", f"127.0.0.1:{free_port()}", "--allow-unsafe")
+        arguments = (
+            "start",
+            "--home",
+            self._home(name),
+            "--http-addr",
+            f"127.0.0.1:{free_port()}",
+            "--allow-unsafe-disk",
+        )
         self._running[name] = Child(
             [*self._program, *arguments, *options], self._directory / f"{name}.log", environment()
         )

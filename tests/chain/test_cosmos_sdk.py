@@ -160,7 +160,7 @@ def test_heights_before_a_new_validator_joins_are_not_counted_as_missed(chain, e
     validator.cluster.start_all(never_signed=())
     chain.start()
     chain.grow(5)
-    begun = validator.run("cluster", "begin", "--never-signed", "--yes")
+    begun = validator.run("cluster", "activate", "--never-signed", "--yes")
     assert begun.returncode == 0, begun.stderr
     assert validator.status()["code"] == "no-validator"
 
@@ -186,7 +186,7 @@ def test_cutover_advice_says_to_stop_the_old_signer_first(chain, ended, figure):
     chain.ours.stop()
     chain.ours.use_remote_signer()
     chain.ours.start()
-    begun = validator.run("cluster", "begin", "--yes")
+    begun = validator.run("cluster", "activate", "--yes")
     assert begun.returncode == 0, begun.stderr
     chain.grow(2)
     validator.wait_until_signing()

@@ -96,7 +96,7 @@ def test_gno_node_keeps_signing_through_failover(tmp_path, ended, through_relay,
     cluster.start_all(never_signed=())
     node.process.start()
     state = str(node.secrets / "priv_validator_state.json")
-    run_cmkms("cluster", "begin", "--from", state, "--confirm", _CHAIN, "--yes", "--home", homes[0])
+    run_cmkms("cluster", "activate", "--from", state, "--confirm", _CHAIN, "--yes", "--home", homes[0])
     cluster.wait_ready(READY_SECONDS)
     node.wait_for_height(int(signed["height"]) + 10)
 

@@ -37,5 +37,5 @@ def test_activation_from_the_final_state_resumes_the_chain(make_node, tmp_path, 
         config.write_text(f'rpc = "{node.rpc if rpc == "own" else other.rpc}"\n{config.read_text()}')
     replicas.start()
 
-    run_cmkms("cluster", "begin", "--home", replicas.home, "--from", str(old.state), "--yes")
+    run_cmkms("cluster", "activate", "--home", replicas.home, "--from", str(old.state), "--yes")
     node.wait_for_height(int(last["height"]) + 2, _SECONDS)

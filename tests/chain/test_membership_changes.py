@@ -65,7 +65,16 @@ class Hosts:
     def start(self, name, *flags, source=None):
         """Start a host's replica from this checkout, or from the tree at `source`."""
         release = () if source is None else ("env", f"PYTHONPATH={source}")
-        command = (*release, sys.executable, "-m", "cmkms", "start", "--home", str(self.home(name)), "--allow-unsafe")
+        command = (
+            *release,
+            sys.executable,
+            "-m",
+            "cmkms",
+            "start",
+            "--home",
+            str(self.home(name)),
+            "--allow-unsafe-disk",
+        )
         self._running[name] = Child(inside(self._machines[name], *command, *flags), self._folder / f"{name}.log")
         self._running[name].start()
 

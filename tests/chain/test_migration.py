@@ -69,7 +69,7 @@ def test_migration_from_another_signer(signer, tmp_path, ended):
     node.start()
     # With a sole validator, the chain cannot skip a height.
     words = ("--from", str(old.home), "--yes")
-    run_cmkms("cluster", "begin", CHAIN, "--home", replicas.home, *words)
+    run_cmkms("cluster", "activate", CHAIN, "--home", replicas.home, *words)
     node.wait_for_height(last + 5, _SECONDS)
     node.check_commits(1, last + 4)
     assert replicas.first_signed() == last + 1
@@ -80,7 +80,7 @@ def sign_with_replicas(directory, node, ended):
     replicas = Replicas(directory, node.key_file, node)
     ended.callback(replicas.stop)
     replicas.start()
-    run_cmkms("cluster", "begin", CHAIN, "--home", replicas.home, "--never-signed", "--yes")
+    run_cmkms("cluster", "activate", CHAIN, "--home", replicas.home, "--never-signed", "--yes")
     node.start()
     node.wait_for_height(5, _SECONDS)
     return replicas, stop_after_a_block(node)

@@ -33,7 +33,7 @@ def test_running_old_signer_blocks_activation_and_is_reported(signer, tmp_path, 
     def begin(*words):
         # Pick a height that the chain reaches only after the replicas have waited long enough for the node.
         above = str(node.height() + 40)
-        return run_cmkms("cluster", "begin", CHAIN, "--home", replicas.home, "--above", above, "--yes", *words)
+        return run_cmkms("cluster", "activate", CHAIN, "--home", replicas.home, "--above", above, "--yes", *words)
 
     def says(begins):
         def holds():

@@ -39,7 +39,7 @@ def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, 
     relay = Relay(tmp_path / "relay", own.laddr)
     running = {}
     settings = ["--chain-id", CHAIN, "--validator-addr", relay.address, "--key", own.key_file]
-    settings += [f"--node={name}=127.0.0.1:{free_port()}" for name in REPLICAS] + ["--rpc", other.rpc] * has_sentry
+    settings += [f"--replica={name}=127.0.0.1:{free_port()}" for name in REPLICAS] + ["--rpc", other.rpc] * has_sentry
     subprocess.run([*released, "cluster", "init", *settings, "--out", tmp_path / "homes"], check=True)
     relay.initialize(homes)
 

@@ -4,13 +4,11 @@ import ast
 import gc
 import re
 from functools import cache
-from pathlib import Path
 
 from tests.support.markdown import repository
 
 ANY = "\N{HORIZONTAL ELLIPSIS}"
 """The placeholder for an interpolated value in a message."""
-RELEASED_EVENTS = Path("cmkms/monitoring/compat.py")
 
 
 def text_of(node):
@@ -37,14 +35,14 @@ def sources():
 
 @cache
 def texts():
-    """Return every string in the source, except the table of released event names."""
-    return [text for path, nodes in sources() if path != RELEASED_EVENTS for node in nodes if (text := text_of(node))]
+    """Return every string in the source."""
+    return [text for _, nodes in sources() for node in nodes if (text := text_of(node))]
 
 
 @cache
 def messages(*skipped):
-    """Return all multiword strings, except docstrings, former event names and those in the `skipped` files."""
-    nodes = [node for path, found in sources() if path not in {RELEASED_EVENTS, *skipped} for node in found]
+    """Return all multiword strings, except docstrings and those in the `skipped` files."""
+    nodes = [node for path, found in sources() if path not in skipped for node in found]
     others = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
     others |= {id(part) for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
     found = [text for node in nodes if id(node) not in others and " " in (text := text_of(node) or "").strip()]

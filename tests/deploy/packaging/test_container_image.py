@@ -71,7 +71,7 @@ def test_version_comes_from_the_build_argument(image, volume):
 
 
 def test_container_becomes_healthy_and_stops_on_sigterm(image, volume):
-    run(image, volume, "init", "--alone")
+    run(image, volume, "init", "--standalone")
     run(image, volume, "key", "generate")
     http = free_port()
     node = free_port()
@@ -93,7 +93,7 @@ def test_three_containers_form_an_active_cluster(image, volume):
     # Running as non-root and disabling core dumps both affect how the TLS key is passed to OpenSSL.
     ids = ("node-0", "node-1", "node-2")
     http = {name: free_port() for name in ids}
-    nodes = [word for name in ids for word in ("--node", f"{name}=127.0.0.1:{free_port()}")]
+    nodes = [word for name in ids for word in ("--replica", f"{name}=127.0.0.1:{free_port()}")]
     node = f"tcp://127.0.0.1:{free_port()}"
     common = ("--chain-id", "test-1", "--validator-addr", node, "--generate-key")
     run(image, volume, "cluster", "init", *nodes, *common, "--out", "/var/lib/cmkms/homes")

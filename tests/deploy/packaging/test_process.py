@@ -38,9 +38,9 @@ def test_replica_keeps_serving_after_its_package_is_deleted(tmp_path):
     program = (sys.executable, "-m", "cmkms")
     how = {"env": environment, "cwd": tmp_path, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     node = ("--chain-id", "test-1", "--validator-addr", f"tcp://127.0.0.1:{free_port()}")
-    subprocess.run([*program, "init", "--alone", "--http-addr", f"127.0.0.1:{port}", *node], check=True, **how)
+    subprocess.run([*program, "init", "--standalone", "--http-addr", f"127.0.0.1:{port}", *node], check=True, **how)
     subprocess.run([*program, "key", "generate"], check=True, **how)
-    with subprocess.Popen([*program, "start", "--allow-unsafe"], **how) as replica:
+    with subprocess.Popen([*program, "start", "--allow-unsafe-disk"], **how) as replica:
         try:
             wait_until(lambda: is_there(f"http://127.0.0.1:{port}/healthz"))
             shutil.rmtree(package)

@@ -173,7 +173,7 @@ def machine(folder):
 def lay_home(host):
     """Install a standalone replica's home in /var/lib/cmkms, as root would."""
     node = ("--validator-addr", "tcp://127.0.0.1:26659", "--chain-id", "test-1")
-    for words in (("init", "--alone", *node), ("key", "generate")):
+    for words in (("init", "--standalone", *node), ("key", "generate")):
         host.run(sys.executable, "-m", "cmkms", *words, "--home", "/root/home")
     host.run("cp", "-r", "/root/home/.", "/var/lib/cmkms")
 
@@ -183,7 +183,7 @@ def as_service(host, *words):
 
 
 def begin(host):
-    as_service(host, "cluster", "begin", "--never-signed", "--yes")
+    as_service(host, "cluster", "activate", "--never-signed", "--yes")
     assert "can sign: test-1" in as_service(host, "cluster", "wait")
 
 

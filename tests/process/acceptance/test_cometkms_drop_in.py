@@ -82,7 +82,7 @@ def test_go_cometkms_commands_and_homes_work_on_three_hosts(tmp_path):
         )
         running.callback(asking.kill)
         begun = subprocess.run(
-            [*CMKMS, "cluster", "begin", "--home", str(homes[2]), "--yes"],
+            [*CMKMS, "cluster", "activate", "--home", str(homes[2]), "--yes"],
             check=False, timeout=within(60), capture_output=True, text=True,
         )  # fmt: skip
         logs = "\n".join((home / "log").read_text() for home in homes)

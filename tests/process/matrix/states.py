@@ -45,7 +45,7 @@ def one_folder_too_deep(at):
 
 def without_key(at):
     words = ("--chain-id", CHAIN, "--validator-addr", f"tcp://127.0.0.1:{free_port()}")
-    run_cmkms("init", "--alone", "--home", str(at / "home"), *words, "--http-addr", f"127.0.0.1:{free_port()}")
+    run_cmkms("init", "--standalone", "--home", str(at / "home"), *words, "--http-addr", f"127.0.0.1:{free_port()}")
     return at / "home"
 
 
@@ -106,7 +106,7 @@ def several_homes(at):
 
 
 def in_shares(at):
-    nodes = [f"--node=node-{number}=127.0.0.1:{free_port()}" for number in range(3)]
+    nodes = [f"--replica=node-{number}=127.0.0.1:{free_port()}" for number in range(3)]
     more = ("--validator-addr", f"tcp://127.0.0.1:{free_port()}", "--http-addr", f"127.0.0.1:{free_port()}")
     run_cmkms("import", str(SIGNERS / "horcrux-2of3"), "--shares", *nodes, *more, "--out", str(at / "homes"))
     return at / "homes" / "node-0"

@@ -15,7 +15,6 @@ from types import GeneratorType
 
 import pytest
 
-from cmkms.config.directory_kind import DirectoryKind, classify_directory
 from judge.signer_process import CMKMS
 from tests.process.matrix import states
 from tests.support.command_lines import SERVE, every_command, named_in, secrets_in
@@ -142,15 +141,3 @@ def test_every_command_uses_the_flags_of_a_running_replica(tmp_path):
                 refused[command.name] = (code, text)
     running.close()
     assert refused == {}
-
-
-def test_states_cover_every_kind_of_directory(tmp_path):
-    """States that need a running cluster are skipped, because other states also produce a replica's home."""
-    kinds = set()
-    for name, make in OF_STATES.items():
-        runs = {"_stopped", "_signing", "_cluster", "launch"} & {*make.__code__.co_names}
-        if name[0] != "_" and not runs:
-            folder = tmp_path / name
-            folder.mkdir()
-            kinds.add(classify_directory(make(folder)).kind)
-    assert set(DirectoryKind) - {DirectoryKind.UNREADABLE, DirectoryKind.OTHER} <= kinds

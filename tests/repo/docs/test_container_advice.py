@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from cmkms.cli.commands.status import explain
-from cmkms.core import sandbox_hints
 from cmkms.problems import actions
 from cmkms.problems.actions import Action, Platform, current_platform
 from cmkms.problems.host import RestartNeeded
@@ -52,7 +51,7 @@ def container(request, monkeypatch):
 )
 def test_platform_is_detected(monkeypatch, tmp_path, variables, files, platform):
     monkeypatch.setattr(actions, "_SYSTEMD", tmp_path / "systemd")
-    monkeypatch.setattr(sandbox_hints, "_CONTAINER_MARKERS", (tmp_path / "engine",))
+    monkeypatch.setattr(actions, "_CONTAINER_MARKERS", (tmp_path / "engine",))
     for name in ("container", "INVOCATION_ID", "KUBERNETES_SERVICE_HOST"):
         monkeypatch.delenv(name, raising=False)
     for name, value in variables.items():

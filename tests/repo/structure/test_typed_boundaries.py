@@ -13,14 +13,8 @@ from tests.support.sources import sources
 
 FORMATTERS = {
     "cmkms/cli/commands/cluster/activate.py: _last_known",
-    "cmkms/cli/home_check.py: _remedy",
     "cmkms/cli/tables.py: short_address",
-    "cmkms/config/home.py: _remedy_for_mount",
-    "cmkms/config/toml_mistakes.py: _hint_for_line",
-    "cmkms/config/toml_mistakes.py: lookalike_character",
     "cmkms/common/http.py: suggest_https",
-    "cmkms/core/sandbox_hints.py: explain_limit",
-    "cmkms/core/sandbox_hints.py: hint_if_hidden",
     "cmkms/keys/stores/pkcs11_token.py: _hint",
     "cmkms/keys/stores/vault.py: _data_prefix_hint",
     "cmkms/monitoring/logs.py: render",
@@ -45,8 +39,6 @@ EMPTY_VALUES = {
 }
 """Functions for which the empty string is a valid value, such as a host that means all interfaces."""
 FOREIGN_TEXT = {
-    "cmkms/cli/migration/sources.py",
-    "cmkms/config/toml_mistakes.py",
     "cmkms/keys/stores/aws_client.py",
     "cmkms/keys/stores/infisical.py",
     "cmkms/nodes/rpc/node_rpc.py",

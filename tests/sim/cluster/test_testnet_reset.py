@@ -18,7 +18,7 @@ _AFTER_THE_RESET = 10**9
 
 
 def lowered_while_it_runs(cluster):
-    """Run `cmkms cluster lower`."""
+    """Run `cmkms cluster reset-watermark`."""
     lower(cluster, ONE)
     cluster.run(3)
 

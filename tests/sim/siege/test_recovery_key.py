@@ -17,7 +17,7 @@ from tests.support.guard_records import GOLDEN_PUB_KEY, SIGNERS
 from tests.support.operator import Operator
 from tests.support.sharing_cluster import SharingCluster
 
-NODES = ("--node", "a=127.0.0.1:9430", "--node", "b=127.0.0.2:9430", "--node", "c=127.0.0.3:9430")
+NODES = ("--replica", "a=127.0.0.1:9430", "--replica", "b=127.0.0.2:9430", "--replica", "c=127.0.0.3:9430")
 
 
 class Cluster(SharingCluster):

@@ -82,7 +82,7 @@ async def leave_kms(site):
         # The default key file may belong to another chain by now.
         name = f"priv/{site.main.key.address}.json" if (machine.home / KEY_FILE).exists() else KEY_FILE
         machine.install_secret(name, site.main.key.offline_copy.read_text())
-        await site.terminal.run(machine, "key", "move", "--to", name, *site.chain_option)
+        await site.terminal.run(machine, "key", "move", "--to", name, *site.chain_argument)
     await restart_in_turn(site)
 
 

@@ -37,7 +37,7 @@ async def test_new_cluster_shows_activation_command_and_starts_above_state_file(
     unborn.start_all(never_signed=[])
     await waits_for(unborn, "node-0", "cmkms cluster activate")
     first = unborn.replica("node-0")
-    begin = ("cluster", "begin", "--yes", "--home", str(first.home))
+    begin = ("cluster", "activate", "--yes", "--home", str(first.home))
     with pytest.raises(SignerProcessError, match=f"add --confirm {CHAIN}"):
         await asyncio.to_thread(first.command, *begin)
     said = await asyncio.to_thread(first.command, *begin, "--confirm", CHAIN)

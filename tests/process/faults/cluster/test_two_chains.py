@@ -78,7 +78,7 @@ async def pair(tmp_path):
         await asyncio.to_thread(configure, cluster, nodes)
         cluster.start_all(never_signed=())
         first = cluster.replica(cluster.members[0])
-        begin = ("cluster", "begin", "--never-signed", "--yes", "--home", str(first.home))
+        begin = ("cluster", "activate", "--never-signed", "--yes", "--home", str(first.home))
         await asyncio.to_thread(first.command, *begin)
         await asyncio.to_thread(cluster.wait_ready, READY)
         for chain, node in nodes.items():
@@ -204,7 +204,7 @@ async def test_chain_with_locked_shares_does_not_stop_a_chain_with_a_whole_key_a
             add = ("chain", "add", whole, "--validator-addr", nodes[whole].address, "--key", str(key_file))
             await asyncio.to_thread(run_cmkms, *add, *home)
         cluster.start_all(never_signed=())
-        await asyncio.to_thread(run_cmkms, "cluster", "begin", "--never-signed", "--yes", *homes[0])
+        await asyncio.to_thread(run_cmkms, "cluster", "activate", "--never-signed", "--yes", *homes[0])
         pair = TwoChainCluster(cluster, nodes)
         await pair.sign()
 

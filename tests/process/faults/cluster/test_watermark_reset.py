@@ -1,4 +1,4 @@
-"""Watermark reset with `cmkms cluster lower`, for a testnet that restarts under the same chain ID."""
+"""Watermark reset with `cmkms cluster reset-watermark`, for a testnet that restarts under the same chain ID."""
 
 import asyncio
 import subprocess
@@ -23,8 +23,8 @@ async def signed_up_to(node, height):
 
 
 async def lower(replica):
-    """Run `cmkms cluster lower` and return its output."""
-    words = ("cluster", "lower", "--home", str(replica.home), "--to", "0", "--confirm", CHAIN, CHAIN)
+    """Run `cmkms cluster reset-watermark` and return its output."""
+    words = ("cluster", "reset-watermark", "--home", str(replica.home), "--to", "0", "--confirm", CHAIN, CHAIN)
     return await asyncio.to_thread(replica.command, *words)
 
 
@@ -90,7 +90,7 @@ async def test_reset_is_refused_if_key_signs_during_confirmation(cluster, node):
     """If the key signs while the operator types the chain ID, this may be the wrong host."""
     await eventually(lambda: all_connected(cluster), cluster.logs, READY)
     await signed_up_to(node, OLD_HEIGHT)
-    words = ("cluster", "lower", "--home", str(cluster.replica("node-0").home), "--to", "0", CHAIN)
+    words = ("cluster", "reset-watermark", "--home", str(cluster.replica("node-0").home), "--to", "0", CHAIN)
     command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
     try:
         async with asyncio.timeout(READY):

@@ -30,7 +30,7 @@ TMKMS = {
 
 
 async def begin(replica, *words):
-    return await replica.cmkms("cluster", "begin", "--yes", *words)
+    return await replica.cmkms("cluster", "activate", "--yes", *words)
 
 
 async def confirm(replica, height):

@@ -28,7 +28,7 @@ def notes(replica):
 async def begin_and_sign(replica, other, height):
     """Activate the second chain and sign. The node asks first, or the command would wait 10 s for a request."""
     asking = asyncio.create_task(signs(other, vote(height)))
-    await replica.cmkms("cluster", "begin", OTHER, "--never-signed", "--yes", "--confirm", OTHER)
+    await replica.cmkms("cluster", "activate", OTHER, "--never-signed", "--yes", "--confirm", OTHER)
     assert await asking
 
 

@@ -92,7 +92,7 @@ def problem_of(status, chain=OTHER):
 
 async def activate(replica, node):
     asking = asyncio.create_task(signs(node, vote(1)))
-    await replica.cmkms("cluster", "begin", OTHER, "--never-signed", "--yes", "--confirm", OTHER)
+    await replica.cmkms("cluster", "activate", OTHER, "--never-signed", "--yes", "--confirm", OTHER)
     assert await asking
 
 
@@ -233,7 +233,7 @@ async def test_two_chains_sign_with_keys_in_one_store(replica, node, oracle, sto
             "chain", "add", OTHER, "--validator-addr", other.address, "--key", str(replica.folder / "second.json")
         )
         await activate(replica, other)
-        await cmkms("key", "move", "--chain-id", OTHER, "--to", f"{prefix}second", "--backed-up")
+        await cmkms("key", "move", OTHER, "--to", f"{prefix}second", "--backed-up")
         assert await signs(node, vote(1))
         await replica.stop()
         await replica.start()

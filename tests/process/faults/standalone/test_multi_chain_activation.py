@@ -53,7 +53,7 @@ def replica(tmp_path, nodes):
 
 
 async def begin(replica, *words):
-    return await replica.invoke("cluster", "begin", *words)
+    return await replica.invoke("cluster", "activate", *words)
 
 
 async def known(replica, chain):

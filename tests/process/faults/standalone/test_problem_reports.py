@@ -21,7 +21,7 @@ async def test_activation_without_connected_node_requires_confirmation(replica, 
     A node that retries on another replica briefly looks the same, so only the replica can tell when to stop waiting.
     """
     monkeypatch.setattr("cmkms.cli.commands.cluster.activate.ASKING_SECONDS", 0.5)
-    begin = ("cluster", "begin", "--never-signed", "--yes")
+    begin = ("cluster", "activate", "--never-signed", "--yes")
     await replica.start()
     refused = await replica.invoke(*begin)
     assert refused.exit_code == 2
@@ -59,7 +59,7 @@ async def test_node_of_wrong_chain_is_reported_by_every_command(replica, node):
     why = f"the node is asking for chain '{CHAIN}'"
     with pytest.raises(RemoteSignerError):
         await node.sign_vote(vote(1))
-    assert (await replica.invoke("cluster", "begin", "--never-signed", "--yes")).exit_code == 0
+    assert (await replica.invoke("cluster", "activate", "--never-signed", "--yes")).exit_code == 0
     for words in (("status",), ("status", "--check"), ("doctor",)):
         assert why in unwrapped((await replica.invoke(*words)).output), words
 

@@ -94,7 +94,7 @@ class TestStartupErrors:
         assert await signs(node, vote(1))
 
     @pytest.mark.slow
-    async def test_home_on_tmpfs_requires_allow_unsafe(self, replica):
+    async def test_home_on_tmpfs_requires_allow_unsafe_disk(self, replica):
         if not untrusted_file_system(MEMORY):
             pytest.skip(f"{MEMORY} is no memory file system here")
         with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
@@ -103,8 +103,10 @@ class TestStartupErrors:
             on_memory.spawn(never_signed=True)
             assert await on_memory.ended() == OPERATOR_ERROR
             assert "tmpfs" in on_memory.log
-            assert "--allow-unsafe" in on_memory.log
-            await on_memory.start("--allow-unsafe", never_signed=True)
+            assert "--allow-unsafe-disk" in on_memory.log
+            on_memory.spawn("--allow-unsafe", never_signed=True)  # The Go CometKMS's flag is unrelated.
+            assert await on_memory.ended() == OPERATOR_ERROR
+            await on_memory.start("--allow-unsafe-disk", never_signed=True)
             assert on_memory.log.count("Never use this for a real validator") == 1
             assert await on_memory.stop() == 0
 
