@@ -28,8 +28,7 @@
 #
 #   docker network connect --ip 10.226.59.10 cmkms_signing validator
 #
-# Do not dial the node by its name. Once its container has stopped, the replicas could sign for whichever node gets its last
-# address (see "DNS" in docs/REFERENCE.md).
+# Docker gives that address to no other container, so the replicas cannot end up signing for another node.
 #
 # Set the node's priv_validator_laddr to "tcp://0.0.0.0:26659". Keep everything except the replicas off that network, because
 # CometBFT does not authenticate its signer. The replicas look up what the key has signed at --rpc, so the node's RPC port must

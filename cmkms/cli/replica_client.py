@@ -6,7 +6,6 @@ import os
 import time
 from collections.abc import Iterable
 from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException
 from typing import Final, TypeVar
 
 from msgspec import Struct
@@ -128,7 +127,7 @@ def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, s
         if address.is_every_interface:
             address = HostPort("::1" if address.host == "::" else "127.0.0.1", address.port)
         where = f"http://{address}/status"
-        text = _get(address, where)
+        text = _get(where)
     return read_status(text, where), text
 
 
@@ -143,28 +142,21 @@ def read_status(text: str, where: str) -> NodeStatus:
         ) from None
 
 
-def _get(address: HostPort, url: str) -> str:
-    # These import asyncio, which would slow the start of every command.
-    from cmkms.common.dns import ResolveError, host_named  # noqa: PLC0415
-    from cmkms.common.tcp import dial_blocking  # noqa: PLC0415
+def _get(url: str) -> str:
+    """Fetch a status document directly, without a proxy or a redirect."""
+    import urllib3  # noqa: PLC0415 - it would slow the start of every command
 
-    # Avoid urllib.request, which would use a proxy and follow redirects.
-    connection = HTTPConnection(address.host, address.port, timeout=TIMEOUT_SECONDS)
+    from cmkms.common import http  # noqa: PLC0415 - as above
+
+    pool = urllib3.PoolManager(headers={"accept": "application/json"}, timeout=TIMEOUT_SECONDS, retries=False)
     try:
-        connection.sock = dial_blocking(host_named(address.host), address.port, TIMEOUT_SECONDS)
-        connection.request("GET", "/status", headers={"accept": "application/json"})
-        with connection.getresponse() as response:
+        with pool, pool.request("GET", url, redirect=False, preload_content=False) as response:
             content = response.read(MAX_ANSWER_BYTES + 1)
-    except ResolveError as error:
-        raise UnavailableError(f"cannot get the status from {url}: {error}") from None
-    except (OSError, HTTPException) as error:
-        description = str(error) or type(error).__name__
-        reason = getattr(error, "strerror", None) or description
+    except urllib3.exceptions.HTTPError as error:
+        reason = http.describe(http.cause_of(error))
         raise UnavailableError(
             f"cannot get the status from {url}: {reason}; check that a replica is listening there"
         ) from None
-    finally:
-        connection.close()
     if response.status != HTTPStatus.OK or len(content) > MAX_ANSWER_BYTES:
         raise UnavailableError(f"cannot get the status from {url}: HTTP {response.status} {response.reason}")
     return content.decode("utf-8", "replace")

@@ -1,7 +1,4 @@
-"""TCP helpers: dialing by host name (Happy Eyeballs) and listening.
-
-A dial uses the last known addresses while DNS is slow, and switches as soon as new addresses are available.
-"""
+"""TCP helpers: dialing, listening, and the kernel's measurements of a connection."""
 
 from __future__ import annotations
 
@@ -11,14 +8,11 @@ import ipaddress
 import os
 import socket
 import struct
-from collections import deque
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Generator, Iterable
 from contextlib import contextmanager, suppress
-from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final
 
-from cmkms.common.background import in_background
-from cmkms.common.dns import LOOK_UP_SECONDS, DnsHost, ResolveError, host_named
+from cmkms.common.dns import ResolveError, resolve
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
 from cmkms.problems import Problem
@@ -27,8 +21,6 @@ from cmkms.problems.network import ListensOnLoopback
 BACKLOG: Final = 64
 """The listen backlog. Connections are accepted within milliseconds."""
 
-HEAD_START_SECONDS: Final = 0.25
-"""How long to wait for one address before also trying the next (RFC 8305, section 5)."""
 
 _NON_BLOCKING: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
 _TCP_INFO: Final = struct.Struct("=56xI8xI76xI")
@@ -37,143 +29,24 @@ _DELAYED_ACK_SECONDS: Final = 0.04
 """How much the smoothed estimate can exceed the real time, because the other end does not reply to a response."""
 
 
-class _Closable(Protocol):
-    def close(self) -> None: ...
+async def dial(host: str, port: int, seconds: float, *, authenticates: bool = False) -> socket.socket:
+    """Connect to the first of a host's addresses that accepts, giving each of them `seconds`.
 
+    A caller that `authenticates` the other end may reach it at its last known addresses while DNS is slow or down.
 
-_Connection = TypeVar("_Connection", bound=_Closable)
-
-
-async def dial(
-    host: DnsHost,
-    connect: Callable[[str], Awaitable[_Connection]],
-    turn: int | None = None,
-    *,
-    authenticates: bool = False,
-) -> _Connection:
-    """Connect to the first address that accepts, starting over if the name resolves to new addresses.
-
-    With consecutive values of `turn`, each address of a family is tried first in turn. A caller that `authenticates`
-    the other end may also reach the last addresses of a name that no longer exists.
-
-    Raises `ConnectionRefusedError` if every address refuses, `ResolveError` if there is none, or another `OSError`.
+    Raises `ConnectionRefusedError` only if every address refuses, since that shows that nothing is listening.
+    Otherwise raises `ResolveError` or another `OSError`.
     """
-    if host.is_numeric:
-        return await connect(host.name)
-    while True:
-        addresses = await host.get(even_if_gone=authenticates)
-        if turn is not None:
-            addresses = _rotated(addresses, turn)
-        # If the addresses change, the watcher aborts the attempt by making this timeout expire, and we start over.
-        cancel_scope = asyncio.timeout(None)
+    errors: list[OSError] = []
+    for address in await resolve(host, or_last_known=authenticates):
         try:
-            async with cancel_scope:
-                watcher = asyncio.create_task(
-                    _watch_for_new_addresses(host, addresses, cancel_scope, even_if_gone=authenticates)
-                )
-                try:
-                    if len(addresses) == 1:
-                        return await connect(addresses[0])
-                    return await _dial_first(addresses, connect)
-                finally:
-                    watcher.cancel()
-        except TimeoutError:
-            if not cancel_scope.expired():  # The connection attempt itself has timed out.
-                raise
+            return await _connect(address, port, seconds)
+        except OSError as error:
+            errors.append(error)
+    raise next((error for error in errors if not isinstance(error, ConnectionRefusedError)), errors[0])
 
 
-def dial_blocking(
-    host: DnsHost, port: int, seconds: float | None, turn: int | None = None, *, authenticates: bool = False
-) -> socket.socket:
-    """Like `dial`, but block, and return a socket whose timeout is `seconds`. That timeout excludes DNS."""
-    host.resolve(even_if_gone=authenticates)
-    if host.is_numeric:
-        sock = socket.create_connection((host.name, port), seconds)
-    else:
-        dialing = dial(host, partial(connect, port=port, seconds=seconds), turn, authenticates=authenticates)
-        # `asyncio.run` would fail if this thread is already running an event loop, so use another.
-        sock = in_background("dial", partial(asyncio.run, dialing)).result()
-        sock.settimeout(seconds)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return sock
-
-
-def _rotated(hosts: tuple[str, ...], turn: int) -> tuple[str, ...]:
-    """Sort the addresses of each family, and rotate them by `turn` places. The preferred family stays first.
-
-    Sorting makes successive turns reach every address, even if DNS keeps changing their order.
-    """
-    by_family: dict[bool, list[str]] = {}
-    for host in hosts:
-        is_ipv6 = ":" in host
-        by_family.setdefault(is_ipv6, []).append(host)
-    rotated = list[str]()
-    for addresses in by_family.values():
-        family = deque(sorted(addresses))
-        family.rotate(-turn)
-        rotated += family
-    return tuple(rotated)
-
-
-async def _watch_for_new_addresses(
-    host: DnsHost, addresses: tuple[str, ...], cancel_scope: asyncio.Timeout, *, even_if_gone: bool
-) -> None:
-    """Abort the dial as soon as the name resolves to different addresses, or these may no longer be used."""
-    while set(addresses) == set(host.usable(even_if_gone=even_if_gone)):
-        lookup = host.refresh(LOOK_UP_SECONDS)
-        if lookup.done():  # It is too soon for another lookup.
-            await asyncio.sleep(HEAD_START_SECONDS)
-        else:
-            await asyncio.wrap_future(lookup)
-    cancel_scope.reschedule(asyncio.get_running_loop().time())
-
-
-async def _dial_first(hosts: tuple[str, ...], connect: Callable[[str], Awaitable[_Connection]]) -> _Connection:
-    """Try the addresses in order, each with a head start over the next, and return the first connection.
-
-    While some address has yet to respond, those that refused are tried again. If all fail, this raises the first error
-    other than a refusal, or else `ConnectionRefusedError`.
-    """
-    failure: OSError = ConnectionRefusedError(errno.ECONNREFUSED, "nothing is listening there")
-    untried = [*hosts]
-    refused = list[str]()
-    attempts: dict[asyncio.Future[_Connection], str] = {}
-    try:
-        while untried or attempts:
-            if untried:
-                host = untried.pop(0)
-                attempts[asyncio.ensure_future(connect(host))] = host
-            timeout = HEAD_START_SECONDS if untried or refused else None
-            done, _ = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-            if not done and not untried:  # Only silent addresses are left, so retry those that refused.
-                untried = refused
-                refused = []
-            for attempt in done:
-                try:
-                    connection = attempt.result()
-                except ConnectionRefusedError:
-                    refused.append(attempts.pop(attempt))
-                except OSError as error:
-                    del attempts[attempt]
-                    if isinstance(failure, ConnectionRefusedError):
-                        failure = error
-                else:
-                    del attempts[attempt]
-                    return connection
-    finally:
-        for attempt in attempts:
-            attempt.cancel()
-            attempt.add_done_callback(_close_unused)
-    raise failure
-
-
-def _close_unused(attempt: asyncio.Future[_Connection]) -> None:
-    """Close a surplus connection, which a node would otherwise treat as a second signer."""
-    if not attempt.cancelled() and attempt.exception() is None:
-        attempt.result().close()
-
-
-async def connect(host: str, port: int, seconds: float | None = None) -> socket.socket:
+async def _connect(host: str, port: int, seconds: float) -> socket.socket:
     """Connect to an IP address. Raises `OSError`, or specifically `TimeoutError` after `seconds` without a response."""
     # Name the protocol explicitly, because asyncio disables Nagle's algorithm only if it is IPPROTO_TCP.
     sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, _NON_BLOCKING, socket.IPPROTO_TCP)
@@ -215,7 +88,7 @@ def _require_connected(sock: socket.socket, code: int) -> socket.socket:
     return sock
 
 
-async def _wait_until_writable(sock: socket.socket, seconds: float | None) -> None:
+async def _wait_until_writable(sock: socket.socket, seconds: float) -> None:
     loop = asyncio.get_running_loop()
     descriptor = sock.fileno()
     ready = asyncio.Event()
@@ -260,8 +133,8 @@ async def listen(address: HostPort) -> socket.socket:
     try:
         if address.host in {"", "::"}:
             return _listen_everywhere(address)
-        addresses = await host_named(address.host).get(even_if_gone=True)
-        ip = next((ip for ip in addresses if is_local(ip)), addresses[0])  # Prefer an address that this host has.
+        addresses = await resolve(address.host, or_last_known=True)
+        ip = next((ip for ip in addresses if _is_local(ip)), addresses[0])  # Prefer an address that this host has.
         return _listen(socket.AF_INET6 if ":" in ip else socket.AF_INET, (ip, address.port))
     except ResolveError as error:
         reason = f"the name does not resolve in DNS ({error.reason})" + _advise_all_interfaces(address)
@@ -272,7 +145,7 @@ async def listen(address: HostPort) -> socket.socket:
     raise UnavailableError(f"cannot listen on {address}: {reason}")
 
 
-def is_local(ip: str) -> bool:
+def _is_local(ip: str) -> bool:
     """Return False if no interface on this host has this IP address, which shows in a failure to bind to it."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET) as probe:

@@ -14,12 +14,10 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
-from urllib.parse import urlsplit
 
 import uvloop
 
 from cmkms import __version__
-from cmkms.common.dns import FailedLookups
 from cmkms.common.hardening import harden_process
 from cmkms.common.systemd import notify, start_watchdog, suspend_watchdog
 from cmkms.config.home import HomeLock
@@ -199,7 +197,6 @@ class _Daemon:
         )
         self._reloader = reloader = Reloader(live, assembly.replica, chains, loader, load_errors, log)
         self._servers = servers = Servers(config, lifecycle, log)
-        self._lookups = lookups = FailedLookups(self._host_names)
         self._reporter = reporter = StatusReporter(
             live,
             assembly,
@@ -213,7 +210,6 @@ class _Daemon:
                 *servers.problems,
                 *reloader.problems,
                 *self._history_writer.problems,
-                *lookups.problems,
             ],
         )
         self._history_writer = HistoryWriter(history, assembly.replica, reporter.status, ports)
@@ -253,7 +249,6 @@ class _Daemon:
             COMMANDS: partial(self._servers.serve_control, self._control),
             "recording history": self._history_writer.run,
             "reloading config.toml": self._reloader.run,
-            "retrying DNS lookups": self._lookups.keep_retrying,
         }
         tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]
 
@@ -320,17 +315,6 @@ class _Daemon:
     def _record_missed_block(self, chain_id: ChainId, miss: MissRun) -> None:
         self._ports.metrics.missed_block(chain_id, miss.cause)
         self._history.missed(chain_id, miss)
-
-    def _host_names(self) -> set[str]:
-        """Return every host in the configuration: our own listeners, the peers, the nodes and the RPC endpoints."""
-        at_start = self._live_config.at_start
-        current = self._live_config.current
-        hosts = {at_start.raft_addr.host, at_start.http_addr.host}
-        hosts.update(peer.addr.host for peer in current.peers)
-        for settings in current.chains:
-            hosts.update(address.host for address in settings.validator_addrs)
-            hosts.update(urlsplit(url).hostname or "" for url in settings.rpc)
-        return hosts
 
     def _can_sign(self) -> bool:
         return all(can_sign(key) for key in self._replica.keys.values())

@@ -220,10 +220,7 @@ class _PolledNode:
 
     def problem(self, *, is_awaited: bool) -> Problem | None:
         """Return the reason, if any, why the endpoint is currently unusable."""
-        endpoint = self._node.endpoint
-        if dns_delay := endpoint.host.delay:
-            return dns_delay
-        if throttled := endpoint.throttled:
+        if throttled := self._node.endpoint.throttled:
             return throttled
         report = self.report or OnChain()
         if report.clock_ahead:

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from cmkms.common.name_follower import NameFollower
 from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import NodeConfig
 from cmkms.daemon.lifecycle import Lifecycle
@@ -40,14 +39,11 @@ class Servers:
         self.http_state = ""
         """The address of the HTTP server, for the log."""
         self._http_problem: Problem | None = None
-        self._dns_follower: NameFollower | None = None
         self._control_problem: Problem | None = None
 
     @property
     def problems(self) -> list[Problem]:
-        rebind_problem = self._dns_follower.problem if self._dns_follower else None
-        http_problem = NoStatusPage(str(rebind_problem)) if rebind_problem else self._http_problem
-        return [problem for problem in (http_problem, self._control_problem) if problem]
+        return [problem for problem in (self._http_problem, self._control_problem) if problem]
 
     async def serve_http(self, can_sign: Callable[[], bool], create: Callable[[], HttpServer]) -> None:
         """Serve the status page and metrics as soon as the address can be bound.
@@ -58,13 +54,11 @@ class Servers:
         await wait_until(can_sign, SIGNING_FIRST_SECONDS, SIGNING_FIRST_SECONDS / 20)
         try:
             http = await asyncio.to_thread(create)
-            sock = await self._bind_http()
-            await self._serve_on(http, sock)
+            await self._serve_on(http, await self._bind_http())
         finally:
             self._lifecycle.started.set()
-        self._dns_follower = NameFollower(self._config.http_addr, partial(self._serve_on, http))
         try:
-            await self._dns_follower.run(sock)
+            await asyncio.Future[None]()  # Serve until canceled.
         finally:
             await http.stop()
 

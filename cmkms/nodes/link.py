@@ -8,18 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import random
-import socket
-from collections.abc import Awaitable, Mapping
-from contextlib import ExitStack
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
-from cmkms.common.dns import PROMPT_SECONDS, ResolveError, host_named
 from cmkms.common.reports import LinkReport, ListedNode, NodeSeen, NodeState
-from cmkms.common.tcp import connect, connect_unix, dial, given_to_loop
+from cmkms.common.tcp import connect_unix, dial, given_to_loop
 from cmkms.config.files import is_missing
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
@@ -70,11 +67,6 @@ def _is_usable(connection: NodeConnection) -> bool:
     return not connection.complaint and (connection.requests > 0 or is_standby)
 
 
-def _hang_up_if_dns_disagrees(connection: NodeConnection, dns_check: asyncio.Future[ResolveError | None]) -> None:
-    if not dns_check.cancelled() and dns_check.result() is not None:
-        connection.hang_up()
-
-
 class NodeLink:
     """The reconnecting link to one node address."""
 
@@ -84,7 +76,6 @@ class NodeLink:
         self._name = str(address)
         self._down_addresses = down
         self.caller = caller
-        self._host = host_named(address.host)
         self.connection: NodeConnection | None = None
         """The current connection. If one is set before `run`, the link starts with it instead of dialing."""
         self._problem: ConnectionProblem | None = None
@@ -245,8 +236,6 @@ class NodeLink:
             return replace(status, detail=previous.complaint, diagnosis=previous.complaint)
         if self._problem:
             return replace(status, detail=self._problem.detail, diagnosis=self._problem.diagnosis)
-        if slow_dns := self._host.delay:
-            return replace(status, detail=str(slow_dns), diagnosis=slow_dns.diagnosis)
         return status
 
     @property
@@ -301,43 +290,15 @@ class NodeLink:
         The socket is connected first, so that a failed dial creates no transport or protocol.
         """
         address = self.address
-        if address.scheme is Scheme.UNIX:
-            remove_if_stale(address.path)
-            return await self._open(await connect_unix(address.path))
-        is_pinned = address.node_id is not None  # The handshake then verifies that we reached the right node.
-        sock = await dial(self._host, self._connect_tcp, authenticates=is_pinned)
-        if is_pinned or self._host.is_numeric:
-            return await self._open(sock)
-        return await self._open_unless_dns_disagrees(sock)
-
-    async def _open(self, sock: socket.socket) -> NodeConnection:
-        create = partial(self.caller.connect, self.address)
         loop = asyncio.get_running_loop()
-        open_transport = loop.create_unix_connection if self.address.scheme is Scheme.UNIX else loop.create_connection
+        is_unix = address.scheme is Scheme.UNIX
+        if is_unix:
+            remove_if_stale(address.path)
+            sock = await connect_unix(address.path)
+        else:
+            is_pinned = address.node_id is not None  # The handshake then verifies that we reached the right node.
+            sock = await dial(address.host, address.port, DIAL_SECONDS, authenticates=is_pinned)
+        open_transport = loop.create_unix_connection if is_unix else loop.create_connection
         with given_to_loop(sock):
-            _, connection = await open_transport(create, sock=sock)
+            _, connection = await open_transport(partial(self.caller.connect, address), sock=sock)
         return connection
-
-    async def _open_unless_dns_disagrees(self, sock: socket.socket) -> NodeConnection:
-        """Open a connection to a node that is identified only by its DNS name, and check that name again.
-
-        We may have dialed a cached IP address that now belongs to another host. If a fresh lookup shows that promptly,
-        this raises. A DNS outage must not stop signing, so a slow lookup is not awaited, but it can still close the
-        connection later.
-        """
-        with ExitStack() as on_failure:
-            on_failure.callback(sock.close)
-            dns_check = asyncio.create_task(self._host.confirm(sock.getpeername()[0]))
-            on_failure.callback(dns_check.cancel)
-            await asyncio.wait([dns_check], timeout=PROMPT_SECONDS)
-            error = dns_check.result() if dns_check.done() else None
-            if error:
-                raise error
-            connection = await self._open(sock)
-            on_failure.pop_all()  # It succeeded, so keep the socket open and the lookup running.
-        dns_check.add_done_callback(partial(_hang_up_if_dns_disagrees, connection))
-        connection.ended.add_done_callback(lambda _: dns_check.cancel())
-        return connection
-
-    def _connect_tcp(self, host: str) -> Awaitable[socket.socket]:
-        return connect(host, self.address.port, DIAL_SECONDS)

@@ -23,29 +23,6 @@ class PeerPortUnusable(Problem, frozen=True):
     cause: Problem
 
 
-class DnsSlow(Problem, frozen=True):
-    code = "dns"
-    message = "still waiting for DNS to resolve {host}"
-    advice = "check the DNS servers in /etc/resolv.conf"
-
-    host: str
-
-
-class DnsFails(Problem, frozen=True):
-    code = "dns"
-    message = "using the last known address of {host}, because DNS failed: {reason}"
-
-    host: str
-    reason: str
-
-
-class NameGone(Problem, frozen=True):
-    code = "dns"
-    message = "{host} no longer exists in DNS, so only authenticated connections may dial its last known address"
-
-    host: str
-
-
 class _RpcFails(Problem, frozen=True):
     code = "rpc-fails"
 

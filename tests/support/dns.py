@@ -1,15 +1,11 @@
 """A stand-in for the system's resolver, which can answer, fail or hang without sending a query."""
 
-import os
 import socket
 import threading
 from contextlib import contextmanager
 from itertools import count
-from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import patch
-
-from cmkms.common.dns import host_named
 
 _UNIQUE = count()
 
@@ -38,20 +34,8 @@ def fake_dns(*addresses):
         ]
 
     dns.is_responding.set()
-    # A name that is left behind could be looked up again during another test, with the real resolver.
-    with (
-        patch("socket.getaddrinfo", getaddrinfo),
-        patch.dict("cmkms.common.dns._HOSTS"),
-        patch("cmkms.common.nss._CONFIG", Path(os.devnull)),
-    ):
+    with patch("socket.getaddrinfo", getaddrinfo):
         try:
             yield dns
         finally:
             dns.is_responding.set()
-
-
-def look_up(dns, answer):
-    """Change the answer, and wait until the process has received it."""
-    dns.answer = answer
-    for _ in range(2):  # The first lookup may have begun before the change.
-        host_named(dns.name).refresh().result()

@@ -23,7 +23,7 @@ _Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
 
 async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Callable[[], _Protocol]) -> _Protocol:
     """Dial a peer and return the new connection's protocol. Raises `OSError`, which includes `ssl.SSLError`."""
-    sock = await dial(link.host, link.peer.addr.port)
+    sock = await dial(link.peer.addr)
     with given_to_loop(sock):
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             _, protocol = await asyncio.get_running_loop().create_connection(
@@ -54,7 +54,7 @@ class _HangUp(asyncio.Protocol):
 async def is_port_closed(link: PeerLink) -> bool:
     """Return True if a peer's host refuses the connection. Any other failure proves nothing."""
     try:
-        sock = await dial(link.host, link.peer.addr.port)
+        sock = await dial(link.peer.addr)
     except OSError as error:
         return isinstance(error, ConnectionRefusedError)
     sock.close()

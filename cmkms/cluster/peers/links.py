@@ -13,8 +13,7 @@ from msgspec.structs import replace
 from cmkms.cluster.peers.journal import PeerLinkStatus
 from cmkms.cluster.peers.known_peers import KnownPeer, known_peers
 from cmkms.cluster.peers.session import Session
-from cmkms.common.dns import host_named
-from cmkms.config.model import HostPort, Peer
+from cmkms.config.model import Peer
 
 MAX_SUPERSEDED: Final = 64
 """How many boot IDs of earlier processes to remember. A duplicate reconnects within a second, so 64 is ample."""
@@ -33,7 +32,6 @@ class PeerLink:
         self.detail = "never connected"
         self.rejects_us = False
         """Whether the peer is running but rejects this replica."""
-        self.host = host_named(peer.addr.host)
         self.peer = peer
         self.known = known_peers((peer,), signing={}, announced=())[peer.id]
         self._since = time.time()
@@ -76,17 +74,13 @@ class PeerLink:
             self.known = known
             self.tls_context = None
             if self.peer.addr not in known.addrs:
-                self._use_address(known.addrs[0])
+                self.peer = replace(self.peer, addr=known.addrs[0])
 
     def try_next_address(self) -> None:
         addrs = self.known.addrs
         if len(addrs) > 1:
             next_index = (addrs.index(self.peer.addr) + 1) % len(addrs)
-            self._use_address(addrs[next_index])
-
-    def _use_address(self, addr: HostPort) -> None:
-        self.peer = replace(self.peer, addr=addr)
-        self.host = host_named(addr.host)
+            self.peer = replace(self.peer, addr=addrs[next_index])
 
     def is_superseded(self, boot: bytes) -> bool:
         """Return True if the process with this boot ID has been replaced by a later one."""
@@ -121,14 +115,13 @@ class PeerLink:
     def status(self, now: float) -> PeerLinkStatus:
         """Return the link's status. `now` is the event loop's time."""
         received_at = self._received_at if self.session is None else self.session.received_at
-        dns_problem = self.host.delay if self.session is None else None
         return PeerLinkStatus(
             id=self.id,
             address=str(self.peer.addr),
             connected=self.session is not None,
             since=self._since,
             last_seen=None if received_at is None else max(0.0, now - received_at),
-            detail=str(dns_problem or self.detail),
+            detail=self.detail,
             release=self._release,
             rejects_us=self.rejects_us,
             round_trip=None if self.session is None else self.session.round_trip,

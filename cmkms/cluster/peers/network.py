@@ -10,7 +10,6 @@ import asyncio
 import hashlib
 import ipaddress
 import random
-import socket
 import ssl
 import time
 from collections.abc import Callable, Container, Coroutine, Iterable, Mapping
@@ -39,7 +38,7 @@ from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
 from cmkms.cluster.peers.turns import Turns
 from cmkms.common.allowance import Allowance
-from cmkms.common.name_follower import NameFollower
+from cmkms.common.dns import last_known
 from cmkms.common.tcp import listen, loopback_problem
 from cmkms.config.model import HostPort, Peer
 from cmkms.core.errors import DiskError, OperatorError, PeerError, UnavailableError
@@ -153,7 +152,6 @@ class PeerNetwork:
         self._load_first_use_keys()
         self._accept_context: ssl.SSLContext | None = None
         self._listener: Listener | None = None
-        self._address_follower = NameFollower(listen, self._accept_on)
         self._listen_error: Problem | None = None
         """The reason this replica is not listening."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -279,8 +277,8 @@ class PeerNetwork:
         """The local problem, if any, that keeps peers from connecting to this replica."""
         if self._listener is None or self._stopping:  # a status request may outlive the socket
             return self._listen_error
-        peer_addresses = [link.host.known for link in self._links.values()]
-        cause = self._address_follower.problem or loopback_problem(self._address, self._listener.sock, peer_addresses)
+        peer_addresses = [last_known(link.peer.addr.host) for link in self._links.values()]
+        cause = loopback_problem(self._address, self._listener.sock, peer_addresses)
         return None if cause is None else PeerPortUnusable(cause)
 
     # ------------------------------------------------------------------------------------------- called by the sessions
@@ -692,11 +690,6 @@ class PeerNetwork:
             self._listen_error = PeerPortUnusable(Verbatim(str(error)))
             self.journal.connection(self._me, LinkState.UNREACHABLE, str(self._listen_error))
             return
-        await self._accept_on(sock)
-
-    async def _accept_on(self, sock: socket.socket) -> None:
-        if self._listener is not None:
-            self._listener.close()
         new_session = partial(Session, self, dialed=False)
         self._listener = Listener(sock, self._accepting_context, new_session, self._log_rejected_caller, self.fatal)
 
@@ -704,7 +697,6 @@ class PeerNetwork:
         while self._listener is None:
             await asyncio.sleep(LISTEN_AGAIN_SECONDS)
             await self._listen()
-        await self._address_follower.run(self._listener.sock)
 
     def _accepting_context(self) -> ssl.SSLContext:
         if self._accept_context is None:
@@ -718,7 +710,7 @@ class PeerNetwork:
             self.journal.stranger(host, reason)
             return
         detail = self._explain_tls_error(reason)
-        links_at_host = [link for link in self._links.values() if host in link.host.known]
+        links_at_host = [link for link in self._links.values() if host in last_known(link.peer.addr.host)]
         is_attributable = len(links_at_host) == 1 and links_at_host[0].session is None
         # Any local process can connect from a loopback address, so such an address identifies nobody.
         if is_attributable and not ipaddress.ip_address(host).is_loopback:

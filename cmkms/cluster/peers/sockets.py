@@ -6,7 +6,7 @@ import socket
 from typing import Final
 
 from cmkms.common import tcp
-from cmkms.common.dns import DnsHost
+from cmkms.config.model import HostPort
 
 DIAL_SECONDS: Final = 1.0
 """The connect timeout. A reachable replica responds in one round trip, and the kernel resends a lost SYN after 1 s."""
@@ -34,13 +34,9 @@ def set_options(sock: socket.socket) -> None:
         sock.setsockopt(level, option, value)
 
 
-async def dial(host: DnsHost, port: int) -> socket.socket:
+async def dial(address: HostPort) -> socket.socket:
     """Connect to a replica, which TLS authenticates even on first use. Raises the same errors as `tcp.dial`."""
-    return await tcp.dial(host, lambda address: _connect(address, port), authenticates=True)
-
-
-async def _connect(address: str, port: int) -> socket.socket:
-    sock = await tcp.connect(address, port, DIAL_SECONDS)
+    sock = await tcp.dial(address.host, address.port, DIAL_SECONDS, authenticates=True)
     try:
         set_options(sock)
     except BaseException:

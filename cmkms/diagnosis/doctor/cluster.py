@@ -133,7 +133,6 @@ def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
     addresses = {loaded.key.address, *retired_addresses(loaded.files.home, chain_id)}
     for node in map(NodeRpc, loaded.config.rpc):
         observer = RpcObserver(node, loaded.config.id, loaded.key.address, addresses)
-        node.endpoint.host.wait()
         _discover_backends(observer)
         blocks, problem = observer.inspect(MAX_HEIGHT)
         if blocks is None:

@@ -12,8 +12,8 @@ from typing import Final
 from cmkms.cluster.peers import sockets
 from cmkms.cluster.peers.dialing import explain_dial_error
 from cmkms.cluster.peers.links import PeerLink
-from cmkms.common.dns import host_named
-from cmkms.common.tcp import connect, dial, given_to_loop, listen, loopback_problem
+from cmkms.common.dns import resolve
+from cmkms.common.tcp import dial, given_to_loop, listen, loopback_problem
 from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.core.errors import UnavailableError
 from cmkms.diagnosis.doctor import Finding
@@ -46,9 +46,7 @@ async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ())
     except UnavailableError as error:
         return Finding("bad", name, str(error))
     with sock:
-        resolved = await asyncio.gather(
-            *(host_named(other.addr.host).get() for other in others), return_exceptions=True
-        )
+        resolved = await asyncio.gather(*(resolve(other.addr.host) for other in others), return_exceptions=True)
         peer_ips = [() if isinstance(ips, BaseException) else ips for ips in resolved]
         why = loopback_problem(address, sock, peer_ips)
     return Finding("bad", name, str(why)) if why else Finding("good", name, f"{address} is free")
@@ -57,7 +55,7 @@ async def _check_port(name: str, address: HostPort, others: Iterable[Peer] = ())
 async def _check_peer(peer: Peer) -> Finding:
     link = PeerLink(peer, dials=False)
     try:
-        (await sockets.dial(link.host, peer.addr.port)).close()
+        (await sockets.dial(peer.addr)).close()
     except OSError as error:
         return Finding("bad", peer.id, explain_dial_error(error, link))
     return Finding("good", peer.id, f"{peer.addr} accepts connections")
@@ -97,6 +95,6 @@ async def _connect(address: ValidatorAddress) -> tuple[asyncio.StreamReader, asy
     if address.scheme is Scheme.UNIX:
         async with asyncio.timeout(_DIAL_SECONDS):
             return await asyncio.open_unix_connection(address.path)
-    sock = await dial(host_named(address.host), lambda host: connect(host, address.port, _DIAL_SECONDS))
+    sock = await dial(address.host, address.port, _DIAL_SECONDS)
     with given_to_loop(sock):
         return await asyncio.open_connection(sock=sock)

@@ -24,7 +24,7 @@ from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.keys.stores.credentials import Credentials, Issued
 from cmkms.keys.stores.store import POOL_SIZE, REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
-from cmkms.keys.stores.store_client import check_url, is_local_url, proxy_for
+from cmkms.keys.stores.store_client import check_url, is_local_url
 from cmkms.problems import text_of
 
 try:
@@ -32,7 +32,6 @@ try:
     from botocore.config import Config
 
     from cmkms.keys.stores.aws_credentials import AccessKey, ThreadAccessKey, fetch, new_session
-    from cmkms.keys.stores.aws_transport import Transport
 except ImportError:
     raise OperatorError("a key in AWS KMS requires an optional dependency: pip install 'cmkms[aws]'") from None
 
@@ -79,7 +78,6 @@ class Region:
         self.signing_key = ThreadAccessKey()
         self._lock = threading.Lock()
         self._clients: dict[float, Any] = {}
-        self._transports: list[Transport] = []
 
     def client(self, timeout: float) -> Any:
         """Return the botocore client that waits `timeout` seconds for a response. It signs with `signing_key`."""
@@ -89,7 +87,7 @@ class Region:
             return self._clients[timeout]
 
     def close(self) -> None:
-        for client in (*self._clients.values(), *self._transports):
+        for client in self._clients.values():
             client.close()
 
     def _log_in(self) -> Issued[AccessKey]:
@@ -121,13 +119,7 @@ class Region:
             max_pool_connections=POOL_SIZE,
         )
         client = session.create_client("kms", region_name=self.region_name, endpoint_url=endpoint, config=config)
-        url = client.meta.endpoint_url
-        check_url(self._table, "endpoint", url)  # It may have come from AWS_ENDPOINT_URL.
-        if is_local or not proxy_for(url):
-            # Direct connections use our resolver, so that signing survives a DNS outage.
-            transport = Transport(url, session.get_config_variable("ca_bundle"), timeout)
-            self._transports.append(transport)
-            client.meta.events.register("before-send", transport.send)
+        check_url(self._table, "endpoint", client.meta.endpoint_url)  # It may have come from AWS_ENDPOINT_URL.
         return client
 
 

@@ -22,11 +22,11 @@ from urllib.request import getproxies
 
 import urllib3
 from urllib3.connection import HTTPConnection
-from urllib3.exceptions import HTTPError
+from urllib3.exceptions import HTTPError, NewConnectionError
 
 from cmkms.common import http
 from cmkms.common.binary import inert
-from cmkms.common.dns import ResolveError, host_named
+from cmkms.common.dns import ResolveError
 from cmkms.common.tls_errors import explain_tls
 from cmkms.config.model import HostPort
 from cmkms.core.errors import CmkmsError, ConfigError, RefusedError, UnavailableError
@@ -43,8 +43,6 @@ _TIMEOUT_SECONDS: Final = 5.0
 """The default timeout for connecting and for each read of a response."""
 _ANSWER_SECONDS: Final = 15.0
 """The timeout for a complete response."""
-_STANDBY_LOOKUP_SECONDS: Final = 60.0
-"""How often unused addresses are resolved, because a standby may first be needed while DNS is down."""
 _MAX_ANSWER_BYTES: Final = 1024 * 1024
 _POOL_OPTIONS: Final[Mapping[str, Any]] = {"retries": False, "maxsize": POOL_SIZE}
 _TEMPORARY_STATUSES: Final = frozenset({408, 412, 429, 472, 473})
@@ -96,10 +94,6 @@ class StoreClient:
                 check_url(table, addr, url, _OR_SOCKET)
         self._is_local_by_url = {url: is_local_url(url) for url in urls}
         """Maps each address to whether it is on this host. The last working address comes first."""
-        tcp_urls = [url for url in self._is_local_by_url if not url.startswith(_UNIX_SCHEME)]
-        direct_urls = [url for url in tcp_urls if self._is_local_by_url[url] or not proxy_for(url)]
-        self._hosts = [host_named(urlsplit(url).hostname or "") for url in direct_urls]
-        """The hosts that we resolve ourselves, as opposed to those behind a proxy."""
         self._pools: dict[str, urllib3.PoolManager | urllib3.HTTPConnectionPool] = {}
         self._pools_lock = threading.Lock()
         self.refusal_hint = "the token has expired"
@@ -143,12 +137,6 @@ class StoreClient:
                 raise RefusedError(f"{self.name}: access to {what} was denied (status {status}): {reason}")
             return status, answer
 
-        # Keep every address resolved, because a standby may first be needed while DNS is down.
-        for host in self._hosts:
-            host.mark_in_use()
-            host.refresh(_STANDBY_LOOKUP_SECONDS)
-        if self._hosts:
-            self._hosts[0].wait()  # Finish the first lookup now, so that it does not count against a login's deadline.
         return self.credentials.use(request)
 
     def call(
@@ -220,6 +208,7 @@ class StoreClient:
                 timeout=timeout,
                 redirect=False,
                 preload_content=False,
+                decode_content=False,
             )
             try:
                 return response.status, response.headers.get("Location", ""), _read_body(response)
@@ -239,7 +228,7 @@ class StoreClient:
         is_local = self._is_local_by_url[url]
         proxy = None if is_local else proxy_for(url)
         if proxy is None:
-            return http.pool_manager(context, **_POOL_OPTIONS)
+            return urllib3.PoolManager(ssl_context=context, **_POOL_OPTIONS)
         credentials = urllib3.util.parse_url(proxy).auth
         proxy_headers = urllib3.make_headers(proxy_basic_auth=credentials) if credentials else None
         return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, **_POOL_OPTIONS)
@@ -340,11 +329,11 @@ class _SocketConnection(HTTPConnection):
         sock = socket.socket(socket.AF_UNIX)
         try:
             sock.settimeout(self.timeout)
-            with http.connecting(self):
-                sock.connect(self._socket_path)
-        except BaseException:
+            sock.connect(self._socket_path)
+        except OSError as error:
             sock.close()
-            raise
+            # A pool ignores a plain reset at this stage, and would then read from a connection that has no socket.
+            raise NewConnectionError(self, http.describe(error)) from error
         self.sock = sock
 
 

@@ -72,13 +72,8 @@ class HttpServer:
         self._listener: asyncio.Server | None = None
 
     async def start(self, sock: socket.socket) -> HostPort:
-        """Take ownership of a listening socket (see `tcp.listen`), serve on it, and return its address.
-
-        It replaces any earlier socket, whose connections stay open.
-        """
+        """Take ownership of a listening socket (see `tcp.listen`), serve on it, and return its address."""
         host, port = sock.getsockname()[:2]
-        if self._listener is not None:
-            self._listener.close()
         self._listener = await asyncio.get_running_loop().create_server(self._accept, sock=sock, backlog=_BACKLOG)
         return HostPort(host, port)
 

@@ -62,9 +62,6 @@ class ReplicaListener:
         """Each replica's latest connection, which may have closed."""
 
     async def open(self, listening: socket.socket) -> None:
-        """Accept connections on this socket instead of any earlier one, whose connections stay open."""
-        if self._server is not None:
-            self._server.close()
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: ListenerConnection(self), sock=listening)
 

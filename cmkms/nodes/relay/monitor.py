@@ -18,7 +18,6 @@ from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.monitoring.timeline import LATE_SECONDS
 from cmkms.nodes.relay.answers import ReplicaRefusal
 from cmkms.privval.memberships import KeyMembership
-from cmkms.problems import Problem
 
 _BUCKETS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 """Latency histogram buckets in seconds, from a signature within one site up to the node's timeout."""
@@ -29,19 +28,11 @@ _MAX_SHOWN: Final = 300
 class RelayMonitor:
     """Reports the relay's state. `order` returns the connected replicas, starting with the one that is responding."""
 
-    def __init__(
-        self,
-        log: Log,
-        node: str,
-        replicas: Mapping[bytes, str],
-        order: Callable[[], list[str]],
-        name_problems: Callable[[], list[Problem]],
-    ) -> None:
+    def __init__(self, log: Log, node: str, replicas: Mapping[bytes, str], order: Callable[[], list[str]]) -> None:
         self._log = log
         self._node = node
         self._replicas: list[str] = []
         self._connected_replicas = order
-        self._dns_problems = name_problems
         self.node_state = "dialling"
         self._node_detail = ""
         self._last_responder = ""
@@ -166,8 +157,6 @@ class RelayMonitor:
         ]
         node = {"address": self._node, "state": self.node_state, "detail": self._node_detail}
         body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
-        if problems := self._dns_problems():
-            body["troubles"] = [*map(str, problems)]
         if self.config_error is not None:
             body["config_error"] = self.config_error
         return json.dumps(body)

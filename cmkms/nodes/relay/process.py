@@ -13,7 +13,6 @@ import uvloop
 
 from cmkms import __version__
 from cmkms.common.hardening import harden_process
-from cmkms.common.name_follower import NameFollower
 from cmkms.common.systemd import notify, start_watchdog
 from cmkms.common.tcp import listen
 from cmkms.config.files import is_missing
@@ -102,7 +101,7 @@ async def _serve_http(address: HostPort, monitor: RelayMonitor, log: Log) -> Non
     sock = await retry(partial(listen, address), log_failure, RETRY_SECONDS)
     await server.start(sock)
     try:
-        await NameFollower(address, server.start).run(sock)
+        await asyncio.Future[None]()  # Serve until canceled.
     finally:
         await server.stop()
 

@@ -9,10 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
-from urllib.parse import urlsplit
 
-from cmkms.common.dns import FailedLookups
-from cmkms.common.name_follower import NameFollower
 from cmkms.common.tcp import given_to_loop, listen, loopback_problem
 from cmkms.config.model import ValidatorAddress
 from cmkms.core.votes.names import ChainId, KeyId
@@ -33,7 +30,6 @@ from cmkms.nodes.rpc.background import run_detached
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack
 from cmkms.privval.messages import Request
-from cmkms.problems import Problem
 
 PING_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
@@ -62,16 +58,11 @@ class Relay:
     ) -> None:
         loop = asyncio.get_running_loop()
         self._listen_at = config.listen
-        self._address_follower = NameFollower(config.listen, self._accept_on)
-        hosts = {config.listen.host, config.http_addr.host, config.node.host, urlsplit(config.node_rpc).hostname or ""}
-        self._lookups = FailedLookups(lambda: hosts)
         self._log = log
         self._node_state_changed = asyncio.Event()
         """Set whenever the node connection changes state."""
         self._chain_state_wanted = asyncio.Event()
-        self.monitor: Final = RelayMonitor(
-            log, str(config.node), config.replicas, lambda: self._dispatcher.order, self._dns_problems
-        )
+        self.monitor: Final = RelayMonitor(log, str(config.node), config.replicas, lambda: self._dispatcher.order)
         self._dispatcher = Dispatcher(
             ValidatorKey.of(config.pub_key),
             config.replicas,
@@ -94,7 +85,6 @@ class Relay:
             async with asyncio.TaskGroup() as tasks:
                 for job in (self._link.run, self._keep_listening, self._keep_pinging, self._keep_observing_chain):
                     tasks.create_task(job())
-                tasks.create_task(self._lookups.keep_retrying())
         finally:
             self._listener.disconnect_all("the relay is shutting down")
             self._listener.close()
@@ -163,12 +153,11 @@ class Relay:
         while True:
             await self._wait_for_node(is_listening=True)
             sock = await self._listen()
-            await self._accept_on(sock)
-            async with asyncio.TaskGroup() as tasks:
-                following = tasks.create_task(self._address_follower.run(sock))
-                await self._wait_for_node(is_listening=False)
-                following.cancel()
-                self._listener.close()
+            problem = loopback_problem(self._listen_at, sock)
+            self.monitor.trouble = "" if problem is None else f"listen {problem}"
+            await self._listener.open(sock)
+            await self._wait_for_node(is_listening=False)
+            self._listener.close()
 
     async def _wait_for_node(self, *, is_listening: bool) -> None:
         """Wait until the node is listening, or until it is not. It counts as listening once a dial has succeeded."""
@@ -178,15 +167,6 @@ class Relay:
                 return
             self._node_state_changed.clear()
             await self._node_state_changed.wait()
-
-    async def _accept_on(self, sock: socket.socket) -> None:
-        problem = loopback_problem(self._listen_at, sock)
-        self.monitor.trouble = "" if problem is None else f"listen {problem}"
-        await self._listener.open(sock)
-
-    def _dns_problems(self) -> list[Problem]:
-        """Return the DNS problems of the host names in the relay's settings."""
-        return [*filter(None, [self._address_follower.problem]), *self._lookups.problems]
 
     async def _listen(self) -> socket.socket:
         """Open the listening socket for the replicas, retrying until that succeeds."""

@@ -7,11 +7,12 @@ redirects and keep the key out of errors.
 
 from __future__ import annotations
 
+import math
 import socket
 import ssl
 import threading
 import time
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cache, lru_cache
@@ -23,12 +24,13 @@ from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 import urllib3
+from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError, InvalidHeader
 
 from cmkms import __version__
 from cmkms.common import http
 from cmkms.common.binary import quoted
-from cmkms.common.dns import ResolveError, host_named
+from cmkms.common.dns import ResolveError, look_up
 from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import UnavailableError
 from cmkms.problems import Hinted, Problem, Verbatim
@@ -74,7 +76,7 @@ class Limits(NamedTuple):
 
     Attributes:
         max_bytes: How much of the body may be kept in memory, after `shrink`.
-        seconds: The deadline for one attempt, from connecting to the last byte.
+        seconds: The deadline for one attempt, from the request to the last byte. Each address has as long to connect.
         idle_seconds: How long the endpoint may stay silent, if that is shorter than the deadline.
         shrink: Filters out the unneeded parts of a body as it arrives.
     """
@@ -137,7 +139,6 @@ class Endpoint:
         parts = urlsplit(url)
         self._url = parts
         self.name: Final = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
-        self.host: Final = host_named(parts.hostname or "")
         self._address_rotation = defaultdict[str, Iterator[int]](count)
         """A counter for each RPC method, which selects the host's next address.
 
@@ -145,7 +146,7 @@ class Endpoint:
         """
         self._rate_limit_patience = patience
         self._keep_alive = keep_alive
-        self._idle_connection: http.Connection | None = None
+        self._idle_connection: HTTPConnection | None = None
         self._throttle = _throttle_of(url)
         self._headers = {"User-Agent": f"cmkms/{__version__}", "Accept": "application/json", "Accept-Encoding": "gzip"}
         password = unquote(parts.password or "")
@@ -183,7 +184,6 @@ class Endpoint:
 
         Retrying here rather than in the caller lets a sequence of calls resume at the failed call.
         """
-        self.host.wait()
         give_up_at = time.monotonic() + self._rate_limit_patience
         retry_pauses = iter(_RETRY_PAUSES if self._rate_limit_patience else ())
         while True:
@@ -219,16 +219,12 @@ class Endpoint:
     def _attempt(self, target: str, limits: Limits) -> HttpResponse:
         """Send one request and read its response within `limits`. Raises `RpcError` on failure."""
         call = target.partition("?")[0]
-        deadline = time.monotonic() + limits.seconds
+        deadline = math.inf
         try:
             with ExitStack() as cleanup:
-                connection = self._idle_connection or self._new_connection(call)
-                self._idle_connection = None
-                connection.timeout = limits.idle_seconds or limits.seconds
+                connection = self._take_connection(call, limits.idle_seconds or limits.seconds)
                 cleanup.callback(connection.close)
-                if not connection.is_connected:
-                    connection.close()  # This resets a kept connection that the server has closed in the meantime.
-                    connection.connect()
+                deadline = time.monotonic() + limits.seconds
                 with _cut_off_at(deadline, connection.sock):
                     connection.request("GET", self._full_target(target), headers=self._headers, preload_content=False)
                     with closing(connection.getresponse()) as response:
@@ -245,13 +241,24 @@ class Endpoint:
         except (HTTPError, HTTPException, OSError, ValueError) as error:
             raise self._connection_error(call, http.cause_of(error), deadline) from None
 
-    def _new_connection(self, call: str) -> http.Connection:
-        host = self.host.name
-        port = self._url.port
-        turn = next(self._address_rotation[call])
-        if self._url.scheme == "https":
-            return http.TlsConnection(host, port or 443, turn=turn, ssl_context=_tls_context())
-        return http.Connection(host, port or 80, turn=turn)
+    def _take_connection(self, call: str, timeout: float) -> HTTPConnection:
+        """Return the kept connection if the server has left it open, or else connect to the host's next address."""
+        kept, self._idle_connection = self._idle_connection, None
+        if kept is not None:
+            if kept.is_connected:
+                kept.timeout = timeout
+                return kept
+            kept.close()
+        host = self._url.hostname or ""
+        is_https = self._url.scheme == "https"
+        connection_type = HTTPSConnection if is_https else HTTPConnection
+        connection = connection_type(host, self._url.port or connection_type.default_port, timeout=timeout)
+        # The library would always start with the same address, so we supply its socket.
+        addresses = _rotated(look_up(host), next(self._address_rotation[call]))
+        sock = _connect_to_first(addresses, connection.port, timeout)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.sock = _tls_context().wrap_socket(sock, server_hostname=host) if is_https else sock
+        return connection
 
     def _full_target(self, target: str) -> str:
         full = self._url.path.rstrip("/") + target
@@ -324,12 +331,35 @@ class Endpoint:
         return self.quote(f"{scheme}://{host}") if separator else "another path"
 
 
+def _rotated(addresses: Iterable[str], turn: int) -> list[str]:
+    """Sort the addresses of each family, and rotate them by `turn` places. The preferred family stays first.
+
+    Sorting makes successive turns reach every address, even if DNS keeps changing their order.
+    """
+    by_family = defaultdict[bool, list[str]](list)
+    for address in addresses:
+        is_ipv6 = ":" in address
+        by_family[is_ipv6].append(address)
+    rotated: list[str] = []
+    for members in by_family.values():
+        family = deque(sorted(members))
+        family.rotate(-turn)
+        rotated += family
+    return rotated
+
+
+def _connect_to_first(addresses: list[str], port: int, timeout: float) -> socket.socket:
+    """Connect to the first address that accepts, or raise the last one's `OSError`."""
+    *others, last = addresses
+    for address in others:
+        with suppress(OSError):
+            return socket.create_connection((address, port), timeout)
+    return socket.create_connection((last, port), timeout)
+
+
 def _read_body(response: urllib3.BaseHTTPResponse, limits: Limits, deadline: float) -> bytearray:
-    chunks = http.stream(response, deadline)
-    if response.headers.get("Content-Encoding", "").lower() == "gzip":
-        chunks = http.gunzip(chunks)
     max_bytes = limits.max_bytes if response.status == HTTPStatus.OK else _MAX_ERROR_BYTES
-    return http.collect(limits.shrink(chunks), max_bytes)
+    return http.collect(limits.shrink(http.stream(response, deadline)), max_bytes)
 
 
 def _seconds_in(retry_after: str | None) -> float:

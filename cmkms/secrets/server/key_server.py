@@ -27,7 +27,6 @@ from starlette.types import ASGIApp
 
 from cmkms.common.binary import inert
 from cmkms.common.hardening import harden_process
-from cmkms.common.name_follower import NameFollower
 from cmkms.common.systemd import notify
 from cmkms.common.tcp import listen
 from cmkms.config.files import file_version, is_missing
@@ -428,8 +427,7 @@ class Server:
         for signal_number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(signal_number, self._stop.set)
         http = HttpServer(app, _raise_file_limit(), EXCHANGE_SECONDS)
-        configured_address = self._options.address(self.service.operators.get(self.id))
-        sock = await listen(configured_address)
+        sock = await listen(self._options.address(self.service.operators.get(self.id)))
         address = await http.start(sock)
         self._log.info(
             "kms-server is up", id=self.id, http=str(address), chain=self.chain_id, home=str(self._home.path)
@@ -440,7 +438,6 @@ class Server:
             )
         notify("READY=1")
         background_loops = (
-            NameFollower(configured_address, http.start).run(sock),
             self._follow_file(),
             self._run_sharing(),
             self._watch_for_loss(),

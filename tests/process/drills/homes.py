@@ -125,9 +125,9 @@ async def prepare_joining(site, new, sponsor):
         for machine in new:
             machine.set_peers([member.line for member in (*site.machines, *new)])
     if layout.custody is Custody.ENCRYPTED:
-        await move_key(site, new, "encrypted-file:priv/validator.key", chain_option=[])
+        await move_key(site, new, "encrypted-file:priv/validator.key", chain_argument=[])
     elif layout.custody is Custody.VAULT:
-        await move_key(site, new, await place_of(site, sponsor, key), chain_option=[])
+        await move_key(site, new, await place_of(site, sponsor, key), chain_argument=[])
     for network in site.networks[1:]:
         await add_chain_to(site, new, network)
     if site.fork:
@@ -144,7 +144,7 @@ async def add_chain_to(site, machines, network):
     await site.terminal.run_on(machines, "chain", "add", network.id, *flags, done="already")
 
 
-async def move_key(site, machines, place, chain_option=None):
+async def move_key(site, machines, place, chain_argument=None):
     for machine in machines:
         if custody_of(place) in {Custody.VAULT, Custody.TRANSIT}:
             site.vault.admit(machine)
@@ -153,14 +153,14 @@ async def move_key(site, machines, place, chain_option=None):
         else:
             machine.install_secret("priv/passphrase", PASSPHRASE)
             machine.configure("encrypted-file", "passphrase", "file:priv/passphrase")
-        option = site.chain_option if chain_option is None else chain_option
+        option = site.chain_argument if chain_argument is None else chain_argument
         consent = {"--backed-up"} & site.program.options("key move")
         await site.terminal.run(machine, "key", "move", "--to", place, *option, *consent)
 
 
 async def shown_keys(site, machine):
     """Return what `cmkms key show` lists for the first chain."""
-    shown = json.loads((await site.terminal.run(machine, "key", "show", *site.chain_option, "--output", "json")).out)
+    shown = json.loads((await site.terminal.run(machine, "key", "show", *site.chain_argument, "--output", "json")).out)
     return shown if isinstance(shown, list) else [shown]
 
 

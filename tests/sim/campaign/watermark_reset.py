@@ -1,7 +1,7 @@
 """A testnet reset under the same chain ID, in which every replica's operator approves a watermark reset.
 
-The operators send the same requests as `cmkms cluster reset-watermark`. The old chain's nodes are stopped first, and the new
-chain is checked separately for double-signs.
+The operators send the same requests as `cmkms cluster reset-watermark`. The old chain's nodes are stopped first, and
+the new chain is checked separately for double-signs.
 """
 
 from functools import partial

@@ -177,7 +177,7 @@ def plan(cluster, driver, *members):
 
 
 def lower(cluster, *names, height=0):
-    """Run `cmkms cluster reset-watermark --to HEIGHT` on these replicas (default: all). The last approval starts the reset."""
+    """Run `cmkms cluster reset-watermark --to HEIGHT` on these replicas (default: all)."""
     for process in [cluster.process(name) for name in names] or cluster.running:
         request = {"chain": CHAIN, "lower_to": height}
         plan = _asked(operate(process.replica, {"do": "plan", **request}))

@@ -165,8 +165,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.network.listeners[sock] = _machine.get(), make
         return _Server(self.network, sock)
 
-    async def dial(self, host, port, seconds=None):
-        """Stand in for `cmkms.common.tcp.connect`."""
+    async def dial(self, host, port, seconds=None, **_):
+        """Stand in for `cmkms.common.tcp.dial`."""
         async with asyncio.timeout(seconds):
             return await self.network.dial(_machine.get(), f"{host}:{port}")
 

@@ -413,7 +413,7 @@ def _simulated(loop, seed):
         patch.object(product, "listen", _listen),
         patch.object(product, "loopback_problem", lambda _address, _listening: None),
         patch.object(product, "time", time),
-        patch.object(dialling, "connect", loop.dial),
+        patch.object(dialling, "dial", loop.dial),
         patch.object(dialling, "connect_unix", loop.dial_unix),
         patch.object(dialling, "random", seeded),
     ):

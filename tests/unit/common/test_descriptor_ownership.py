@@ -15,7 +15,7 @@ import pytest
 import uvloop
 
 import cmkms
-from cmkms.common.tcp import connect, given_to_loop
+from cmkms.common.tcp import dial, given_to_loop
 
 
 class Greets(asyncio.Protocol):
@@ -26,7 +26,7 @@ class Greets(asyncio.Protocol):
 async def number_left_after_a_reset(**tls):
     """Make a transport of a connection that has been reset, and return the number that its socket object keeps."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        sock = await connect(*server.getsockname())
+        sock = await dial(*server.getsockname(), 5)
         with server.accept()[0] as accepted:
             accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     with suppress(OSError), given_to_loop(sock):

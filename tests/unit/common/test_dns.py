@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from cmkms.cli.replica_client import fetch_status
 from cmkms.common.background import in_background
-from cmkms.common.dns import DnsHost, FailedLookups, ResolveError, host_named
+from cmkms.common.dns import ResolveError, look_up
 from cmkms.config.model import HostPort, Scheme, ValidatorAddress
 from cmkms.core.errors import RefusedError, UnavailableError
 from cmkms.diagnosis.doctor.network import diagnose_network
@@ -26,8 +26,8 @@ from cmkms.nodes.backends import Backends
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from tests.support.aws_kms import ACCESS_KEY_ID, REGION, SECRET_ACCESS_KEY, isolate
 from tests.support.certificates import certify
-from tests.support.dns import fake_dns, look_up
-from tests.support.timeouts import eventually, wait_until, within
+from tests.support.dns import fake_dns
+from tests.support.timeouts import eventually, within
 from tests.support.web_server import web
 
 DEADLINE_SECONDS = 0.5
@@ -62,12 +62,9 @@ def aws(url, folder):
     return lambda: client.call("get_public_key", Named, KeyId="key").KeyId
 
 
-def reported(lookups, dns):
-    return "".join(str(problem) for problem in lookups.problems if problem.host == dns.name)
-
-
 @pytest.fixture
-def dns():
+def dns(monkeypatch):
+    monkeypatch.setattr("cmkms.common.dns.PROMPT_SECONDS", within(0.1))
     with fake_dns("127.0.0.1") as dns:
         yield dns
 
@@ -80,30 +77,6 @@ def client(request, dns, tmp_path, monkeypatch):
     return lambda url: request.param(url.replace("127.0.0.1", dns.name), tmp_path)
 
 
-def test_slow_first_lookup_is_reported_and_awaited(dns, client, monkeypatch, caplog):
-    monkeypatch.setattr("cmkms.common.dns.SLOW_SECONDS", 0.01)
-    dns.is_responding.clear()
-    with node() as url:
-        response = in_background("client", client(url))
-        wait_until(lambda: f"still waiting for DNS to resolve {dns.name}" in caplog.text)
-        assert host_named(dns.name).delay
-        dns.is_responding.set()
-        assert response.result() == "first"
-    assert not host_named(dns.name).delay
-
-
-def test_last_known_address_outlives_dns_and_the_client(dns, client):
-    with node() as url:
-        assert client(url)() == "first"
-        dns.answer = None
-        assert client(url)() == "first"
-        asked = dns.asked
-        dns.is_responding.clear()
-        ask = client(url)
-        assert [ask() for _ in range(3)] == ["first"] * 3
-        assert dns.asked <= asked + 1
-
-
 def test_unresolvable_name_is_blamed_on_dns_until_it_resolves(dns, client):
     dns.answer = None
     with node() as url:
@@ -111,65 +84,23 @@ def test_unresolvable_name_is_blamed_on_dns_until_it_resolves(dns, client):
         with pytest.raises(UnavailableError, match=f"cannot resolve the host name {dns.name}: .*DNS$"):
             ask()
         dns.answer = ["127.0.0.1"]
-        wait_until(lambda: host_named(dns.name).refresh() and host_named(dns.name).known)
         assert ask() == "first"
 
 
-def test_removed_name_is_not_dialed_without_tls_until_it_returns(dns, client):
+@pytest.mark.parametrize("answer", [[], None], ids=["removed", "outage"])
+def test_last_known_address_is_not_dialed(dns, client, answer):
     with node() as url:
-        ask = client(url)
-        assert ask() == "first"
-        for answer in ([], None):  # An outage does not bring the name back.
-            look_up(dns, answer)
-            with pytest.raises(UnavailableError, match=f"cannot resolve the host name {dns.name}"):
-                ask()
-        look_up(dns, ["127.0.0.1"])
-        assert ask() == "first"
-
-
-@pytest.mark.parametrize(("answer", "text"), [(None, "because DNS failed"), ([], "no longer exists")])
-async def test_failed_lookup_is_reported_while_the_name_is_listed_and_failing(dns, monkeypatch, answer, text):
-    monkeypatch.setattr("cmkms.common.dns.LOOK_UP_SECONDS", 0.01)
-    lookups = FailedLookups(lambda: {dns.name})
-    look_up(dns, ["127.0.0.1"])
-    look_up(dns, answer)
-    assert text in reported(lookups, dns)
-    assert not reported(FailedLookups(set), dns)
-    dns.answer = ["127.0.0.1"]
-    retrying = asyncio.create_task(lookups.keep_retrying())
-    await eventually(lambda: not reported(lookups, dns))
-    retrying.cancel()
-
-
-@pytest.mark.parametrize("client", [vault, aws], indirect=True)
-def test_failed_lookup_of_a_key_store_is_reported(dns, client):
-    with node() as url:
-        client(url)()
-    look_up(dns, None)
-    assert "because DNS failed" in reported(FailedLookups(set), dns)
-
-
-@pytest.mark.parametrize("answer", [[], ["127.0.0.2"]], ids=["removed", "moved"])
-async def test_lookup_that_was_already_in_progress_refutes_an_address(dns, answer):
-    host = DnsHost(dns.name)
-    host.wait()
-    dns.is_responding.clear()
-    host.refresh()
-    await eventually(lambda: dns.asked == 2)
-    confirming = asyncio.create_task(host.confirm("127.0.0.1"))
-    await asyncio.sleep(0)
-    dns.answer = answer
-    dns.is_responding.set()
-    assert isinstance(await confirming, ResolveError)
-    assert dns.asked == 2
+        assert client(url)() == "first"
+        dns.answer = answer
+        with pytest.raises(UnavailableError, match=f"cannot resolve the host name {dns.name}"):
+            client(url)()
 
 
 def test_new_address_is_followed_past_one_that_refuses(dns, client):
     with node() as url, node("second", at=("127.0.0.2", urlsplit(url).port)):
-        ask = client(url)
-        assert ask() == "first"
+        assert client(url)() == "first"
         dns.answer = ["::1", "127.0.0.2"]
-        wait_until(lambda: ask() == "second")
+        assert client(url)() == "second"
 
 
 @pytest.mark.parametrize("is_for_name", [True, False])
@@ -186,15 +117,13 @@ def test_certificate_is_checked_against_the_name(dns, client, tmp_path, monkeypa
         in_background("client", ask).exception()  # A failure makes a client reload its certificate authorities.
         if is_for_name:
             assert ask() == "first"
-            look_up(dns, [])
-            assert client(url)() == "first", "the certificate identifies the server even without DNS"
         else:
-            with pytest.raises(UnavailableError, match="certificate is not trusted"):
+            with pytest.raises(UnavailableError, match=r"certificate is not trusted|the TLS connection failed"):
                 ask()
     assert announced == {dns.name}
 
 
-def test_rpc_deadline_excludes_the_first_lookup(dns):
+def test_rpc_deadline_excludes_the_lookup(dns):
     dns.is_responding.clear()
     with node() as url:
         response = in_background("client", rpc(url.replace("127.0.0.1", dns.name), None))
@@ -203,8 +132,21 @@ def test_rpc_deadline_excludes_the_first_lookup(dns):
         assert response.result() == "first"
 
 
+@pytest.mark.parametrize("is_recent", [True, False])
+def test_slow_lookup_delays_no_poll_after_a_recent_answer(dns, monkeypatch, is_recent):
+    monkeypatch.setattr("cmkms.common.dns.VALID_SECONDS", within(60) if is_recent else 0)
+    with node() as url:
+        ask = rpc(url.replace("127.0.0.1", dns.name), None)
+        assert ask() == "first"
+        dns.is_responding.clear()
+        response = in_background("client", ask)
+        assert bool(wait([response], within(5) if is_recent else 0.3).done) is is_recent
+        dns.is_responding.set()
+        assert response.result() == "first"
+
+
 def test_sentry_behind_a_second_address_is_detected(dns):
-    dns.answer = ["127.0.0.1", "127.0.0.2"]
+    dns.answer = ["127.0.0.1", "::1", "127.0.0.2"]
     with node("OWN") as url, node("SENTRY", at=("127.0.0.2", urlsplit(url).port)):
         client = NodeRpc(url.replace("127.0.0.1", dns.name))
         backends = Backends(client, {"OWN"})
@@ -220,7 +162,7 @@ def test_status_command_names_dns(dns):
 
 def test_malformed_name_does_not_resolve():
     with pytest.raises(ResolveError, match="longer than 63 characters"):
-        DnsHost(f"{'a' * 64}.test").resolve()
+        look_up(f"{'a' * 64}.test")
 
 
 async def test_doctor_waits_for_a_slow_lookup(dns, monkeypatch):

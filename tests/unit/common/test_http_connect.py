@@ -6,12 +6,8 @@ import socket
 from contextlib import closing
 
 import pytest
-from botocore.awsrequest import AWSRequest
-from botocore.exceptions import ConnectionClosedError, EndpointConnectionError
 
-from cmkms.common import http
 from cmkms.core.errors import CmkmsError, UnavailableError
-from cmkms.keys.stores.aws_transport import Transport
 from cmkms.keys.stores.store import StoreTable
 from cmkms.keys.stores.store_client import StoreClient
 from cmkms.nodes.rpc.node_rpc import NodeRpc
@@ -23,14 +19,14 @@ FAILING_PORT = 9
 @pytest.fixture(params=[errno.ECONNRESET, errno.EPIPE, errno.ECONNREFUSED], ids=errno.errorcode.get)
 def reason(request, monkeypatch):
     """Fail connections to `FAILING_PORT`. A real reset needs the listener to close just as the handshake ends."""
-    dial = http.dial_blocking
+    connect = socket.socket.connect
 
-    def failing(host, port, *arguments, **options):
-        if port == FAILING_PORT:
+    def failing(sock, address):
+        if address[1] == FAILING_PORT:
             raise OSError(request.param, os.strerror(request.param))
-        return dial(host, port, *arguments, **options)
+        connect(sock, address)
 
-    monkeypatch.setattr(http, "dial_blocking", failing)
+    monkeypatch.setattr(socket.socket, "connect", failing)
     return os.strerror(request.param)
 
 
@@ -57,13 +53,6 @@ def test_store_reports_a_unix_socket_of_the_wrong_type(tmp_path_factory):
         datagrams.bind(f"{home}/sock")
         with pytest.raises(UnavailableError, match=f"cannot connect: {os.strerror(errno.EPROTOTYPE)}"):
             call_store(home, f"unix://{home}/sock")
-
-
-def test_aws_transport_raises_what_botocore_would(url, reason):
-    expected = (ConnectionClosedError, EndpointConnectionError)
-    with closing(Transport(url, None, 5)) as transport, pytest.raises(expected) as raised:
-        transport.send(AWSRequest("POST", url).prepare())
-    assert http.describe(http.cause_of(raised.value.__cause__)) == reason
 
 
 def test_rpc_reports_the_cause(url, reason):

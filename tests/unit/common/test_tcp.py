@@ -1,11 +1,11 @@
-"""TCP helpers: dialing with DNS re-resolution and racing addresses, and listening."""
+"""TCP helpers: dialing by name, and listening."""
 
 import asyncio
 import socket
+import threading
 
 import pytest
 
-from cmkms.common.dns import DnsHost
 from cmkms.common.tcp import dial, listen, loopback_problem
 from cmkms.config.model import HostPort
 from cmkms.core.errors import UnavailableError
@@ -16,115 +16,73 @@ ANY_IPV4 = "0.0.0.0"  # noqa: S104 - bound only briefly, on an ephemeral port
 
 
 @pytest.fixture
-def dns(monkeypatch):
-    monkeypatch.setattr("cmkms.common.tcp.LOOK_UP_SECONDS", 0.01)
-    with fake_dns("10.0.0.1") as dns:
+def dns():
+    with fake_dns("127.0.0.1") as dns:
         yield dns
 
 
-async def echo(address):
-    await asyncio.sleep(0)
-    return address
+@pytest.fixture
+def port():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        yield server.getsockname()[1]
 
 
-async def test_ip_address_is_never_resolved(dns):
-    assert await dial(DnsHost("::1"), echo) == "::1"
-    assert dns.asked == 0
+@pytest.fixture
+def silent_address(port):
+    """An address at which dials to `port` time out, because its backlog is full."""
+    with socket.create_server(("127.0.0.3", port), backlog=0) as server, socket.create_connection(server.getsockname()):
+        yield "127.0.0.3"
 
 
-async def test_dial_switches_to_new_address_while_old_one_hangs(dns):
-
-    async def connect(address):
-        if address == "10.0.0.1":
-            dns.answer = ["10.0.0.2"]
-            await asyncio.Event().wait()
-        return address
-
-    assert await dial(DnsHost(dns.name), connect) == "10.0.0.2"
+async def reached(dns, port, *, authenticates=False):
+    with await dial(dns.name, port, 0.1, authenticates=authenticates) as sock:
+        return sock.getpeername()[0]
 
 
-class Connection:
-    """A connection that records whether it was closed."""
-
-    def __init__(self, address):
-        self.address = address
-        self.closed = False
-
-    def close(self):
-        self.closed = True
+async def test_each_address_has_its_own_timeout(dns, port, silent_address):
+    dns.answer = [silent_address, "127.0.0.2", "127.0.0.1"]
+    assert await reached(dns, port) == "127.0.0.1"
 
 
-@pytest.mark.parametrize("dead_first", [True, False])
-async def test_refusing_address_is_retried_while_another_hangs(dns, monkeypatch, dead_first):
-    dns.answer = ["::bad", "10.0.0.1"] if dead_first else ["10.0.0.1", "::bad"]
-    monkeypatch.setattr("cmkms.common.tcp.HEAD_START_SECONDS", 0.01)
-    refusals = 3
-
-    async def connect(address):
-        nonlocal refusals
-        if address == "::bad":
-            await asyncio.Event().wait()
-        if refusals:
-            refusals -= 1
-            raise ConnectionRefusedError
-        return Connection(address)
-
-    assert (await asyncio.wait_for(dial(DnsHost(dns.name), connect), within(5))).address == "10.0.0.1"
+async def test_dial_is_refused_only_if_every_address_refuses(dns, port, silent_address):
+    """A refusal tells the election that a peer has exited."""
+    dns.answer = ["127.0.0.2", "127.0.0.4"]
+    with pytest.raises(ConnectionRefusedError):
+        await reached(dns, port)
+    dns.answer = ["127.0.0.2", silent_address, "127.0.0.4"]
+    with pytest.raises(TimeoutError):
+        await reached(dns, port)
 
 
-async def test_extra_connection_is_closed_if_two_addresses_accept(dns, monkeypatch):
-    dns.answer = ["10.0.0.1", "10.0.0.2"]
-    monkeypatch.setattr("cmkms.common.tcp.HEAD_START_SECONDS", 0.01)
-    both = asyncio.Barrier(2)
-    made = []
-
-    async def connect(address):
-        await both.wait()
-        made.append(Connection(address))
-        return made[-1]
-
-    kept = await dial(DnsHost(dns.name), connect)
-    await asyncio.sleep(0.02)
-    assert [connection.closed for connection in made] == [connection is not kept for connection in made]
+@pytest.mark.parametrize("answer", [[], None], ids=["removed", "outage"])
+async def test_only_a_caller_that_authenticates_gets_the_last_known_address(dns, port, answer):
+    await reached(dns, port)
+    dns.answer = answer
+    assert await reached(dns, port, authenticates=True) == "127.0.0.1"
+    with pytest.raises(socket.gaierror, match=dns.name):
+        await reached(dns, port)
 
 
-async def test_dial_uses_cached_addresses_while_resolver_is_slow_or_failing(dns):
-    host = DnsHost(dns.name)
-    assert await dial(host, echo) == "10.0.0.1"
+async def test_caller_that_authenticates_follows_a_new_address(dns, port, monkeypatch):
+    monkeypatch.setattr("cmkms.common.dns.PROMPT_SECONDS", within(5))
+    await reached(dns, port)
+    dns.answer = ["127.0.0.2"]
+    with socket.create_server(("127.0.0.2", port)):
+        assert await reached(dns, port, authenticates=True) == "127.0.0.2"
+
+
+async def test_hung_lookups_take_one_thread_outside_the_loops_pool(dns, port):
+    await reached(dns, port)
     dns.is_responding.clear()
-    lookup = host.refresh()
-    assert await dial(host, echo) == "10.0.0.1"
-    dns.answer = None
+    threads = threading.active_count()
+    waiting = [asyncio.create_task(reached(dns, port)) for _ in range(40)]
+    await eventually(lambda: dns.asked == 2)
+    assert threading.active_count() <= threads + 1
+    async with asyncio.timeout(within(5)):
+        assert await asyncio.to_thread(int) == 0
+        assert await reached(dns, port, authenticates=True) == "127.0.0.1"
     dns.is_responding.set()
-    lookup.result()
-    assert await dial(host, echo) == "10.0.0.1"
-
-
-async def test_first_lookup_has_no_timeout(dns):
-    dns.is_responding.clear()
-    host = DnsHost(dns.name)
-    waiting = asyncio.create_task(dial(host, echo))
-    await eventually(lambda: dns.asked)
-    waiting.cancel()
-    again = asyncio.create_task(dial(host, echo))
-    await asyncio.sleep(0.02)
-    assert dns.asked == 1
-    dns.is_responding.set()
-    assert await again == "10.0.0.1"
-
-
-async def test_unresolvable_name_fails_on_every_dial(dns):
-    dns.answer = None
-    host = DnsHost(dns.name)
-    for _ in range(2):
-        with pytest.raises(socket.gaierror, match=dns.name):
-            await dial(host, echo)
-
-
-async def test_each_address_of_the_preferred_family_gets_a_turn(dns):
-    dns.answer = ["10.0.0.2", "::1", "10.0.0.1"]
-    host = DnsHost(dns.name)
-    assert [await dial(host, echo, turn) for turn in range(3)] == ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
+    assert set(await asyncio.gather(*waiting)) == {"127.0.0.1"}
 
 
 @pytest.mark.parametrize(

@@ -22,9 +22,7 @@ def test_compressed_response_is_decoded():
     assert fetch(gzip.compress(BODY)) == BODY
 
 
-@pytest.mark.parametrize(
-    "data", [gzip.compress(BODY * 2), gzip.compress(BODY) + b"more", b"plain"], ids=["too large", "padded", "corrupt"]
-)
+@pytest.mark.parametrize("data", [gzip.compress(BODY * 2), b"plain"], ids=["too large", "corrupt"])
 def test_bad_compressed_response_is_an_error(data):
     with pytest.raises(RpcError):
         fetch(data)

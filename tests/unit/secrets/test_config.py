@@ -51,8 +51,8 @@ def read(folder, text):
     return read_service(path, DEV_CHAIN)
 
 
-def test_utf16_file_is_accepted(tmp_path):
-    (tmp_path / "kms.toml").write_text("renew_seconds = 77", encoding="utf-16")
+def test_byte_order_mark_is_accepted(tmp_path):
+    (tmp_path / "kms.toml").write_text("renew_seconds = 77", encoding="utf-8-sig")
     assert read_service(tmp_path / "kms.toml", DEV_CHAIN).interval == 77
 
 

@@ -8,8 +8,7 @@ guards. Scripts repeat it after a timeout, so it never confirms that a height is
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
-from concurrent.futures import wait
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -153,7 +152,6 @@ def activate(
             return
 
     # Work out where each chain starts, from `rpc`, the options and the node's request.
-    _wait_for_dns(home, chains.histories.values())
     rpc_deadline = time.monotonic() + min(_RPC_RETRY_SECONDS, deadline.remaining / 2)
     chains.poll_unless_satisfied(partial(_require_rpc, options, rpc_deadline))
     chains.apply_to_ready(partial(_starting_point, options))  # Report a bad state file before waiting for a node.
@@ -293,18 +291,6 @@ def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
     if config is None:
         return None
     return next((chain for chain in config.chains if chain.id == key_id), None)
-
-
-def _wait_for_dns(home: str | None, histories: Iterable[KeyHistory]) -> None:
-    """Wait until the host names in `rpc` are resolved, so that slow DNS does not use up the later steps' deadlines.
-
-    This also gives a replica that has just started the time to resolve them.
-    """
-    config = saved_config(home)
-    keys = {history.key_id for history in histories}
-    chains = [chain for chain in config.chains if chain.id in keys] if config else []
-    lookups = {NodeRpc(url).endpoint.host.refresh() for chain in chains for url in chain.rpc}
-    wait(lookups)
 
 
 def _chain_needs_validator(home: str | None, history: KeyHistory) -> bool:

@@ -79,18 +79,18 @@ async def test_bare_majority_signs_again_after_restart_during_membership_change(
 async def test_lost_guard_is_replaced_while_its_replica_runs(operator):
     machines = operator.machines
     await operator.found("node-0", "node-1", "node-2")
-    assert "nothing to replace" in await operator.run("node-0", "replace", "node-2")
+    assert "nothing to replace" in await operator.run("node-0", "renew-guard", "node-2")
     with pytest.raises(SignerProcessError, match="is not a member; the members are node-0, node-1, node-2"):
-        await operator.run("node-0", "replace", "node-7")
+        await operator.run("node-0", "renew-guard", "node-7")
     for lose in (lambda home: (home / "data" / CHAIN / "guard").unlink(), lambda home: shutil.rmtree(home / "data")):
         await asyncio.to_thread(machines.stop, "node-2")
         lose(machines["node-2"].home)
         machines.start("node-2")
         await eventually(lambda: machines["node-0"].sees_all, machines.logs, READY)
         with pytest.raises(SignerProcessError, match="Run `cmkms cluster renew-guard node-2` there"):
-            await operator.run("node-0", "replace", "--timeout", "2", "node-2")
+            await operator.run("node-0", "renew-guard", "--timeout", "2", "node-2")
         assert "the members for chain testnet-1 are node-0, node-1, node-2" in await operator.run(
-            "node-2", "replace", "node-2"
+            "node-2", "renew-guard", "node-2"
         )
     machines["node-1"].kill()
     await operator.the_chain_goes_on()

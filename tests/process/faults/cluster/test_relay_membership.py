@@ -112,7 +112,7 @@ async def test_guard_renewal_mentions_the_relay_only_if_the_identity_is_new(oper
     shutil.rmtree(machines["node-2"].home / "data")
     machines.start("node-2")
     await eventually(lambda: machines["node-2"].sees_all, machines.logs, READY)
-    assert "`replica` setting" not in await operator.run("node-2", "replace", "node-2")
+    assert "`replica` setting" not in await operator.run("node-2", "renew-guard", "node-2")
 
     machines["node-2"].kill()
     members = ("node-0", "node-1", "new-node-2")
@@ -121,5 +121,5 @@ async def test_guard_renewal_mentions_the_relay_only_if_the_identity_is_new(oper
     await asyncio.to_thread(machines.restart, "node-0", "node-1")
     machines.start("new-node-2")
     await eventually(lambda: all(machines[name].sees_all for name in members), machines.logs, READY)
-    output = await operator.run("node-0", "replace", "node-2")
+    output = await operator.run("node-0", "renew-guard", "node-2")
     assert "Add the line that `cmkms identity show` prints on node-2" in output

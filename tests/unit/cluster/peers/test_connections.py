@@ -12,9 +12,10 @@ from msgspec.structs import replace
 from cmkms.cluster.peers import network
 from cmkms.cluster.peers.journal import LinkState
 from cmkms.cluster.peers.messages import Goodbye, RaftMessage
+from cmkms.common.dns import look_up
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.core.errors import PeerError
-from tests.support.dns import fake_dns, look_up
+from tests.support.dns import fake_dns
 from tests.support.peer_replica import cluster, meshed, running
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.timeouts import eventually, within
@@ -130,22 +131,9 @@ async def test_listening_is_retried_while_port_is_in_use(monkeypatch):
 
 @pytest.mark.parametrize("pinned", [True, False])
 async def test_peers_connect_at_the_address_of_a_removed_name(pinned):
-    with fake_dns() as dns:
-        look_up(dns, ["127.0.0.1"])
-        look_up(dns, [])
+    with fake_dns("127.0.0.1") as dns:
+        look_up(dns.name)
+        dns.answer = []
         one, two = cluster(pinned=pinned, host=dns.name)
         async with running(one, two):
             await eventually(lambda: one.connected() and two.connected())
-
-
-async def test_peer_port_follows_its_name_without_ending_a_session(monkeypatch):
-    monkeypatch.setattr("cmkms.common.name_follower.LOOK_UP_SECONDS", 0.005)
-    with fake_dns("127.0.0.2") as dns:
-        one, two, three = cluster(3, host=dns.name)
-        async with running(two, three):
-            await eventually(three.connected)
-            sessions = three.net.sessions
-            look_up(dns, ["127.0.0.3"])
-            async with running(one):
-                await eventually(lambda: len(one.net.sessions) == 2)
-                assert sessions.items() <= three.net.sessions.items()
