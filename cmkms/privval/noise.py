@@ -24,12 +24,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from google.protobuf.message import DecodeError
 
 from cmkms.core.errors import BrokenInvariantError
-from cmkms.core.votes.errors import WireFormatError
-from cmkms.core.votes.wire import message_field
 from cmkms.privval.errors import CipherError, HandshakeError, WrongNodeError
-from cmkms.privval.message_reader import read_fields
+from cmkms.privval.pb.conn_pb2 import NoiseHandshakePayload
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX, CountingCipher, SessionKeys, x25519_key
 
 _NAME = b"Noise_XX_25519_ChaChaPoly_SHA256"
@@ -261,22 +260,22 @@ class NoiseConnection:
         signature = self._identity.sign(_STATIC_KEY_PREFIX + self._static.public_key().public_bytes_raw())
         public_key = _ED25519_PREFIX + self._identity.public_key().public_bytes_raw()
         # The last field, for extensions, is empty, but Go sends it too.
-        return message_field(1, public_key) + message_field(2, signature) + message_field(4, b"")
+        return NoiseHandshakePayload(
+            identity_key=public_key, identity_sig=signature, extensions=b""
+        ).SerializeToString()
 
 
 def _proven_key(payload: bytes, static: bytes) -> bytes:
     """Verify the node's signature over its static key, and return its identity key."""
     try:
-        fields = read_fields(payload)
-    except WireFormatError as error:
+        proof = NoiseHandshakePayload.FromString(payload)
+    except DecodeError as error:
         raise HandshakeError("the node's proof of identity is not valid protobuf") from error
-    key = fields.get(1, b"")
-    signature = fields.get(2, b"")
-    if not isinstance(key, bytes) or not isinstance(signature, bytes) or not key.startswith(_ED25519_PREFIX):
+    if not proof.identity_key.startswith(_ED25519_PREFIX):
         raise HandshakeError("the node's identity (its node_key.json) is not an Ed25519 key")
-    public_key = key.removeprefix(_ED25519_PREFIX)
+    public_key = proof.identity_key.removeprefix(_ED25519_PREFIX)
     try:
-        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, _STATIC_KEY_PREFIX + static)
+        Ed25519PublicKey.from_public_bytes(public_key).verify(proof.identity_sig, _STATIC_KEY_PREFIX + static)
     except (InvalidSignature, ValueError):
         raise HandshakeError("the node failed to prove its identity: its signature is invalid") from None
     return public_key

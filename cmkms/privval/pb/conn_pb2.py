@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from cmkms.privval.pb import types_pb2 as cmkms_dot_privval_dot_pb_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1b\x63mkms/privval/pb/conn.proto\x12\rcmkms.privval\x1a\x1c\x63mkms/privval/pb/types.proto\"H\n\x0e\x41uthSigMessage\x12)\n\x07pub_key\x18\x01 \x01(\x0b\x32\x18.cmkms.privval.PublicKey\x12\x0b\n\x03sig\x18\x02 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1b\x63mkms/privval/pb/conn.proto\x12\rcmkms.privval\x1a\x1c\x63mkms/privval/pb/types.proto\"H\n\x0e\x41uthSigMessage\x12)\n\x07pub_key\x18\x01 \x01(\x0b\x32\x18.cmkms.privval.PublicKey\x12\x0b\n\x03sig\x18\x02 \x01(\x0c\"k\n\x15NoiseHandshakePayload\x12\x14\n\x0cidentity_key\x18\x01 \x01(\x0c\x12\x14\n\x0cidentity_sig\x18\x02 \x01(\x0c\x12\x17\n\nextensions\x18\x04 \x01(\x0cH\x00\x88\x01\x01\x42\r\n\x0b_extensionsb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,4 +34,6 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_AUTHSIGMESSAGE']._serialized_start=76
   _globals['_AUTHSIGMESSAGE']._serialized_end=148
+  _globals['_NOISEHANDSHAKEPAYLOAD']._serialized_start=150
+  _globals['_NOISEHANDSHAKEPAYLOAD']._serialized_end=257
 # @@protoc_insertion_point(module_scope)

@@ -13,3 +13,13 @@ class AuthSigMessage(_message.Message):
     pub_key: _types_pb2.PublicKey
     sig: bytes
     def __init__(self, pub_key: _Optional[_Union[_types_pb2.PublicKey, _Mapping[str, object]]] = ..., sig: _Optional[bytes] = ...) -> None: ...
+
+class NoiseHandshakePayload(_message.Message):
+    __slots__ = ("identity_key", "identity_sig", "extensions")
+    IDENTITY_KEY_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_SIG_FIELD_NUMBER: _ClassVar[int]
+    EXTENSIONS_FIELD_NUMBER: _ClassVar[int]
+    identity_key: bytes
+    identity_sig: bytes
+    extensions: bytes
+    def __init__(self, identity_key: _Optional[bytes] = ..., identity_sig: _Optional[bytes] = ..., extensions: _Optional[bytes] = ...) -> None: ...
