@@ -30,10 +30,10 @@ from cmkms.config.home_kind import refuse_nested_home
 from cmkms.config.ids import key_named
 from cmkms.config.load import peer_list_errors
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
-from cmkms.config.settings import HTTP_ADDR, KEY, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE, USUAL_NODE_PORT
+from cmkms.config.settings import HTTP_ADDR, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE, USUAL_NODE_PORT
 from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
 from cmkms.config.value_sources import SERVICE_HOME, Flags, split_list, toml_string
-from cmkms.config.writing import ChainTable, render_sample, with_values
+from cmkms.config.writing import ChainTable, render_sample, with_table_values
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.files import create_durably, make_private_dir
 from cmkms.keys.file import load_key_file, write_key_file
@@ -212,14 +212,11 @@ def _config_of(plan: HomeSet, replica: Peer, home: Home, members: Sequence[Peer]
         ChainTable(chain.id, chain.validator_addr, _key_reference(plan, home, chain), chain.rpc)
         for chain in plan.chains
     ]
-    content = render_sample(flags, tables if len(tables) > 1 else ())
+    content = render_sample(flags, tables) if len(tables) > 1 else render_sample(flags, key=plan.chains[0].place)
     if plan.recovery_key:
-        content += f"\n[{SHARES_TABLE}]\n{RECOVERY.key} = {toml_string(plan.recovery_key)}\n"
-    if len(tables) == 1 and (place := plan.chains[0].place):
-        content = with_values(content, flags.chain_id or "", {KEY.key: place}) or content
+        content = with_table_values(content, SHARES_TABLE, {RECOVERY.key: plan.recovery_key})
     for store, table in plan.key_stores.items():
-        lines = (f"{name} = {toml_string(value)}\n" for name, value in table.items())
-        content += f"\n[{store}]\n{''.join(lines)}"
+        content = with_table_values(content, store, table)
     return content
 
 

@@ -20,7 +20,6 @@ from typing import Final, NamedTuple, cast
 from msgspec import structs
 
 from cmkms.config import settings, syntax
-from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.chain_conflicts import (
     chain_conflicts,
     check_key_limit,
@@ -83,7 +82,7 @@ def resolve_config(
     """
     # Parse each value by itself.
     home, home_source = find_home(flags, environ)
-    table = read_config_file(home) if content is None else parse_toml(content)
+    table = read_config_file(home, content)
     reader = Reader(home.config_file, table, flags, environ)
     reader.faulty = {} if skip_faulty else None
     _check_keys(reader)

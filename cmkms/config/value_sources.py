@@ -355,11 +355,11 @@ def read_config_text(file: Path) -> str:
     return read_text_file(file, MAX_CONFIG_FILE_BYTES)
 
 
-def read_config_file(home: Home) -> Mapping[str, object]:
-    """Parse a home's config.toml, treating a missing file as empty. Raises ConfigError if it is invalid."""
+def read_config_file(home: Home, content: str | None = None) -> Mapping[str, object]:
+    """Parse a home's config.toml, or `content` in its place. A missing file is empty. Raises ConfigError if invalid."""
     path = home.config_file
     try:
-        return parse_toml(read_config_text(path))
+        return parse_toml(read_config_text(path) if content is None else content)
     except FileNotFoundError:
         return {}
     except OperatorError as error:

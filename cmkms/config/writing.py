@@ -5,16 +5,14 @@ New files are rendered from the table of settings, so they are always up to date
 
 from __future__ import annotations
 
-import re
 import textwrap
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cmkms.config import settings
-from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.chain_conflicts import chain_conflicts, without_own_addresses
 from cmkms.config.home import Home
 from cmkms.config.load import peer_list_errors, read_values, standalone_entry
@@ -25,6 +23,9 @@ from cmkms.config.value_sources import Flags, Given, Reader, raise_problems, sho
 from cmkms.core.errors import ConfigError, DiskError, OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, write_durably
 from cmkms.problems.actions import Action
+
+if TYPE_CHECKING:
+    from tomlkit import TOMLDocument
 
 DEFAULT_ID: Final = "node-0"
 
@@ -77,16 +78,19 @@ class ChainTable(NamedTuple):
     rpc: tuple[str, ...] = ()
 
 
-def render_sample(given: Flags, chains: Sequence[ChainTable] = ()) -> str:
+def render_sample(given: Flags, chains: Sequence[ChainTable] = (), key: str = "") -> str:
     """Render a new configuration file with the `given` values. The ID has a default, but the peer list does not.
 
-    If `chains` is not empty, `given` must not name a chain. The caller validates the values with `check_flags`.
+    If `chains` is not empty, `given` must not name a chain. Otherwise, `key` is that chain's key reference, unless it
+    has the default. The caller validates the values with `check_flags`.
     """
     reader = Reader(Path(), {}, replace(given, id=given.id or DEFAULT_ID))  # There is no file yet, only the flags.
     top_level = (*settings.NODE_SETTINGS, *settings.CHAIN_SETTINGS)
     proposed: dict[Setting, Given] = {}
     if CELESTIA.fullmatch(given.chain_id or ""):
         proposed[settings.RAW_BYTES] = Given(("celestia",), source="", label="")
+    if key:
+        proposed[settings.KEY] = Given((key,), source="", label="")
     paragraphs = [_render_setting(setting, reader.given(setting) or proposed.get(setting)) for setting in top_level]
     tables = [_new_chain_table(chain) for chain in chains]
     return "\n".join([_HEAD, *paragraphs, *(tables or [_TAIL])])
@@ -98,7 +102,7 @@ def _new_chain_table(chain: ChainTable) -> str:
         values[settings.RPC.key] = chain.rpc
     if CELESTIA.fullmatch(chain.id):
         values[settings.RAW_BYTES.key] = "celestia"
-    return _chain_table(values)
+    return chain_table(values)
 
 
 def check_flags(given: Flags) -> tuple[Peer, ...]:
@@ -158,146 +162,53 @@ def _render_setting(setting: Setting, given: Given | None) -> str:
 
 # --------------------------------------------------------------------------------------------- editing an existing file
 
-_TABLE_HEADER: Final = re.compile(r"^[ \t]*\[.*$", re.MULTILINE)
+
+def _document(content: str) -> TOMLDocument:
+    """Parse valid TOML into a form that keeps its comments and layout when it is edited."""
+    import tomlkit  # noqa: PLC0415 - a replica never edits its settings
+
+    return tomlkit.parse(content)
 
 
-def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str | None:
-    """Return the file with new values for a chain, set in its table or at the top level for a single chain.
-
-    Returns None if the file's formatting is too unusual to edit reliably.
-    """
-    expected = parse_toml(content)
-    index = _table_index(expected, chain_id)
-    span = _chain_span(content, expected, index)
-    if span is None:
-        return None
-    chain_table = expected if index is None else expected[CHAIN_TABLE][index]
-    chain_table.update(values)
-    section = content[span.body : span.end]
-    for key, value in values.items():
-        section = _with_line(section, key, f"{key} = {toml_string(value)}")
-    return _if_parses_to(content[: span.body] + section + content[span.end :], expected)
+def _tables_of(document: TOMLDocument, chain_id: str) -> list[Any]:
+    return [table for table in document.get(CHAIN_TABLE, []) if table.get(CHAIN_TABLE_SETTINGS[0].key) == chain_id]
 
 
-def _table_index(table: Mapping[str, Any], chain_id: str) -> int | None:
-    """Return the index of a chain's table, or None if it has none."""
-    id_key = CHAIN_TABLE_SETTINGS[0].key
-    chains = table.get(CHAIN_TABLE, [])
-    return next((index for index, chain in enumerate(chains) if chain.get(id_key) == chain_id), None)
+def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str:
+    """Return the file with new values for a chain, set in its table or, if it has none, at the top level."""
+    document = _document(content)
+    next(iter(_tables_of(document, chain_id)), document).update(values)
+    return document.as_string()
 
 
-class _Span(NamedTuple):
-    """The offsets in a file at which a table's header starts, its body starts, and its body ends."""
-
-    header: int
-    body: int
-    end: int
-
-
-def _chain_span(content: str, table: Mapping[str, Any], index: int | None) -> _Span | None:
-    """Return the position of a chain's table, or None if a header is formatted unusually.
-
-    If `index` is None, the chain is configured at the top level.
-    """
-    headers = list(_TABLE_HEADER.finditer(content))
-    # Each section ends where the next header starts. The first section is the top level, which has no header.
-    top_level_end, *table_ends = [*(header.start() for header in headers), len(content)]
-    if index is None:
-        return _Span(header=0, body=0, end=top_level_end)
-    chain_spans = [
-        _Span(header=header.start(), body=min(header.end() + 1, len(content)), end=end)
-        for header, end in zip(headers, table_ends, strict=True)
-        if _is_chain_header(header.group())
-    ]
-    has_found_every_table = len(chain_spans) == len(table[CHAIN_TABLE])
-    return chain_spans[index] if has_found_every_table else None
+def with_table_values(content: str, table: str, values: Mapping[str, str]) -> str:
+    """Return the file with new values in a table, which is created if needed."""
+    document = _document(content)
+    document.setdefault(table, {}).update(values)
+    return document.as_string()
 
 
-def _is_chain_header(line: str) -> bool:
-    return line.partition("#")[0].strip() == f"[[{CHAIN_TABLE}]]"
-
-
-def _if_parses_to(edited: str, expected: Mapping[str, Any]) -> str | None:
-    """Return the edited file if it parses to exactly the expected values, and None otherwise."""
-    try:
-        return edited if parse_toml(edited) == expected else None
-    except ValueError:
-        return None
-
-
-def with_chain(content: str, values: Mapping[str, str | Sequence[str]]) -> tuple[str, str]:
-    """Return the file with a new table for a chain, and that table on its own."""
-    added = _chain_table(values)
-    return f"{content.rstrip()}\n\n{added}", added
-
-
-def _chain_table(values: Mapping[str, str | bool | Sequence[str]]) -> str:
-    lines = [f"[[{CHAIN_TABLE}]]"]
-    for key, value in values.items():
-        if isinstance(value, bool):
-            text = "true" if value else "false"
-        elif isinstance(value, str):
-            text = toml_string(value)
-        else:
-            text = f"[{', '.join(map(toml_string, value))}]"
-        lines.append(f"{key} = {text}")
-    return "\n".join(lines) + "\n"
+def chain_table(values: Mapping[str, str | Sequence[str]]) -> str:
+    """Render a `[[chain]]` table, to be appended to a file."""
+    document = _document("")
+    document[CHAIN_TABLE] = [values]
+    return document.as_string()
 
 
 def without_chain(content: str, chain_id: str) -> str | None:
-    """Return the file without a chain, either deleting its table or commenting out its top-level settings.
-
-    Returns None if the chain is not in the file, or if the formatting is too unusual to edit reliably.
-    """
-    expected = parse_toml(content)
-    index = _table_index(expected, chain_id)
-    span = _chain_span(content, expected, index)
-    if span is None:
-        return None
-    if index is None:  # The chain has no table, so it can only be at the top level.
-        if expected.get(settings.CHAIN_ID.key) != chain_id:
-            return None
-        keys = [setting.key for setting in settings.CHAIN_SETTINGS]
-        expected = {key: value for key, value in expected.items() if key not in keys}
-        return _if_parses_to(_commented_out(content[: span.end], keys) + content[span.end :], expected)
-    del expected[CHAIN_TABLE][index]
-    if not expected[CHAIN_TABLE]:
-        del expected[CHAIN_TABLE]
-    return _if_parses_to(content[: span.header] + content[span.end :], expected)
-
-
-def _commented_out(section: str, keys: Sequence[str]) -> str:
-    """Comment out these settings, including lists that span several lines."""
-    assignment = re.compile(rf"[ \t]*({'|'.join(keys)})[ \t]*=")
-    lines = []
-    is_in_list = False
-    for line in section.splitlines(keepends=True):
-        if assignment.match(line):
-            is_in_list = "[" in line and "]" not in line
-            lines.append(f"# {line}")
-        elif is_in_list:
-            is_in_list = "]" not in line
-            lines.append(f"# {line}")
-        else:
-            lines.append(line)
-    return "".join(lines)
-
-
-def with_table_value(content: str, table: str, key: str, value: str) -> str | None:
-    """Return the file with a value set in a table, creating the table if needed, or None as for `with_values`."""
-    expected = parse_toml(content)
-    expected.setdefault(table, {})[key] = value
-    line = f"{key} = {toml_string(value)}"
-    header = re.search(rf"(?m)^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n?", content)
-    if header:
-        body_start = header.end()
-        next_header = _TABLE_HEADER.search(content, body_start)
-        body_end = next_header.start() if next_header else len(content)
-        new_body = _with_line(content[body_start:body_end], key, line)
-        edited = content[:body_start] + new_body + content[body_end:]
+    """Return the file without a chain's table or top-level settings, or None if the chain is not in the file."""
+    document = _document(content)
+    if tables := _tables_of(document, chain_id):
+        remaining = document.get(CHAIN_TABLE, [])
+        remaining.remove(tables[0])
+        if not remaining:  # It would be written as `chain = []`, to which no table can be appended.
+            del document[CHAIN_TABLE]
+    elif document.get(settings.CHAIN_ID.key) == chain_id:
+        for setting in settings.CHAIN_SETTINGS:
+            document.pop(setting.key, None)
     else:
-        edited = f"{content.rstrip()}\n\n[{table}]\n{line}\n"
-    return _if_parses_to(edited, expected)
+        return None
+    return document.as_string()
 
 
 def write_config(file: Path, content: str) -> None:
@@ -324,15 +235,3 @@ def write_setting(file: Path, edited: str, before: str, then: str = "") -> None:
             f"{error}. Everything else is done. Add these lines to the file's source, such as the ConfigMap"
             f"{how_to_apply}:\n{lines}{then}"
         ) from None
-
-
-def _with_line(section: str, key: str, line: str) -> str:
-    """Replace a key's line or its commented-out example, or else insert the line at the top of the section."""
-    setting_prefix = r"[ \t]*"
-    comment_prefix = r"#[ \t]*"
-    for line_start in (setting_prefix, comment_prefix):
-        # A function as the replacement keeps any backslashes in the line literal.
-        edited, count = re.subn(rf"(?m)^{line_start}{key}[ \t]*=.*$", lambda _: line, section, count=1)
-        if count:
-            return edited
-    return f"{line}\n{section}"

@@ -31,7 +31,7 @@ from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
 from cmkms.config.value_sources import Flags, given_outside_file, read_config_text
-from cmkms.config.writing import check_new_ids, with_chain, without_chain, write_config
+from cmkms.config.writing import chain_table, check_new_ids, without_chain, write_config
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
@@ -98,7 +98,8 @@ def add(
         reference, whole_key = _choose_key(replica_home, key_id, key, urls, new_key=new_key)
 
     # Validate the new settings before anything is written.
-    content, lines = with_chain(old_content, _chain_table(chain, addresses, reference, urls, fork))
+    lines = chain_table(_chain_settings(chain, addresses, reference, urls, fork))
+    content = f"{old_content.rstrip()}\n\n{lines}"
     new_config = load_running_config(Flags(home=str(replica_home.path)), os.environ, content)
     if error := new_config.faulty.get(key_id):  # Errors in other chains' settings predate this change.
         raise OperatorError(error)
@@ -116,7 +117,7 @@ def add(
     _reload_and_report(home, chain, should_serve=True)
 
 
-def _chain_table(
+def _chain_settings(
     chain: str, addresses: list[ValidatorAddress], key: str, urls: list[str], fork: HardFork | None
 ) -> dict[str, str | list[str]]:
     """Return the settings for a new chain's table in config.toml. `key` is the reference to its key."""
@@ -124,7 +125,7 @@ def _chain_table(
     if fork:
         values |= fork.settings
     if urls:
-        values["rpc"] = urls[0] if len(urls) == 1 else urls
+        values["rpc"] = urls
     return values
 
 

@@ -359,11 +359,7 @@ def _config_with_key(config: NodeConfig, key_config: ChainConfig, target: KeyRef
     if state_file.exists() and state_file != default_after_move:
         # The state file defaults to the key's directory, so pin its current path before the key moves.
         values["state"] = str(state_file.relative_to(home_dir) if state_file.is_relative_to(home_dir) else state_file)
-    edited = with_values(read_config_text(file), key_config.id, values)
-    if edited is None:
-        line = " and ".join(f"{key} = {json.dumps(value)}" for key, value in values.items())
-        raise OperatorError(f"cannot edit {file} automatically; move the key yourself, then set {line} in that file")
-    return edited
+    return with_values(read_config_text(file), key_config.id, values)
 
 
 def _refuse_shares(home: Home, key_id: KeyId) -> None:

@@ -34,7 +34,7 @@ from cmkms.config.rotated_keys import RotatedKey, read_rotated_keys, write_rotat
 from cmkms.config.settings import RECOVERY, SEALED_BY, SHARES_TABLE
 from cmkms.config.syntax import parse_chain_id, parse_secret_source
 from cmkms.config.value_sources import Flags, read_config_text
-from cmkms.config.writing import check_new_ids, with_table_value, write_setting
+from cmkms.config.writing import check_new_ids, with_table_values, write_setting
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, keys_of, number_of
@@ -202,8 +202,7 @@ def seal(
     file = config.home.config_file
     stores = KeyStores(config.home.path, config.key_stores)
     content = read_config_text(file)
-    if (edited := with_table_value(content, SHARES_TABLE, SEALED_BY.key, by)) is None:
-        raise OperatorError(f"cannot edit {file} automatically; rewrite [{SHARES_TABLE}] as a separate table")
+    edited = with_table_values(content, SHARES_TABLE, {SEALED_BY.key: by})
     with HomeLock(config.home, "cmkms shares seal"):
         markers = {key.id: marker for key in config.chains if (marker := read_key_marker(config.home, key.id))}
         if not markers:

@@ -66,7 +66,7 @@ def test_key_is_moved_to_an_encrypted_file(ready):
     assert not ready.key_file.exists()
     line = f'key = "encrypted-file:priv/validator.key#{key.pub_key.hex()}"'
     assert line in config.read_text()
-    assert len(config.read_text().splitlines()) == len(before.splitlines())
+    assert set(config.read_text().splitlines()) == {*before.splitlines(), line}
     assert ready.loaded().key.sign(b"vote") == key.sign(b"vote")
     assert key.expose_secret() not in (ready.home / "priv" / "validator.key").read_bytes()
 
