@@ -62,7 +62,7 @@ def _metrics() -> Iterator[str]:
     yield "## Replica"
     yield _metrics_table(_scrape_replica())
     yield "## Relay"
-    yield _metrics_table(RelayMonitor(Log(), "", {b"": "a"}, list, list).expose())
+    yield _metrics_table(RelayMonitor(Log(), "", {b"": "a"}, list).expose())
 
 
 def _scrape_replica() -> bytes:

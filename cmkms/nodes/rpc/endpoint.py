@@ -243,7 +243,8 @@ class Endpoint:
 
     def _take_connection(self, call: str, timeout: float) -> HTTPConnection:
         """Return the kept connection if the server has left it open, or else connect to the host's next address."""
-        kept, self._idle_connection = self._idle_connection, None
+        kept = self._idle_connection
+        self._idle_connection = None
         if kept is not None:
             if kept.is_connected:
                 kept.timeout = timeout

@@ -23,7 +23,6 @@ ABOUT_ANOTHER_HOST = re.compile(r"for example with `[^`]* (?:tmkms|cmkms-relay)[
 """Matches an example for another signer or the relay, which may run on a host wherever the replicas run."""
 SPELLED_OUT = {
     "sudo chown -R cmkms:cmkms … && …",  # This sets up a home that was copied to another host.
-    "run `sudo systemctl edit …` and add this under [Service]: …",  # The core shows this only under systemd.
 }
 
 

@@ -57,7 +57,8 @@ def secrets(url, authority):
 )
 def test_trust_store_is_blamed_only_for_unknown_issuer(tmp_path, monkeypatch, client, setting, host, age_days, remedy):
     if client is aws and host == "other.test":
-        remedy, setting = "; check the endpoint", "issuer"  # botocore checks the name itself, after the handshake.
+        setting = "issuer"
+        remedy = "; check the endpoint"  # botocore checks the name itself, after the handshake.
     authority, certificate = certify(tmp_path, host, age_days=age_days)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate)
