@@ -200,7 +200,7 @@ def _load(name: str) -> Any:
     except ModuleNotFoundError as error:
         if name not in _SECRETS_COMMANDS:
             raise
-        return _missing_packages_command(name, f"{error.name} is not installed; run pip install 'cmkms[secrets]'")
+        raise OperatorError(f"{error.name} is not installed; run pip install 'cmkms[secrets]'") from None
     parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
     if isinstance(implementation, typer.Typer):
         parent.add_typer(implementation, name=name, help=summary, no_args_is_help=True)
@@ -210,18 +210,6 @@ def _load(name: str) -> Any:
     command = get_group(parent).commands[name]
     _extend_command(command, name)
     return command
-
-
-def _missing_packages_command(name: str, reason: str) -> Any:
-    """Create a stand-in command that only reports which dependency is missing."""
-    parent = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False)
-
-    def refuse() -> None:
-        raise OperatorError(reason)
-
-    accept_any_arguments = {"ignore_unknown_options": True, "allow_extra_args": True}
-    parent.command(name, help=f"{_COMMANDS[name][1]}\n\n{reason}", context_settings=accept_any_arguments)(refuse)
-    return get_group(parent).commands[name]
 
 
 def _extend_command(command: Any, name: str) -> None:

@@ -11,7 +11,6 @@ import os
 import shlex
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -29,8 +28,8 @@ from cmkms.config.home import Home
 from cmkms.config.home_kind import refuse_nested_home
 from cmkms.config.ids import key_named
 from cmkms.config.load import peer_list_errors
-from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
-from cmkms.config.settings import HTTP_ADDR, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE, USUAL_NODE_PORT
+from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme
+from cmkms.config.settings import HTTP_ADDR, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE
 from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
 from cmkms.config.value_sources import SERVICE_HOME, Flags, split_list, toml_string
 from cmkms.config.writing import ChainTable, render_sample, with_table_values
@@ -281,7 +280,7 @@ def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activa
     caution = displacement_warning(dialed, plan.old_signer_ports)
     if plan.is_local:
         start = "\n".join(["Start the replicas:", *(f"cmkms start --home {quoted}" for quoted in homes)])
-        print_steps([*first_steps, *_relay_step(plan), *caution, start, describe_activation(homes[0])])
+        print_steps([*first_steps, *caution, start, describe_activation(homes[0])])
         return
     copy = ["Copy each home to its own host, and nowhere else. For example:"]
     for home, replica in zip(homes, plan.replicas, strict=True):
@@ -297,7 +296,11 @@ def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activa
         f"Delete the local copies of the homes, which contain {secret}:\nfind {' '.join(homes)} -type f -exec shred "
         f"-u {{}} + && rm -r {' '.join(homes)}"
     )
-    steps = [*_relay_step(plan), *caution, "\n".join(copy), f"Start the replica on each host:\n{run}"]
+    relay = (
+        "Install the relay on the validator host, so that the node misses no blocks when a replica's host fails (see "
+        "docs/WITHOUT_ANSIBLE.md#installing-the-relay)."
+    )
+    steps = [*caution, "\n".join(copy), f"Start the replica on each host:\n{run}", relay]
     print_steps([*first_steps, *steps, describe_activation(SERVICE_HOME), destroy])
 
 
@@ -323,40 +326,6 @@ def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ())
     ]
 
 
-def _relay_step(plan: HomeSet) -> list[str]:
-    """Return the step that starts the relays, if the nodes are on other hosts."""
-    pins = {
-        replica.id: load_identity(Home(plan.path(replica)).identity_file).public_key.hex() for replica in plan.replicas
-    }
-    keys = [chain.key.pub_key if chain.key else b"" for chain in plan.chains]
-    nodes = [[parse_validator_addr(text) for text in chain.validator_addr] for chain in plan.chains]
-    node_ports = {USUAL_NODE_PORT, *plan.old_signer_ports}
-    taken = {(addr.host, addr.port) for addrs in nodes for addr in addrs}
-
-    def relay_for(addr: ValidatorAddress) -> ValidatorAddress:
-        """Return the address for a node's relay, which needs a free port if the node itself listens on this one."""
-        if addr.port not in node_ports:
-            return addr
-        port = next(port for port in count(RELAY_PORT) if (addr.host, port) not in taken)
-        taken.add((addr.host, port))
-        return replace(addr, port=port)
-
-    relays = [[relay_for(addr) for addr in addrs] for addrs in nodes]
-    commands = relay_commands(zip(relays, keys, strict=True), pins)
-    if not commands:
-        return []
-    lines = [
-        (
-            "With a relay, the node misses no blocks when a replica's host fails (see docs/WITHOUT_ANSIBLE.md). On "
-            "the validator host, run:"
-        ),
-        *commands,
-        "Set validator_addr in every home to the relay's --listen address, as tcp://HOST:PORT.",
-        f"""At the cutover, and not before, set priv_validator_laddr = "{NODE.example}" in the node's config.toml.""",
-    ]
-    return ["\n".join(lines)]
-
-
 def cutover_step(command: str, *, is_key_in_store: bool = False) -> str:
     """Return the cutover step. A key in a signing store must not be removed, because the replicas use that very key."""
     disarm = "revoke its access to the key" if is_key_in_store else "remove its key"
@@ -367,28 +336,11 @@ def cutover_step(command: str, *, is_key_in_store: bool = False) -> str:
 # ------------------------------------------------------------------------------------------------------- relay commands
 
 
-def relay_commands(chains: Iterable[tuple[Iterable[ValidatorAddress], bytes]], pins: Mapping[str, str]) -> list[str]:
+def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
     """Return a `cmkms relay` command for each remote node, listening on the address that the replicas dial.
 
-    An empty key or fingerprint becomes a placeholder for the operator to fill in.
-
-    Args:
-        chains: Each chain's node addresses and public key.
-        pins: Each replica's fingerprint, by ID.
+    The configuration may be incomplete. An unknown key or fingerprint becomes a placeholder.
     """
-    replicas = " ".join(f"--replica {name}#{pin or 'PIN'}" for name, pin in pins.items())
-    commands = []
-    for addrs, key in chains:
-        pub_key = base64.b64encode(key).decode() or "KEY"
-        for addr in addrs:
-            listen = HostPort(addr.host, addr.port)
-            if addr.scheme is not Scheme.UNIX and not listen.is_loopback:
-                commands.append(f"cmkms relay --node {NODE.example} --listen {listen} --pub-key {pub_key} {replicas}")
-    return commands
-
-
-def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
-    """Return the relay commands for the nodes in a replica's configuration, which may be incomplete."""
     first_seen = TrustOnFirstUse(config.home, ())
     pins = {}  # An unknown fingerprint is empty.
     for name, peer in stored_members(config).items():
@@ -401,8 +353,15 @@ def relay_commands_of(config: NodeConfig, own_pin: str) -> list[str]:
             pins[name] = peer.pin
         else:
             pins[name] = remembered.hex() if remembered else ""
-    keys = (stored_key_in_use(config, chain) for chain in config.chain_ids)
-    return relay_commands(((key.validator_addrs, _pub_key_of(config, key)) for key in keys), pins)
+    replicas = " ".join(f"--replica {name}#{pin or 'PIN'}" for name, pin in pins.items())
+    commands = []
+    for key in (stored_key_in_use(config, chain) for chain in config.chain_ids):
+        pub_key = base64.b64encode(_pub_key_of(config, key)).decode() or "KEY"
+        for addr in key.validator_addrs:
+            listen = HostPort(addr.host, addr.port)
+            if addr.scheme is not Scheme.UNIX and not listen.is_loopback:
+                commands.append(f"cmkms relay --node {NODE.example} --listen {listen} --pub-key {pub_key} {replicas}")
+    return commands
 
 
 def _pub_key_of(config: NodeConfig, key_config: ChainConfig) -> bytes:

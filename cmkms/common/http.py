@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Iterable, Iterator
-from http import HTTPStatus
 from http.client import BadStatusLine
 from typing import Final
 
@@ -61,16 +60,6 @@ def cause_of(error: Exception) -> Exception:
         if isinstance(cause, OSError | BadStatusLine):
             return cause
     return error
-
-
-def suggest_https(url: str, failure: Exception | int) -> str:
-    """Return a hint to use HTTPS if an `http://` URL failed as it would at a TLS server, or else an empty string.
-
-    Such a server closes the connection, sends a TLS alert or, like nginx and Go, responds with status 400. `failure` is
-    an exception or an HTTP status.
-    """
-    is_typical = isinstance(failure, ConnectionResetError | BadStatusLine) or failure == HTTPStatus.BAD_REQUEST
-    return ". If the server uses TLS, start the URL with https://" if is_typical and url.startswith("http:") else ""
 
 
 def describe(cause: Exception) -> str:

@@ -27,10 +27,10 @@ MAX_WAIT_SECONDS: Final = 2.0
 """The longest that a request waits for the validator's other nodes to ask. It is below every timeout."""
 EMPTY_EXTENSION: Final = "empty_extension"
 FULL_EXTENSION: Final = "full_extension"
-"""What a signed precommit reports in place of a reason. Earlier releases send neither, and ignore both."""
+"""What a signed precommit reports in place of a reason."""
 
 UNUSED_STATE: Final = InitialWatermark(WatermarkKind.UNKNOWN, sign_bytes=b"")
-"""How an inactive guard reports a state file at height 0. Its kind is `UNKNOWN`, so no release acts on it."""
+"""How an inactive guard reports a state file at height 0. Its kind is `UNKNOWN`, so no replica acts on it."""
 
 MAX_REPORTED: Final = 64
 """Upper bound on the requests in one report. A replica with more sends several reports."""
@@ -174,7 +174,7 @@ class Delays(Struct, frozen=True):
 
     Attributes:
         ages: How many seconds ago each request in the accompanying report was answered.
-        stalls: The votes on hold. Only releases that predate `Timings` report these and `slow_write`.
+        stalls: The votes on hold. A replica sends these and `slow_write` empty, because `Timings` has both.
         slow_write: The duration of the slowest guard write in seconds, or 0 if none was slow.
         has_disk_failed: Whether a guard write has failed since the replica started.
     """

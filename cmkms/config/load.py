@@ -43,7 +43,6 @@ from cmkms.config.value_sources import (
     given_outside_file,
     raise_problems,
     read_config_file,
-    toml_string,
 )
 from cmkms.core.errors import ConfigError
 from cmkms.core.votes.names import KeyId
@@ -175,7 +174,7 @@ def load_unfinished(flags: Flags, environ: Mapping[str, str]) -> NodeConfig:
 def read_values(reader: Reader, home: Home) -> NodeConfig:
     """Parse every value. The caller must raise the reader's problems before using the result."""
     replica_id = _read_id(reader)
-    peers = _read_peers(reader, replica_id)
+    peers = _read_peers(reader)
     shares = _open_table(reader, settings.SHARES_TABLE, (settings.RENEW, settings.RECOVERY, settings.SEALED_BY))
     recovery = shares.optional(settings.RECOVERY, syntax.parse_recovery_key)
     sealed_by = shares.optional(settings.SEALED_BY, syntax.parse_secret_source)
@@ -251,30 +250,21 @@ def _read_id(reader: Reader) -> str:
     return reader.one(settings.ID, syntax.parse_replica_id)
 
 
-def _read_peers(reader: Reader, replica_id: str | None) -> tuple[Peer, ...]:
+def _read_peers(reader: Reader) -> tuple[Peer, ...]:
     """Read the peer list. It has no default, because replicas that each ran standalone would double-sign."""
     given = reader.given(settings.PEER)
     if given is not None and not given.is_empty:
         return reader.many(settings.PEER, syntax.parse_peer)
     if not reader.partial:
-        reader.problems.append(_describe_missing_peers(reader, replica_id))
+        reader.problems.append(_describe_missing_peers(reader))
     return ()
 
 
-def _describe_missing_peers(reader: Reader, replica_id: str | None) -> str:
-    """Return the error for a missing peer list, with the exact entry that a standalone replica would need."""
+def _describe_missing_peers(reader: Reader) -> str:
     key = settings.PEER.key
-    flag = settings.PEER.flag
-    raft_addr = reader.given(settings.RAFT_ADDR)
-    listening = None
-    if raft_addr and raft_addr.texts:
-        with contextlib.suppress(ValueError):
-            listening = syntax.parse_listen_addr(raft_addr.texts[0])
-    own_entry = standalone_entry(replica_id or settings.ID.example, listening)
     return (
-        f'{key} is missing. For a cluster, list every replica as "id=host:port" under {key} in {reader.file}, '
-        f"or pass each with {flag}, using the same list on every replica. For a standalone replica, set {key} = "
-        f"[{toml_string(str(own_entry))}] in {reader.file}, or pass {flag} {own_entry}"
+        f'{key} is missing. List every replica as "id=host:port" under {key} in {reader.file}, or pass each with '
+        f"{settings.PEER.flag}, using the same list on every replica. A standalone replica lists only itself"
     )
 
 

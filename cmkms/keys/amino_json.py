@@ -26,8 +26,6 @@ MAX_KEY_FILE_BYTES: Final = 16 * 1024
 _TYPE_NAME: Final = re.compile(r"(?:[a-z]{1,12}/|/tm\.)(?:Priv|Pub)Key[A-Za-z0-9_]{1,16}")
 """Matches type names that are safe to show in an error. Anything else could be a key pasted into the wrong field."""
 
-_OTHER_KEY_TYPES: Final = ("secp256k1eth", "sr25519", "bls12_381", "mldsa65")
-"""Unsupported key types that some CometBFT releases offer, in lower case."""
 
 _HEX_KEY: Final = re.compile(r"[0-9A-Fa-f]{128}")
 """Go's 64-byte key format in hex. Its second half proves that it is an Ed25519 key."""
@@ -88,7 +86,8 @@ def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
             raise SecretFileError(f"{path}: {field} is missing or is not {expected_form}")
     if type_name not in forms:
         expected = " or ".join(forms)
-        raise SecretFileError(f"{path}: {field}.type is {_describe_type(type_name)}, expected {expected}")
+        shown = f"'{type_name}'" if _TYPE_NAME.fullmatch(type_name) else "not a key type"
+        raise SecretFileError(f"{path}: {field}.type is {shown}, expected {expected}")
     value = _decode_base64(encoded)
     if value is None:
         raise SecretFileError(f"{path}: {field}.value is not valid base64: {_RESTORE}")
@@ -100,15 +99,6 @@ def _load_value(value: bytes, read: Callable[[bytes], T], name: str, path: Path)
         return read(value)
     except ValueError as error:
         raise SecretFileError(f"{path}: {name} {error}") from None
-
-
-def _describe_type(type_name: str) -> str:
-    """Describe an unexpected key type for an error, quoting it only if it cannot be a misplaced private key."""
-    shown = f"'{type_name}'" if _TYPE_NAME.fullmatch(type_name) else "not a key type"
-    normalized = type_name.lower().replace("ml_dsa_65", "mldsa65")
-    if any(other in normalized for other in _OTHER_KEY_TYPES):
-        return f"{shown}, which this release does not support"
-    return shown
 
 
 def _decode_base64(text: str) -> bytes | None:

@@ -22,7 +22,6 @@ SIGNATURE_BYTES: Final = 64
 
 GO_PRIVATE_BYTES: Final = 64
 """The size of a private key in Go's format, which is the seed followed by the public key."""
-_YUBIHSM_EXPORT_BYTES: Final = 96
 
 ADDRESS_BYTES: Final = 20
 """An address is the first 20 bytes of the public key's SHA-256 (see CometBFT's `crypto/tmhash`)."""
@@ -80,12 +79,8 @@ def seed_of(value: bytes) -> bytes:
     An expanded key (scalar and prefix) has the same length, and treating it as a seed would yield a *different* key.
     Raises `ValueError` with a message that reveals nothing about the value.
     """
-    if len(value) == SEED_BYTES:
-        raise ValueError("is only a 32-byte seed, expected 64 bytes (the seed followed by its public key)")
-    if len(value) == _YUBIHSM_EXPORT_BYTES:
-        raise ValueError("is a 96-byte YubiHSM export, which this release does not support")
     if len(value) != GO_PRIVATE_BYTES:
-        raise ValueError(f"is {len(value)} bytes long, expected {GO_PRIVATE_BYTES}; restore the file from your backup")
+        raise ValueError(f"is {len(value)} bytes long, expected {GO_PRIVATE_BYTES} (a seed and its public key)")
     seed = value[:SEED_BYTES]
     public_half = value[SEED_BYTES:]
     if bytes(SigningKey(seed).verify_key) != public_half:

@@ -100,10 +100,7 @@ class Sealer(Unpicklable):
                 # Seal later files with the same salt, so that they need no further key derivation.
                 self._derivation = derivation
                 return secret
-        message = f"cannot decrypt {path}: the passphrase is wrong or the file is corrupt"
-        if self._passphrase != self._passphrase.strip():
-            message += "; the passphrase starts or ends with whitespace, so remove that if it is unintended"
-        raise SecretFileError(message)
+        raise SecretFileError(f"cannot decrypt {path}: the passphrase is wrong or the file is corrupt")
 
     def _derive_key(self, derivation: _Derivation, passphrase: bytes) -> bytes:
         if (derivation, passphrase) not in self._keys:

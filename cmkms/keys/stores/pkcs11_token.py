@@ -130,7 +130,9 @@ class Token:
             except (pkcs11.DataLenRange, pkcs11.DataInvalid) as error:
                 raise InputRejectedError(f"{where}: {type(error).__name__}") from None
             except pkcs11.PKCS11Error as error:
-                reason = f"{type(error).__name__} {error}".rstrip() + self._hint(error)
+                reason = f"{type(error).__name__} {error}".rstrip()
+                if isinstance(error, pkcs11.NoSuchToken):
+                    reason += f"; the tokens visible to user {os.geteuid()} are: {self._list_tokens('label')}"
                 self._count_failure(key_name, reason)
                 raise self._unavailable_error(key_name, reason) from None
 
@@ -206,34 +208,6 @@ class Token:
         self._accepted_pin = pin
         self._rejections.clear()
         return session
-
-    def _hint(self, error: pkcs11.PKCS11Error) -> str:
-        """Return the most likely cause of an error that comes without a message."""
-        is_yubihsm = "yubihsm" in f"{self._label} {Path(self._module_path).name}".lower()
-        match error:
-            case pkcs11.NoSuchToken() | pkcs11.TokenNotPresent() if is_yubihsm:
-                return "; check that yubihsm-connector is running at the address in the module's configuration file"
-            case pkcs11.TokenNotPresent():
-                return "; its slot reports no token, so check that the device is connected and unlocked"
-            case pkcs11.NoSuchToken():
-                tokens = self._list_tokens("label")
-                return (
-                    f"; the tokens visible to user {os.geteuid()} are: {tokens} (tokens created by other users "
-                    "are not visible)"
-                )
-            case pkcs11.ArgumentsBad() | pkcs11.FunctionFailed() if is_yubihsm:
-                # Yubico's module reports both mistakes in these ways.
-                return (
-                    f"; check that YUBIHSM_PKCS11_CONF names a file with a `connector` line that user {os.geteuid()} "
-                    "can read, and that the PIN starts with the four hex digits of the authentication key's ID"
-                )
-            case pkcs11.GeneralError() | pkcs11.ArgumentsBad():
-                return (
-                    f"; check that user {os.geteuid()} can read the module's configuration (for SoftHSM, "
-                    "SOFTHSM2_CONF sets its path)"
-                )
-            case _:
-                return ""
 
     def _list_tokens(self, attribute: str) -> str:
         """List the labels of all of the module's tokens, or the serial numbers of those with the configured label."""

@@ -183,7 +183,7 @@ class StoreClient:
                 status, location, content = self._send(url, method, target, headers, data, timeout or _TIMEOUT_SECONDS)
                 # A standby may redirect to the active server. Try that one next, provided that it is configured.
                 untried.sort(key=lambda candidate: not location.startswith(f"{candidate}/"))  # A match sorts first.
-                return Reply(url, status, self._parse_response(url, status, location, content))
+                return Reply(url, status, self._parse_response(status, location, content))
             except UnavailableError as error:
                 errors.append(f"{self._table.store} at {url}: {error}")
                 if isinstance(error, BusyError):
@@ -218,7 +218,7 @@ class StoreClient:
         except (HTTPError, OSError) as error:
             # Drop the pool so that the next attempt reloads the certificate files.
             self._pools.pop(url, None)
-            raise UnavailableError(_explain(error, url)) from None
+            raise UnavailableError(_explain(error)) from None
 
     def _new_pool(self, url: str) -> urllib3.PoolManager | urllib3.HTTPConnectionPool:
         """Open a connection pool, using the proxy from the environment if there is one."""
@@ -252,7 +252,7 @@ class StoreClient:
         reason = error.strerror or error
         return ConfigError(f"[{self._table.store}] {setting}: cannot load the file: {reason}. Expected {expected}")
 
-    def _parse_response(self, url: str, status: int, location: str, content: bytes) -> dict[str, Any]:
+    def _parse_response(self, status: int, location: str, content: bytes) -> dict[str, Any]:
         """Return a response's JSON object, or raise `UnavailableError` if the next address should be tried instead."""
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _TEMPORARY_STATUSES:
             error_type = BusyError if status == HTTPStatus.TOO_MANY_REQUESTS else UnavailableError
@@ -270,8 +270,7 @@ class StoreClient:
         except ValueError:
             answer = None
         if not isinstance(answer, dict):
-            hint = http.suggest_https(url, status)
-            raise UnavailableError(f"the response is truncated, or this is not the address of the API{hint}")
+            raise UnavailableError("the response is truncated, or this is not the scheme and address of the API")
         return answer
 
 
@@ -310,11 +309,11 @@ def _is_http_url(url: str) -> bool:
     return parts.scheme in {"http", "https"}
 
 
-def _explain(error: Exception, url: str) -> str:
+def _explain(error: Exception) -> str:
     cause = http.cause_of(error)
     if isinstance(cause, ResolveError):
         return str(cause)
-    remedy = f"check the address and the network{http.suggest_https(url, cause)}"
+    remedy = "check the scheme, the address and the network"
     return text_of(explain_tls(cause, _TO_TRUST, _TO_IDENTIFY)) or f"cannot connect: {http.describe(cause)}; {remedy}"
 
 

@@ -21,7 +21,6 @@ from cmkms.core.errors import (
     CredentialError,
     OperatorError,
     RefusedError,
-    SecretFileError,
 )
 from cmkms.core.files import read_bounded
 from cmkms.keys.file import encode_key
@@ -67,7 +66,7 @@ class Vault(TextStore):
                 _refuse_deleted(name, answer)
                 raise self._client.missing_key(
                     f"vault:{name}: no such secret (status {status}); expected MOUNT/PATH in a KV version 2 engine, "
-                    f"as for `vault kv get`{self._data_prefix_hint(name)}"
+                    "as for `vault kv get`, without data/"
                 )
 
     def create(self, name: str, key: WholeKey) -> None:
@@ -107,17 +106,8 @@ class Vault(TextStore):
     def _call(self, method: str, name: str, body: Any = None) -> tuple[int, dict[str, Any]]:
         mount, path = self._mount_and_path(name)
         verb = "read" if method == "GET" else "create"
-        denial_hint = f"no policy allows it to {verb} {mount}/data/{path}{self._data_prefix_hint(name)}"
+        denial_hint = f"no policy allows it to {verb} {mount}/data/{path}"
         return self._client.ask(method, f"/{quote(mount)}/data/{quote(path)}", name, denial_hint, body=body)
-
-    def _data_prefix_hint(self, name: str) -> str:
-        """Suggest a correction if the name was copied from a policy or the API, where paths start with `data/`.
-
-        We do not strip the prefix automatically, because a secret's own path may also start that way.
-        """
-        mount, path = self._mount_and_path(name)
-        prefix, _, rest = path.partition("/")
-        return f"; try it without data/: vault:{mount}/{rest}" if prefix == "data" and rest else ""
 
     def _mount_and_path(self, name: str) -> tuple[str, str]:
         """Return the mount and the path. Only a configured mount may contain slashes."""
@@ -152,7 +142,7 @@ def _log_in(table: StoreTable, client: StoreClient) -> Login:
     headers = {"X-Vault-Request": "true"}
     if namespace := table.get("namespace"):
         headers["X-Vault-Namespace"] = namespace
-    if configured_token := _given_token(table):
+    if configured_token := table.secret("token"):
         return Issued(headers | {"X-Vault-Token": configured_token}, lifetime=None)
     if new_token := _new_token(table, client, headers):
         headers["X-Vault-Token"] = new_token.secret
@@ -162,13 +152,6 @@ def _log_in(table: StoreTable, client: StoreClient) -> Login:
     # https://developer.hashicorp.com/vault/docs/agent-and-proxy/proxy/apiproxy.
     client.refusal_hint = "[vault] has no token, role or role_id and no agent at that address provides auto-auth"
     return Issued(headers, lifetime=None)
-
-
-def _given_token(table: StoreTable) -> str:
-    try:
-        return table.secret("token")
-    except SecretFileError as error:
-        raise SecretFileError(f"{error}. If an agent writes this file, set mode = 0600 in its sink's config") from None
 
 
 def _new_token(table: StoreTable, client: StoreClient, headers: Mapping[str, str]) -> Issued[str] | None:

@@ -279,8 +279,7 @@ class Endpoint:
             remedy = "check the node's load, and that no firewall blocks this host"
             return RpcTimeoutError(EndpointFails.of(self.name, f"{call} timed out", remedy))
         error_type = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
-        remedy = CHECK_ADDRESS + http.suggest_https(self.name, cause)
-        return error_type(EndpointFails.of(self.name, f"no response: {http.describe(cause)}", remedy))
+        return error_type(EndpointFails.of(self.name, f"no response: {http.describe(cause)}", CHECK_ADDRESS))
 
     def _check_status(self, call: str, response: urllib3.BaseHTTPResponse) -> None:
         """Raise `RpcError` unless the response, whether a result or an error, came from the node itself."""
@@ -320,9 +319,8 @@ class Endpoint:
                 )
             case HTTPStatus.EXPECTATION_FAILED:  # sent by Sei
                 return Hinted(f"{summary}: the node is lagging", "wait until it has caught up")
-        hint = http.suggest_https(self.name, status)
         checks = f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}"
-        return Hinted(summary, checks + hint)
+        return Hinted(summary, checks)
 
     def _describe_redirect(self, location: str) -> str:
         """Return only the scheme and host of a redirect's target, because the rest may contain an API key."""

@@ -14,9 +14,6 @@ from tests.support.sources import sources
 FORMATTERS = {
     "cmkms/cli/commands/cluster/activate.py: _last_known",
     "cmkms/cli/tables.py: short_address",
-    "cmkms/common/http.py: suggest_https",
-    "cmkms/keys/stores/pkcs11_token.py: _hint",
-    "cmkms/keys/stores/vault.py: _data_prefix_hint",
     "cmkms/monitoring/logs.py: render",
     "cmkms/monitoring/on_chain.py: describe_age",
     "cmkms/monitoring/on_chain.py: describe_missed",

@@ -68,9 +68,7 @@ def test_missing_extra_is_reported_with_install_command(operator, monkeypatch, c
     root = sys.modules["cmkms.cli.app"]
     monkeypatch.setattr(root, "_load", root._load.__wrapped__)  # Other tests have cached the real command.
     missing = "httpx is not installed; run pip install 'cmkms[secrets]'"
-    shown = operator.run(command, "--help")
     ran = operator.run(command, "run", "--", "program", "--json")
-    assert (shown.code, missing in shown.out) == (0, True)
     assert (ran.code, missing in ran.err) == (2, True)
 
 

@@ -43,22 +43,12 @@ def test_address_on_the_relay_port_gets_no_warning(operator, tmp_path, command):
     assert (ran.code, WARNING in ran.out) == (0, False)
 
 
-@pytest.mark.parametrize(("old_port", "relay_port"), [(26659, 9440), (1234, 9440), (9440, 9441)])
-def test_import_keeps_the_relay_off_the_port_of_the_old_signer(operator, tmp_path, old_port, relay_port):
+@pytest.mark.parametrize("old_port", [26659, 1234, 9440])
+def test_import_warns_about_the_port_of_the_old_signer(operator, tmp_path, old_port):
     old = shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     replace_in(old / "tmkms.toml", "127.0.0.1:26520", f"10.0.0.20:{old_port}")
     ran = operator.run("import", str(old), *NODES, *TTL, "--out", str(tmp_path / "new"))
     assert f"{WARNING} tcp://10.0.0.20:{old_port}." in ran.out
-    assert re.findall(r"--listen (\S+:\d+)", ran.out) == [f"10.0.0.20:{relay_port}"]
-
-
-@pytest.mark.parametrize(("port", "relay_port"), [(26659, 9440), (7000, 7000)])
-def test_cluster_init_keeps_the_relay_off_the_usual_node_port(operator, tmp_path, port, relay_port):
-    settings = ("--chain-id", "test-1", "--validator-addr", f"tcp://10.0.0.20:{port}", "--out", str(tmp_path / "new"))
-    ran = operator.run("cluster", "init", "--generate-key", *NODES, *TTL, *settings)
-    assert re.findall(r"--listen (\S+:\d+)", ran.out) == [f"10.0.0.20:{relay_port}"]
-    # An existing relay has to be set up again at the address that the replicas dial.
-    assert f"--listen 10.0.0.20:{port} " in operator.run("identity", "show", "--home", str(tmp_path / "new/a")).err
 
 
 def test_chain_add_warns_and_says_how_to_undo_it(operator, tmp_path):

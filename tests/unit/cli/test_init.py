@@ -59,9 +59,8 @@ class TestMissingPeerList:
         file = operator.config_file
         assert (ran.code, ran.out, ran.err.count("\n")) == (2, "", 1)
         message = ran.err.replace('\\"', '"')  # `start` logs the error as JSON
-        assert "peer is missing. For a cluster" in message
+        assert "peer is missing" in message
         assert f'as "id=host:port" under peer in {file}, or pass each with --peer' in message
-        assert f'For a standalone replica, set peer = ["node-0=127.0.0.1:9430"] in {file}' in message
         assert not list((operator.home / "data").iterdir())
 
 

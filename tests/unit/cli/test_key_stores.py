@@ -241,7 +241,7 @@ def test_agent_token_file_must_be_private(ready, bao):
     token = ready.write_secret("token", login["auth"]["client_token"])
     token.chmod(0o640)
     ready.append(vault(bao, login='token = "file:priv/token"'))
-    assert "mode = 0600 in its sink's config" in move(ready).refused
+    assert "must be private to its owner" in move(ready).refused
     token.chmod(0o600)
     assert move(ready).code == 0
 
@@ -326,14 +326,6 @@ def test_deleted_and_destroyed_secrets_get_different_advice(ready, bao):
     bao.do("PUT", "secret/destroy/validator", {"versions": [1]})
     ran = ready.at_home("key", "check")
     assert (ran.code, "vault kv put secret/validator @" in ran.err, "undelete" in ran.err) == (2, True, False)
-
-
-def test_policy_style_path_suggests_the_correct_reference(ready, bao):
-    moved(ready, vault(bao))
-    ready.edit("vault:secret/", "vault:secret/data/")
-    assert "without data/: vault:secret/validator" in ready.at_home("key", "check").err
-    bao.allow({"secret/*": ["read"]})
-    assert "without data/: vault:secret/validator" in ready.at_home("key", "check").err
 
 
 def test_invalid_name_is_not_reported_as_existing_secret(ready, infisical):

@@ -63,15 +63,15 @@ def test_saved_settings_are_loaded(operator, tmp_path):
     assert (str(saved.node), len(saved.replicas)) == (NEEDED["node"], 3)
 
 
-def test_relay_command_printed_by_cluster_init_is_complete(operator, tmp_path):
+def test_relay_command_printed_by_identity_show_is_complete(operator, tmp_path):
     nodes = [f"--replica={name}=10.0.0.1{number}:9430" for number, name in enumerate("abc")]
     chain = ("--chain-id", "test-1", "--validator-addr", "tcp://10.0.0.20:9440", "--generate-key")
-    ran = operator.run("cluster", "init", *nodes, *chain, "--out", str(tmp_path / "set"))
-    (command,) = re.findall(r"^ +cmkms (relay .+)$", ran.out, re.MULTILINE)
+    operator.run("cluster", "init", *nodes, *chain, "--out", str(tmp_path / "set"))
+    ran = operator.run("identity", "show", "--home", str(tmp_path / "set" / "b"))
+    (command,) = re.findall(r"^cmkms (relay .+)$", ran.err, re.MULTILINE)
     assert operator.run(*shlex.split(command), "--save", "--home", str(tmp_path / "relay")).code == 0
     saved = load(tmp_path / "relay")
     assert ([*saved.replicas.values()], str(saved.listen)) == ([*"abc"], "10.0.0.20:9440")
-    assert f"cmkms {command}" in operator.run("identity", "show", "--home", str(tmp_path / "set" / "b")).err
 
 
 def test_id_shown_before_setup_is_the_id_of_the_saved_relay(operator, tmp_path):

@@ -133,9 +133,8 @@ class TestMissingValues:
         found = problems(tmp_path, "")
         assert found == [
             (
-                'peer is missing. For a cluster, list every replica as "id=host:port" under peer in config.toml, '
-                "or pass each with --peer, using the same list on every replica. For a standalone replica, set peer "
-                '= ["host-7=127.0.0.1:9430"] in config.toml, or pass --peer host-7=127.0.0.1:9430'
+                'peer is missing. List every replica as "id=host:port" under peer in config.toml, or pass each with '
+                "--peer, using the same list on every replica. A standalone replica lists only itself"
             ),
             'chain_id is missing; add chain_id = "CHAIN" to config.toml, or pass --chain-id CHAIN (such as testnet-1)',
             (
@@ -146,9 +145,9 @@ class TestMissingValues:
 
 
 class TestPeers:
-    def test_missing_peer_list_suggests_the_setting(self, tmp_path):
+    def test_peer_list_has_no_default(self, tmp_path):
         content = GOOD.replace('peer = ["node-0=10.0.0.10:9430"]', "")
-        assert 'set peer = ["node-0=10.0.0.10:9430"] in' in problem(tmp_path, content)
+        assert "peer is missing" in problem(tmp_path, content)
 
     def test_peer_list_without_this_replica_is_refused(self, tmp_path):
         found = problem(tmp_path, GOOD, peer=peers(3)[1:])

@@ -23,7 +23,7 @@ def test_secret_decrypts_only_with_its_passphrase_and_owner():
     assert sealer.open(content, FILE, HERE) == b"a secret"
     with pytest.raises(SecretFileError, match="the passphrase is wrong or the file is corrupt"):
         Sealer(b"wrong").open(content, FILE, HERE)
-    with pytest.raises(SecretFileError, match="starts or ends with whitespace"):
+    with pytest.raises(SecretFileError, match="the passphrase is wrong"):
         Sealer(b"correct ").open(content, FILE, HERE)
     with pytest.raises(SecretFileError, match="encrypted for replica 'node-0', not 'node-1'"):
         sealer.open(content, FILE, HERE | {"replica": "node-1"})

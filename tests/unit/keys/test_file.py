@@ -74,9 +74,9 @@ REFUSED = {
     ),
     "an expanded key": (with_priv_key(ED25519, b64(bytes(range(64)))), NO_SEED),
     "64 bytes that are no seed and its public key": (b64(SEED + SEED), "an expanded key"),
-    "a seed alone": (with_priv_key(ED25519, b64(SEED)), "is only a 32-byte seed, expected 64 bytes"),
+    "a seed alone": (with_priv_key(ED25519, b64(SEED)), "is 32 bytes long, expected 64"),
     "the node's P2P key": (with_priv_key(ED25519, b64(SEED + PUB_KEY)), "node_key.json"),
-    **{name: (with_priv_key(name, b64(SEED)), f"'{name}', which this release does not support") for name in TYPES},
+    **{name: (with_priv_key(name, b64(SEED)), f"'{name}', expected ") for name in TYPES},
 }
 
 

@@ -259,14 +259,14 @@ REACTIONS_TO_PLAINTEXT = {
 
 
 @pytest.mark.parametrize("reaction", REACTIONS_TO_PLAINTEXT)
-def test_plain_http_to_a_tls_port_suggests_https_for_nodes_and_key_stores(reaction, tmp_path):
+def test_plain_http_to_a_tls_port_names_the_address(reaction, tmp_path):
     operator = Operator(tmp_path / "home")
     operator.init("--standalone")
     with raw([REACTIONS_TO_PLAINTEXT[reaction]]) as url:
-        assert "start the URL with https://" in failure(url)
+        assert url in failure(url)
         store = f'chain_id = "c"\nkey = "vault:secret/key"\n[vault]\naddr = "{url}"\ntoken = "dummy"'
         (operator.home / "config.toml").write_text(store)
-        assert "start the URL with https://" in operator.at_home("key", "show").err
+        assert url in operator.at_home("key", "show").err
 
 
 def test_closed_port_does_not_suggest_https():
