@@ -127,9 +127,9 @@ async def test_one_of_two_chains_moves_to_tmkms_and_back(site):
         f"{CMKMS} shares recovery-key --out recovery.key",
     ):
         said = await run(f"! {mistake}")
-        assert ("needs access" in said, "chown" in said) == (True, False), said
+        assert ("by user cmkms" in said, "chown" in said) == (True, False), said
     await run("install -d -o nobody /home/operator; install -o nobody testnet-2.json /home/operator")
-    assert "sudo install -o cmkms" in await run(f"cd /home/operator; ! {add} testnet-2.json")
+    assert "use a copy that user cmkms owns" in await run(f"cd /home/operator; ! {add} testnet-2.json")
     assert "that this user can read" in await run(f"! {CMKMS} cluster activate testnet-1 --from testnet-2.json")
     assert "[vault]" in await run(f"{add} vault:secret/validator; {CMKMS} chain remove testnet-3 --yes")
 

@@ -50,23 +50,11 @@ def extract(root: Path) -> Interface:
         *_client_api(),
     ):
         interface[subject].update(members)
-    for event, name in _earlier_event_names(root):
-        if f"log {event}" in interface:
-            interface[f"log {name}"] |= interface[f"log {event}"]
     return dict(interface)
 
 
-def _earlier_event_names(root: Path) -> Iterator[tuple[str, str]]:
-    """Yield each reworded event with every earlier name that its JSON lines still carry."""
-    if (root / "cmkms/monitoring/compat.py").exists():
-        compat = import_module("cmkms.monitoring.compat")
-        yield from getattr(compat, "FORMER_EVENTS", {}).items()  # the table in earlier releases
-        for event, names in getattr(compat, "RELEASED_EVENTS", {}).items():
-            yield from ((event, name) for name in names if name)
-
-
 def log_events(source: str) -> Entries:
-    """Yield the fields of each log event, under its current text and under any text given as `formerly`.
+    """Yield the fields of each log event.
 
     A variable resolves to the last value assigned to it above the call.
     """
@@ -78,13 +66,12 @@ def log_events(source: str) -> Entries:
         if not isinstance(node, ast.Call):
             variables.update(_assignments(node))
         elif node.args and _is_log_method(_resolve(node.func, variables)):
-            fields = {keyword.arg for keyword in node.keywords if keyword.arg} - {"formerly"}
+            fields = {keyword.arg for keyword in node.keywords if keyword.arg}
             for unpacked in (_resolve(keyword.value, variables) for keyword in node.keywords if not keyword.arg):
                 fields.update(_strings(unpacked.keys if isinstance(unpacked, ast.Dict) else ()))
-            former = (keyword.value for keyword in node.keywords if keyword.arg == "formerly")
             first = node.args[0]
             texts = (first.body, first.orelse) if isinstance(first, ast.IfExp) else (first,)
-            if events := list(_strings(_resolve(text, variables) for text in (*texts, *former))):
+            if events := list(_strings(_resolve(text, variables) for text in texts)):
                 yield from ((f"log {event}", fields) for event in events)
             elif fields:
                 yield COMPUTED_EVENTS, [" ".join(sorted(fields))]
@@ -121,10 +108,11 @@ def _routes(path: Path, source: str) -> Entries:
 
 
 def _commands(command: Any, name: str) -> Entries:
-    yield (
-        f"command {name}",
-        [flag for item in command.params for flag in (*item.opts, *item.secondary_opts) if flag.startswith("-")],
-    )
+    """Yield the commands and flags that `--help` shows."""
+    if command.hidden:
+        return
+    shown = [item for item in command.params if not item.hidden]
+    yield f"command {name}", [flag for item in shown for flag in (*item.opts, *item.secondary_opts) if flag[0] == "-"]
     for word in getattr(command, "commands", ()):
         _, subcommand, _ = command.resolve_command(typer.Context(command), [word])
         yield from _commands(subcommand, f"{name} {word}")
@@ -135,7 +123,7 @@ def _settings(root: Path) -> Entries:
     module = import_module("cmkms.settings" if (root / "cmkms/settings.py").exists() else "cmkms.config.settings")
     for table, settings in vars(module).items():
         if table.endswith("_SETTINGS"):
-            names = [name for item in settings for name in (item.key, item.formerly, *item.variables)]
+            names = [name for item in settings for name in (item.key, *item.variables)]
             yield f"settings {table.removesuffix('_SETTINGS').lower()}", filter(None, names)
 
 
