@@ -101,7 +101,7 @@ def test_private_key_is_ignored_when_test_keys_are_in_use(tmp_path, listed, capf
     configure_logging("info", "json")
     server = opened(tmp_path, OWN + bytes(SigningKey(OWN).verify_key), listed)
     assert bytes(server.key) == trial_seed(1)
-    assert "--p2p-private-key is not used" in capfd.readouterr().err
+    assert "--p2p-private-key is ignored" in capfd.readouterr().err
 
 
 def test_private_key_must_match_listed_public_key(tmp_path):

@@ -167,7 +167,7 @@ def test_threshold_override_applies_only_while_set(tmp_path, capfd):
     assert renew(2) == {2}
     assert operators.recoverable() == {key}
     logged = [line for line in capfd.readouterr().err.splitlines() if "--threshold-override" in line]
-    assert ["begins" in line for line in logged] == [True] * 3 + [False] * 3
+    assert ["now in effect" in line for line in logged] == [True] * 3 + [False] * 3
     assert ["3 of 3" in line for line in logged] == [True] * 3 + [False] * 3
 
 
