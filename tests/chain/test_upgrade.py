@@ -63,7 +63,7 @@ def test_chain_keeps_advancing_during_rolling_upgrade(make_node, archive, before
     node = make_node(COMETBFT_0_38, "chain", transport=Transport.TCP, chain_id="upgraded-1", consensus={})
     names = ("node-0", "node-1", "node-2")
     homes = tmp_path / "homes"
-    members = [word for name in names for word in ("--node", f"{name}=127.0.0.1:{free_port()}")]
+    members = [word for name in names for word in ("--replica", f"{name}=127.0.0.1:{free_port()}")]
     common = ("--chain-id", node.chain_id, "--validator-addr", node.laddr, "--http-addr", f"127.0.0.1:{free_port()}")
     run_cmkms("cluster", "init", *members, *common, "--key", str(node.key_file), "--out", str(homes))
     with ExitStack() as running:
@@ -74,7 +74,7 @@ def test_chain_keeps_advancing_during_rolling_upgrade(make_node, archive, before
             machines.append(running.enter_context(Machine(tmp_path / name, {HOME: disk}, network=os.getpid())))
             install_by_hand(machines[-1], before, homes / name)
         as_service = ("runuser", "-u", "cmkms", "--", "/opt/cmkms/bin/cmkms")
-        machines[0].run(*as_service, "cluster", "begin", "--home", HOME, "--never-signed", "--yes")
+        machines[0].run(*as_service, "cluster", "activate", "--home", HOME, "--never-signed", "--yes")
         machines[0].run(*as_service, "cluster", "wait", "--home", HOME, "--all")
         node.start()
         node.wait_for_height(5, SECONDS)
