@@ -45,7 +45,6 @@ from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
 from cmkms.nodes.rpc.standing import Standing
 from cmkms.problems import Problem
