@@ -38,6 +38,7 @@ _FACTS = ChainStatus(
     inclusion=Inclusion("included", "block 19 has this validator's precommit", 19),
     nodes=(ValidatorNode("tcp://10.0.0.20:26659", ("a",), 0.012, 20),),
     timeline={Stage.NODE_LINK: 0.012, Stage.DISK: 0.001},
+    served=1,
     spare=1,
     needed=2,
     roster=RosterStatus(1, ("a", "b", "c"), 2, "2026-12-21T07:00:00.000Z", ("a", "b")),

@@ -13,13 +13,17 @@ from msgspec import Struct, convert, to_builtins
 
 from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.core.json_text import read_json
-from cmkms.replica.control.replies import TRY_AGAIN, Refusal
+from cmkms.replica.control.replies import TRY_AGAIN, UNKNOWN_REQUEST, Refusal
 from cmkms.replica.control.requests import REQUEST_TYPES, AnyRequest
 
 _MAX_QUOTED: Final = 80
 """Maximum number of characters of a request to quote in an error message."""
 
 _Reply = TypeVar("_Reply", bound=Struct)
+
+
+class UnknownRequestError(OperatorError):
+    """The request is of a type that this replica does not have."""
 
 
 def encode_line(document: Mapping[str, object]) -> bytes:
@@ -53,10 +57,7 @@ def decode_request(line: bytes) -> AnyRequest:
     if not isinstance(tag, str) or not isinstance(document.get("chain"), str | None):
         raise OperatorError(f"the request type and the chain ID must be strings: {quote_value(document)}")
     if tag not in REQUEST_TYPES:
-        raise OperatorError(
-            f"the running replica does not support the request {quote_value(tag)}; use the version of cmkms that "
-            "started it, or restart it with this one"
-        )
+        raise UnknownRequestError(f"unknown request {quote_value(tag)}")
     try:
         return convert(document, REQUEST_TYPES[tag])
     except ValueError as error:
@@ -86,4 +87,9 @@ def decode_reply(line: bytes, reply_type: type[_Reply]) -> _Reply:
     if document.get("ok") is True:
         return convert(document, reply_type)
     refusal = convert(document, Refusal)
+    if refusal.code == UNKNOWN_REQUEST:
+        raise OperatorError(
+            "the running replica is from a different release and does not support this command. Use the release that "
+            "started it, or restart it with this one"
+        )
     raise TryAgainError(refusal.reason) if refusal.code == TRY_AGAIN else OperatorError(refusal.reason)

@@ -21,6 +21,8 @@ from cmkms.signing.shares.status import SharesStatus
 
 TRY_AGAIN: Final = "try-again"
 """The `Refusal.code` for a request that may be repeated."""
+UNKNOWN_REQUEST: Final = "unknown-request"
+"""The `Refusal.code` for a request of an unknown type."""
 
 
 class Refusal(Struct, frozen=True, omit_defaults=True):

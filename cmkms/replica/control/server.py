@@ -18,8 +18,8 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.core.errors import OperatorError, TryAgainError
-from cmkms.replica.control.codec import decode_request, encode_reply
-from cmkms.replica.control.replies import TRY_AGAIN, Refusal
+from cmkms.replica.control.codec import UnknownRequestError, decode_request, encode_reply
+from cmkms.replica.control.replies import TRY_AGAIN, UNKNOWN_REQUEST, Refusal
 from cmkms.replica.control.requests import AnyRequest
 from cmkms.replica.control.socket_path import short_name
 
@@ -43,6 +43,8 @@ def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
     """Return the reply to a request line. Every error becomes a refusal, so no request can crash the process."""
     try:
         request = decode_request(line)
+    except UnknownRequestError as error:
+        return encode_reply(Refusal(str(error), UNKNOWN_REQUEST))
     except OperatorError as error:
         return _refuse(error)
     try:

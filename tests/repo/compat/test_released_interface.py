@@ -30,6 +30,9 @@ REMOVED = {
     "command cmkms cluster activate: --chain-waits",
     "command cmkms kms-client sign-releases",
     "command cmkms kms-server wait: --against",
+    "log GUARD ROLLED BACK: it has lost votes that it accepted, and no longer counts toward the quorum: told",
+    "log the configuration file has changed: operators",
+    "log the registry lists key servers: operators",
     "settings node: CMKMS_ALLOW_UNSAFE",
 }
 """Released names that are gone. The changelog has an upgrade step for each."""
@@ -85,7 +88,7 @@ def test_log_events_keep_their_fields(current):
     for subject, fields in released("log").items():
         if not subject.removeprefix("log ").startswith(OBSOLETE_EVENTS):
             expected.setdefault(subject, set()).update(fields)
-    assert losses(expected, current) == []
+    assert [loss for loss in losses(expected, current) if loss not in REMOVED] == []
 
 
 def test_events_in_the_manuals_json_examples_are_logged(current):

@@ -60,7 +60,7 @@ def with_guard(**changed):
 
 
 ASKS_ANOTHER = ConnectionStatus("tcp://10.0.0.20:26659", "refused", "", detail="the node asks for chain 'x-1'")
-OTHER_CHAIN = judged(found(connections=(ASKS_ANOTHER,)))
+OTHER_CHAIN = judged(found(connections=(ASKS_ANOTHER,), served=0))
 UNABLE = found(obstacle=Verbatim("c (never seen)"))
 SHOWN = {
     "a maintenance": (

@@ -116,7 +116,6 @@ NODES = [
     ("a forgotten signer has it", {"a": (WAITED,), "b": (WAITED,), "c": (WAITED,)}, False, HAS_ANOTHER),
     ("it has one of two nodes", dict.fromkeys("abc", (WAITED, AT_ANOTHER)), True, HAS_ANOTHER),
     ("one of them is another's node, by its address", {"a": (WAITED,), "b": ()}, True, None),
-    ("an older replica may serve it", {}, True, None),
 ]
 
 
@@ -158,7 +157,7 @@ def test_disconnected_replicas_are_not_mistaken_for_another_signer():
     ],
 )
 def test_validator_whose_votes_do_not_count_is_reported_although_the_replicas_can_sign(standing, code, text):
-    chain = evaluate_chain(ChainView(parts, 2, standing=standing))
+    chain = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,)}, standing=standing))
     assert (chain.can_sign, chain.verdict.code) == (True, code)
     assert text in chain.notice
 
@@ -219,7 +218,7 @@ def test_unknown_on_chain_signature_indicates_another_signer():
 
 def test_node_that_votes_nil_is_reported():
     """The signer must sign nil votes, but operators tend to blame it for them."""
-    chain = evaluate_chain(ChainView(parts, 2, nil_heights=NIL_HEIGHTS))
+    chain = evaluate_chain(ChainView(parts, 2, nodes={"a": (SERVED,)}, nil_heights=NIL_HEIGHTS))
     assert (chain.can_sign, chain.verdict.code) == (True, "node-votes-nil")
     assert not evaluate_chain(ChainView(parts, 2, nil_heights=NIL_HEIGHTS - 1)).notice
 

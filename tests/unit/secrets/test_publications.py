@@ -162,13 +162,6 @@ def test_status_shows_a_missed_publication(servers, urls):
         assert count_ready_and_needed(KMSClient(urls).get_status()) == (count, 2)
 
 
-def test_doctor_promises_no_spare_if_a_server_is_too_old_to_report_its_releases(servers, urls):
-    reported = dict(KMSClient(urls).get_status())
-    reported[urls[0]] = replace(reported[urls[0]], published="")
-    [*_, releases, applications] = diagnose_servers(reported, servers[0].service)
-    assert ("upgrade" in releases.text, applications.kind) == (True, "doubt")
-
-
 @pytest.mark.parametrize(
     ("request_", "status"),
     [

@@ -9,7 +9,7 @@ import pytest
 
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control.client import call
-from cmkms.replica.control.codec import parse_line
+from cmkms.replica.control.codec import decode_reply, parse_line
 from cmkms.replica.control.replies import Done
 from cmkms.replica.control.requests import GetStatus, HandOver, Reopen
 from cmkms.replica.control.server import ControlServer, respond
@@ -55,7 +55,7 @@ async def test_request_is_answered(served, name):
 
 
 async def test_field_missing_from_another_release_is_a_clear_error(served):
-    with pytest.raises(UnavailableError, match="from a different release and does not report 'status'"):
+    with pytest.raises(UnavailableError, match="use the release that started the replica"):
         await served.ask(GetStatus())
 
 
@@ -79,10 +79,9 @@ def test_malformed_request_is_refused_before_any_handler_runs(line, reason):
     assert (reply["ok"], reason in reply["why"]) == (False, True)
 
 
-def test_unknown_request_is_refused_with_its_name():
-    assert (
-        'does not support the request "fly"' in parse_line(respond(b'{"do": "fly"}', pytest.fail, pytest.fail))["why"]
-    )
+def test_unknown_request_tells_the_operator_to_restart_the_replica():
+    with pytest.raises(OperatorError, match=r"from a different release .* restart it"):
+        decode_reply(respond(b'{"do": "fly"}', pytest.fail, pytest.fail), Done)
 
 
 async def test_only_the_owner_can_use_the_socket(served):
