@@ -44,7 +44,7 @@ def test_server_keeps_running_with_invalid_files_until_they_are_fixed(operators)
     operators.wait("a master key", lambda _: True)
     wait_for_log("cannot write the list of key servers to disk")
     operators.config.write_text("slip")
-    wait_for_log("kms.toml: line 1 is missing the =")
+    wait_for_log("kms.toml: invalid TOML")
     operators.write_config(1)
     wait_for_log("the configuration file has changed")
 
