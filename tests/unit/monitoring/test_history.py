@@ -109,7 +109,7 @@ def test_consecutive_refusals_of_a_lagging_node_are_one_entry(tmp_path):
 
 def test_missing_node_is_recorded_only_after_several_checks(tmp_path):
     history = History(tmp_path / "history")
-    unasked = replace(STATUS, chains=(replace(CHAIN, connections=()),))
+    unasked = replace(STATUS, chains=(replace(CHAIN, connections=(), served=0),))
     for status in (STATUS, unasked, STATUS, *[unasked] * 20, STATUS, STATUS):
         history.record_changes(status, {})
     assert [event.text for event in history.latest][::-1] == [

@@ -21,6 +21,7 @@ from tests.process.drills.restores import restore_on_halted_chain
 from tests.process.drills.secrets.site import Key as PemKey
 from tests.support.guard_records import SIGNERS
 from tests.support.ports import free_port
+from tests.support.recovery_key import RECOVERY_KEY
 
 CONFIRM = "--confirm testnet-1"
 
@@ -50,14 +51,14 @@ async def setting_up(sh, site):
     )
     await sh.run(
         f"cluster init --shares --chain-id testnet-1 --validator-addr {node} --out shared --replica {a} --replica {b} "
-        f"--replica {c}"
+        f"--replica {c} --rpc {rpc}"
     )
     await sh.run(
         f"init --home joining --id kms-2 --chain-id testnet-1 --validator-addr {node} --peer {c} --peer {a} "
         f"--rpc {rpc} --http-addr :8080"
     )
     await sh.run(f"init --home shared/kms-2 --shares --chain-id testnet-1 --public-key {key.public.hex()}")
-    await sh.run(f"init --home alone --standalone --chain-id testnet-1 --validator-addr {node}")
+    await sh.run(f"init --home alone --standalone --chain-id testnet-1 --validator-addr {node} --rpc {rpc}")
     await sh.run("key generate --home alone --chain-id testnet-1 --type secp256k1")
     await sh.run("shares recovery-key --out recovery.key")
 
@@ -74,6 +75,7 @@ async def setting_up(sh, site):
     await sh.run(f"import {key.offline_copy} --chain-id testnet-1 --validator-addr {node} --out from-file")
 
     await sh.run("relay --show-id --home relay")
+    await sh.run("relay --show-id --identity relay-identity.json")
     await sh.run(
         f"relay --save --home relay --node {node} --listen {site.relay.host}:26661 --replica kms-0#{'5f' * 32} "
         f"--pub-key {b64encode(key.public).decode()} --http-addr {site.relay.host}:8081 --node-rpc {rpc}"
@@ -105,6 +107,7 @@ async def routine_work(sh, site):
     async with sh.serve("status --watch 2", a, until="testnet-1"):
         await sh.run("history", a)
     await sh.run("doctor", a)
+    await sh.run("doctor --json", a)
     await sh.run("config check", a)
     await sh.run("config show", a)
     await sh.run("identity show", a)
@@ -178,7 +181,10 @@ async def key_shares(sh, site):
     await sh.run_on('shares threshold 3 --why "tolerate a compromised host"', (a, b, c))
     await sh.run_on("shares delete-old", (a, b, c))
     await site.stop_all()
-    await sh.run(f"shares combine {a.home} {b.home} {c.home} --out consensus.key")
+    await sh.run(f"shares combine {a.home} {b.home} {c.home} --chain-id testnet-1 --out consensus.key")
+    (site.directory / "recovery.key").touch(0o600)
+    (site.directory / "recovery.key").write_text(RECOVERY_KEY.encode().hex())
+    await sh.run(f"shares combine {a.home} --recovery recovery.key --out recovered.key")
     await sh.run("shares rename testnet-1 testnet-2 --delete-old", a)
     site.vault.admit(b)
     await sh.run("shares seal --by vault:secret/kms-1", b)

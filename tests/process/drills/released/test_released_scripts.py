@@ -67,7 +67,7 @@ def documented(commit, folder):
     texts += [subprocess.check_output(["git", "show", f"{commit}:README.md"], cwd=repository(), text=True)]
     texts += [(folder / "cmkms/cli/help.py").read_text()]
     joined = re.sub(r"\\+\n\s*", " ", "\n".join(texts))
-    return {*re.findall(r"""(?m)(?:^ *|\$ |[`"']|-u \S+ )cmkms (?!cmkms)([a-z][^`\n]*)""", joined)}
+    return {*re.findall(r"""(?m)(?:^ *|\$ |[`"']|-u \S+ )cmkms (?!cmkms)([a-z][^`|\n]*)""", joined)}
 
 
 def test_scripts_cover_every_documented_combination_of_options(tmp_path):
