@@ -6,6 +6,7 @@ all:
     cmkms_rpc: ["http://10.0.0.30:26657", "http://10.0.0.31:26657"]  # two independent sentries, not a load balancer
     cmkms_key_file: priv_validator_key.json  # relative to this file
     cmkms_shares: false  # true splits the key; without a key file, the replicas generate a new one
+    cmkms_old_signer_addr: tcp://0.0.0.0:26659  # the node's current priv_validator_laddr, or none if that is empty
     # The status and the metrics need no authentication, and are served on loopback. To scrape them over a private network:
     # cmkms_init_options: [--http-addr, "{{ ansible_host }}:8080"]
     # cmkms_relay_options: [--http-addr, "{{ ansible_host }}:8081"]

@@ -186,4 +186,5 @@ def deploy_and_sign(site, chain):
     chain.start()
     chain.cut_over(site.play())
     site.cmkms("kms-0", "cluster", "activate", "--yes")
+    site.variables.pop("cmkms_old_signer_addr", None)  # An active cluster must not need it.
     return chain.wait_for_vote()

@@ -88,6 +88,16 @@ class Site(Network):
         self.example_sentries = self.variables["cmkms_rpc"]
         self.variables["cmkms_rpc"] = self.example_sentries[0]
 
+    def use_playbook_of(self, archive):
+        """Run the playbook in a release archive from now on, without the variables that it does not know."""
+        subprocess.run(["tar", "-xf", archive, "-C", self.controller.parent], check=True)
+        ansible = self.controller.parent / archive.name.removesuffix(".tar.gz") / "configs/ansible"
+        self.playbook = ansible / "cmkms.yaml"
+        self.variables["cmkms_archive"] = str(archive)
+        known = yaml.safe_load((ansible / "roles/cmkms/defaults/main.yaml").read_text())
+        for name in [name for name in self.variables if name.startswith("cmkms_") and name not in known]:
+            del self.variables[name]
+
     def __enter__(self):
         super().__enter__()
         try:

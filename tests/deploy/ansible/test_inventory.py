@@ -24,6 +24,7 @@ def test_install_guide_shows_the_example_inventory():
     [
         ({"cmkms_share": True}, (), "Unknown variable cmkms_share;"),
         ({"cmkms_shares": "ture"}, (), "Set cmkms_shares to true or false."),
+        ({"shares": True}, (), "The playbook does not read `shares`."),
         ({"cmkms_chain_id": None}, (), "Set cmkms_chain_id to"),
         ({}, ("--limit", "kms-0"), "do not use --limit"),
         ({}, (), "cmkms_archive does not name a file."),

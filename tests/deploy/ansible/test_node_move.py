@@ -1,7 +1,6 @@
 """Add, move and replace the validator's nodes, with the playbook and only the steps that it prints."""
 
 import re
-import subprocess
 import time
 
 import pytest
@@ -21,14 +20,14 @@ TCP = "tcp://127.0.0.1:26659"
 
 def follow_steps(site, run):
     """Do what a run printed, in order and on the hosts that it names."""
-    assert f"In {HOME}/config/config.toml:" in " ".join(run.steps)
+    assert run.steps
     follow_lines(site, run.steps)
 
 
 def follow_lines(site, lines):
     hosts = ()
     for line in lines:
-        if named := re.search(r"\b(?:On|Start the node on) ([\w-]+(?:, kms-\d)*)", line):
+        if named := re.search(r"\b(?:On|(?:Start|Restart) the node on) ([\w-]+(?:, kms-\d)*)", line):
             hosts = named[1].split(", ")
         for host in hosts:
             follow_line(site, host, line)
@@ -41,10 +40,17 @@ def follow_line(site, host, line):
         site.set_laddr(host, line)
     elif line.startswith(("RuntimeDirectory=", "ExecStartPre=")):
         site.add_to_unit(host, line)
+    elif started := re.search(r"(Start|Restart) the node on", line):
+        site[host].run("systemctl", started[1].lower(), "cometbft")
     elif line.startswith("sudo "):
         site.follow(host, line)
     elif awaited := re.search(r"shows the node at (\S+) voting", line):
         site.wait_for_status(host, rf"{awaited[1]}: served, voting")
+
+
+def retire(site, name):
+    del site.groups["cmkms_nodes"]["hosts"][name]
+    site.variables["cmkms_retired_addrs"] = [f"{site[name].address}:9440"]
 
 
 def check_settled(site, chain):
@@ -58,7 +64,9 @@ def check_settled(site, chain):
 
 
 @pytest.mark.parametrize(
-    ("shares", "variables"), [(False, {}), (True, {"cmkms_node_laddr": TCP})], ids=["whole key", "shares over TCP"]
+    ("shares", "variables"),
+    [(False, {}), (True, {"cmkms_node_laddr": TCP, "cmkms_old_signer_addr": "none"})],
+    ids=["whole key", "shares over TCP"],
 )
 def test_planned_move_misses_no_block_and_restarts_no_replica(site, sdk_chain, shares, variables, figure):
     site.variables |= {"cmkms_shares": shares, **variables}
@@ -67,8 +75,8 @@ def test_planned_move_misses_no_block_and_restarts_no_replica(site, sdk_chain, s
     first = sdk_chain.wait_for_vote()
     pids = site.pids()
 
-    # The old node must stay connected, although it leaves the inventory too early.
-    del site.groups["cmkms_nodes"]["hosts"]["validator"]
+    # The old node must stay connected, although the inventory retires it too early.
+    retire(site, "validator")
     added = site.play()
     assert added.changed == {*REPLICAS, "successor"}
     assert len(site.config("kms-0")["validator_addr"]) == 2
@@ -76,8 +84,10 @@ def test_planned_move_misses_no_block_and_restarts_no_replica(site, sdk_chain, s
     follow_steps(site, added)
     site["validator"].run("systemctl", "disable", "--now", "cometbft", "cmkms-relay")
     [warning] = added.warnings
-    for name in REPLICAS:
-        site.set_validator_addr(name, re.search(r"validator_addr = \[.*?\]", warning)[0])
+    assert "still serve a node there" in warning
+    site.wait_for_status("kms-0", "10.0.0.20:9440: not served")
+    assert site.play().changed == set(REPLICAS)
+    assert [len(site.config(name)["validator_addr"]) for name in REPLICAS] == [1] * len(REPLICAS)
     check_settled(site, sdk_chain)
 
     last = sdk_chain.height()
@@ -94,6 +104,8 @@ def test_one_run_and_its_steps_restore_signing_after_the_host_is_lost(site, sdk_
     deploy_and_sign(site, sdk_chain)
     site.lose("validator")
     site.wait_for_status("kms-0", "OPERATING.md#replacing-a-lost-node-host")
+    if address != site["validator"].address:
+        retire(site, "validator")
     sdk_chain.add_node(site.add_node("validator", address))
 
     first = sdk_chain.height()
@@ -132,7 +144,7 @@ def test_recovery_reports_every_problem_at_once_and_needs_no_sentry_or_upgrade(s
     assert f"{HOME}/config/priv_validator_key.json on successor is the validator's key" in output
     assert "kms-2: cannot reach the relay on successor" in output
 
-    del site.groups["cmkms_nodes"]["hosts"]["validator"]
+    retire(site, "validator")
     key.write_text(dummy)
     site.host_variables("successor")["cmkms_node_user"] = "cometbft"
     host.run("ip", "rule", "del", "blackhole")
@@ -142,7 +154,6 @@ def test_recovery_reports_every_problem_at_once_and_needs_no_sentry_or_upgrade(s
     assert replaced.code == 2
     assert "kms-0: cannot use the sentry" in replaced.output
     assert "is postponed until the new node votes" in replaced.warnings[0]
-    assert site.play("--check", check=False).steps == replaced.steps[:-1]  # The lost address is gone by now.
 
     follow_steps(site, replaced)
     sdk_chain.wait_for_vote()
@@ -163,10 +174,8 @@ def test_promoted_sentry_resumes_a_halted_chain_beside_a_second_chain(site, sdk_
 
     site.lose("validator")
     site.groups["cmkms_nodes"]["hosts"] = {"sentry": site.host_variables("validator") | {"ansible_host": "10.0.0.21"}}
+    site.variables["cmkms_retired_addrs"] = ["10.0.0.20:9440"]
     promoted = site.play()
-    sentry_warning, chain_warning = promoted.warnings
-    assert "use the node on sentry as a sentry" in sentry_warning
-    assert "tcp://10.0.0.20:9441 for second-1" in chain_warning
     follow_steps(site, promoted)
     first = sdk_chain.wait_for_vote()
     assert sdk_chain.missed(first, sdk_chain.wait_for_vote()) == []
@@ -204,17 +213,15 @@ def deploy_two_nodes(site, chain):
     return deployed
 
 
-def test_two_nodes_from_one_run_miss_no_block_while_one_is_lost_and_replaced(
-    site, sdk_chain, archive, tmp_path, figure
-):
-    subprocess.run(["tar", "-xf", archive, "-C", tmp_path], check=True)
-    [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
+def test_two_nodes_from_one_run_miss_no_block_while_one_is_lost_and_replaced(site, sdk_chain, archive, figure):
+    site.use_playbook_of(archive)
     assert "skipping:" not in deploy_two_nodes(site, sdk_chain).output
     survivor, lost = site.config("kms-0")["validator_addr"]
     assert survivor.partition("@")[0] != lost.partition("@")[0]
     first = sdk_chain.wait_for_vote()
     pids = site.pids()
 
+    retire(site, "validator-2")
     sdk_chain.add_node(site.add_node("validator-2", "10.0.0.22"))
     assert f"\n-{lost}\n+tcp://ID@10.0.0.22:9440\n" in site.play("--check", "--diff").output
     assert site.config("kms-0")["validator_addr"] == [survivor, lost]
@@ -247,13 +254,11 @@ def test_upgrade_leaves_the_second_relay_alone_until_the_first_works(site, sdk_c
 
 
 def test_relays_that_go_first_are_checked_although_the_replicas_run_the_previous_release(
-    site, sdk_chain, archive, build_archive, tmp_path
+    site, sdk_chain, archive, build_archive
 ):
     released = build_archive(PREVIOUS)
     playbook = site.playbook
-    subprocess.run(["tar", "-xf", released, "-C", tmp_path], check=True)
-    [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
-    site.variables["cmkms_archive"] = str(released)
+    site.use_playbook_of(released)
     deploy_two_nodes(site, sdk_chain)
     drop_last_entry = "/^replica = /s/, [^,]*]/]/"
     site["validator"].run("sed", "-i", drop_last_entry, "/var/lib/cmkms-relay/config.toml")

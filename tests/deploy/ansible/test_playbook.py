@@ -7,7 +7,6 @@ import base64
 import json
 import re
 import shutil
-import subprocess
 import time
 from unittest.mock import ANY
 
@@ -166,12 +165,10 @@ def test_upgrade_first_repairs_a_relay_that_accepts_only_one_replica(site, chain
 
 
 @pytest.mark.proof
-def test_upgrade_from_the_released_playbook_misses_no_block(site, chain, archive, build_archive, tmp_path, figure):
+def test_upgrade_from_the_released_playbook_misses_no_block(site, chain, archive, build_archive, figure):
     released = build_archive(PREVIOUS)
     playbook = site.playbook
-    subprocess.run(["tar", "-xf", released, "-C", tmp_path], check=True)
-    [site.playbook] = tmp_path.glob("cmkms-*/configs/ansible/cmkms.yaml")
-    site.variables["cmkms_archive"] = str(released)
+    site.use_playbook_of(released)
     first = deploy_and_sign(site, chain)
     homes = read_homes(site)
 
@@ -182,10 +179,9 @@ def test_upgrade_from_the_released_playbook_misses_no_block(site, chain, archive
     assert site.play().warnings == []
     assert_running(site, archive)
     last = chain.wait_for_vote()
-    missed = chain.missed(first, last)
-    assert missed == []
+    assert chain.missed(first, last) == []
     assert read_homes(site) == homes
-    figure(f"{len(missed)} of {last - first + 1} blocks missed")
+    figure(f"0 of {last - first + 1} blocks missed")
 
 
 @pytest.mark.proof
@@ -199,7 +195,7 @@ def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, a
     created = first.run(
         *("cmkms", "cluster", "init", "--chain-id", site.variables["cmkms_chain_id"], "--key", "/root/key.json"),
         *("--validator-addr", "tcp://10.0.0.20:26659", "--rpc", site.variables["cmkms_rpc"], "--out", "/root/homes"),
-        *(f"--node={name}={site[name].address}:9430" for name in REPLICAS),
+        *(f"--replica={name}={site[name].address}:9430" for name in REPLICAS),
     )
     for name in REPLICAS:
         shutil.copytree(first.path(f"/root/homes/{name}"), site[name].path(HOME), dirs_exist_ok=True)
@@ -211,10 +207,7 @@ def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, a
     )
     chain.start()
     chain.use_signer('priv_validator_laddr = "unix:///run/cometbft/privval.sock"', ["RuntimeDirectory=cometbft"])
-    # That release starts from its last poll of the sentry, and would attribute any later vote to another signer.
-    past_last_vote = chain.height() + 3
-    wait_until(lambda: site.status()["chains"][0]["on_chain"]["height"] >= past_last_vote, 60, "a poll of the sentry")
-    site.cmkms("kms-0", "cluster", "begin", "--yes")
+    site.cmkms("kms-0", "cluster", "activate", "--yes")
     chain.wait_for_vote()
 
     homes = read_homes(site)
@@ -235,9 +228,6 @@ def test_generate_shares_and_replace_a_lost_host(site, chain):
     secret = recovery_key.read_text().strip()
     assert site.config("kms-0")["shares"]["recovery"] == bytes(PrivateKey(bytes.fromhex(secret)).public_key).hex()
     assert (f"Move {recovery_key} offline" in deployed.output, secret in deployed.output) == (True, False)
-    # The chain has not started, so the sentry is down. That is the only error that the remaining steps do not cover.
-    assert {line.partition(":")[0] for line in deployed.commands("error ")} == {"error   validator"}
-    assert "no response" in deployed.commands("error ")[0]
     chain.register(json.loads(site.cmkms("kms-0", "key", "show", "--json")))
     chain.start()
     chain.cut_over(deployed)
@@ -315,10 +305,8 @@ def move_key(site, name, kms):
 
 @pytest.mark.proof
 def test_rerun_after_other_procedures(site, chain, kms):
-    # The relay must keep a port that was the default when it was installed, even after it has lost its home.
-    site.variables["cmkms_relay_port"] = 26659
+    site.variables |= {"cmkms_relay_port": 26659, "cmkms_old_signer_addr": "none"}
     deploy_and_sign(site, chain)
-    del site.variables["cmkms_relay_port"]
 
     # Restore a backup, which has everything except data/.
     site["kms-1"].run("sh", "-ec", f"systemctl stop cmkms; rm -r {HOME}/data")

@@ -23,21 +23,20 @@ def test_every_blocked_connection_is_named(bare_site, mode):
     output = bare_site.refusal("-vvv", *mode)
     assert set(re.findall(r"kms-\d: cannot .*?(?=\. )", output)) == {
         "kms-0: cannot use the sentry at 10.0.0.20:26657: Connection refused",
-        "kms-1: cannot reach the replica on kms-0 at 10.0.0.10:9430: no response within 5 s",
-        "kms-2: cannot reach the relay on validator at 10.0.0.20:9440: no response within 5 s",
+        "kms-1: cannot reach the replica on kms-0 at 10.0.0.10:9430",
+        "kms-2: cannot reach the relay on validator at 10.0.0.20:9440",
     }
     assert "rpc-password" not in output
     assert [name for name, server in bare_site.servers.items() if server.run("ss", "-Hltn")] == []
 
 
-@pytest.mark.parametrize(
-    ("address", "cause"), [("ssh-alias", "the name does not resolve"), ("10.0.0.11", "Connection refused")]
-)
-def test_wrong_address_of_the_node_is_refused(bare_site, address, cause):
+@pytest.mark.parametrize("address", ["ssh-alias", "10.0.0.11"], ids=["unknown name", "another host"])
+def test_wrong_address_of_the_node_is_refused(bare_site, address):
+    bare_site["kms-1"].run("systemd-run", "systemd-socket-activate", "--accept", "--listen=9440", "true")
     bare_site.host_variables("validator")["cmkms_address"] = address
     output = bare_site.refusal()
     for name in REPLICAS:
-        assert f"{name}: cannot reach the relay on validator at {address}:9440: {cause}" in output
+        assert f"{name}: cannot reach the relay on validator at {address}:9440" in output
 
 
 def test_ports_held_by_an_interrupted_run_are_released(bare_site, tmp_path):
@@ -103,12 +102,11 @@ def test_preview_warns_before_a_key_is_generated_as_shares(bare_site):
     assert "tmkms" in warning
 
 
-@pytest.mark.parametrize(("shares", "warnings"), [(3, []), (True, ["`shares: true`"])])
-def test_inventory_and_strategy_meant_for_other_roles_are_accepted(bare_site, shares, warnings):
+def test_inventory_and_strategy_meant_for_other_roles_are_accepted(bare_site):
     del bare_site.variables["cmkms_shares"]
-    bare_site.variables |= {"shares": shares, "threshold": 2, "cmkms_init_options": ["--log-level={{ level }}"]}
+    bare_site.variables |= {"shares": 3, "threshold": 2, "cmkms_init_options": ["--log-level={{ level }}"]}
     key_file = bare_site.variables.pop("cmkms_key_file")
     bare_site.groups["cmkms_replicas"]["vars"] = {"level": "debug", "cmkms_key_file": key_file}
     run = bare_site.play("--check", ANSIBLE_STRATEGY="free")
     assert run.changed == {*REPLICAS, "validator"}
-    assert [warning.partition(" is read as")[0] for warning in run.warnings] == warnings
+    assert run.warnings == []

@@ -87,27 +87,24 @@ def test_setting_that_would_expose_the_key_is_refused(bare_site, options, variab
     assert SECRET not in output
 
 
-def configure_stopped_node(bare_site):
-    config = bare_site["validator"].path("/var/lib/cometbft/config")
-    config.mkdir(parents=True)
-    (config / "genesis.json").write_text("{}")
-    (config / "config.toml").write_text('priv_validator_laddr = "tcp://0.0.0.0:26659"\n')
+def test_old_signer_must_be_stated_before_the_first_run(bare_site):
+    del bare_site.variables["cmkms_old_signer_addr"]
+    assert "Set cmkms_old_signer_addr on validator" in bare_site.refusal()
 
 
-def test_addresses_of_a_stopped_node_are_refused(bare_site):
-    configure_stopped_node(bare_site)
-    bare_site.play("--check")
+def test_address_of_the_old_signer_is_refused_and_never_dialed(bare_site):
     bare_site.variables |= {"cmkms_relay_port": 26659, "cmkms_node_laddr": "tcp://127.0.0.1:26659"}
     output = bare_site.refusal()
-    assert "cannot use port 26659: priv_validator_laddr in /var/lib/cometbft/config/config.toml has" in output
-    assert "cannot dial tcp://127.0.0.1:26659" in output
+    assert "cannot use 10.0.0.20:26659, because the old signer serves the node" in output
+    assert "cannot use tcp://127.0.0.1:26659, because" in output
+    assert "item=10.0.0.20:26659" not in output
 
 
 def test_port_of_a_listening_program_is_refused(bare_site):
     host = bare_site["validator"]
     host.run("systemd-run", "systemd-socket-activate", "--listen=10.0.0.20:9440", "true")
     wait_until(lambda: ":24E0" in host.run("cat", "/proc/net/tcp"), 10, "the program listens")
-    assert "another program is listening on 10.0.0.20:9440" in bare_site.refusal()
+    assert "the relay cannot listen on 10.0.0.20:9440" in bare_site.refusal()
 
 
 def test_replicas_that_would_dial_a_node_directly_get_a_warning(bare_site):

@@ -54,11 +54,15 @@ def test_machine_that_was_cloned_with_its_memory_is_another_machine():
     assert review([*NEW, clone(NEW[3], machine=NEW[3]["machine"])]) == {"problems": [], "warnings": []}
 
 
-@pytest.mark.parametrize("listed", [{}, {"peer_address": "alias:9430"}], ids=["by address", "by ID"])
-def test_cloned_replica_is_emptied_only_on_the_clone(listed):
-    [problem] = review([clone(RUNNING[0]), RUNNING[0] | listed, *RUNNING[1:]])["problems"]
+def test_cloned_replica_is_refused():
+    [problem] = review([clone(RUNNING[0]), *RUNNING])["problems"]
     assert "clone, kms0 each have the home of replica kms0" in problem
-    assert "On clone, run" in problem
+
+
+def test_cloned_relay_is_refused():
+    node = RUNNING[3] | {"relay_home": "complete", "relay_id": "a" * 40}
+    [problem] = review([*RUNNING[:3], node, clone(node)])["problems"]
+    assert "The relays on validator, clone have the same identity" in problem
 
 
 @pytest.mark.skipif(bool(why_not_here()), reason=why_not_here())

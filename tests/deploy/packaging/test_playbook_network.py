@@ -1,4 +1,4 @@
-"""The playbook's network test: what it plans to dial, and what its module concludes on real sockets."""
+"""The playbook's network test: what it listens on, and what it concludes from real sockets and responses."""
 
 import base64
 import json
@@ -12,77 +12,62 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from tests.support.packaging.playbook import ROLE, SETTINGS, hosts, with_homes
+from tests.support.packaging.playbook import RELAYS, ROLE, SETTINGS, hosts
 
-PLAN = runpy.run_path(ROLE / "filter_plugins/network_plan.py")
-MODULE = ROLE / "library/cmkms_network.py"
-probe = runpy.run_path(MODULE)["probe"]
-ID = "a" * 40
-
-
-def cluster(*dialed):
-    *replicas, node = with_homes(hosts(), f"validator_addr = {json.dumps(dialed)}")
-    relay = {"relay": "1", "relay_home": "complete", "relay_id": ID, "relay_listen": ":9440"}
-    return SETTINGS["with_settings"](replicas), [
-        node | relay | {"relay_address": "10.0.0.20:9440", "relay_problems": []}
-    ]
+NETWORK = runpy.run_path(ROLE / "filter_plugins/network.py")
+STAND_IN = (ROLE / "library/cmkms_stand_in.py",)
+URI = ("-m", "ansible.modules.uri")
+RUNNING = {"relay": "1", "relay_home": "complete"}
 
 
-@pytest.mark.parametrize(
-    ("dialed", "tested"),
-    [
-        (f"tcp://{ID}@alias:9440", ["alias:9440"]),
-        ("tcp://10.0.0.20:9440", ["10.0.0.20:9440"]),
-        (f"tcp://{'b' * 40}@10.0.0.20:9440", ["10.0.0.20:9440"]),
-        ("tcp://10.0.0.20:26659", ["10.0.0.20:9440"]),
-        ("unix:///run/privval.sock", ["10.0.0.20:9440"]),
-    ],
-)
-def test_existing_replica_tests_the_relay_that_it_will_dial_and_never_a_node(dialed, tested):
-    replicas, nodes = cluster(dialed, "tcp://10.0.0.21:26659")
-    targets = PLAN["targets"](replicas[0], replicas, nodes, {"validator": {"tokens": {"relay": ""}}})
-    assert [target["address"] for target in targets] == tested
+def dialed_ports(name, *, has_signed=False, **relay):
+    *replicas, node = hosts()
+    ports = NETWORK["ports"](
+        name, SETTINGS["with_settings"](replicas), [RELAYS["with_relay"](node | relay)], has_signed
+    )
+    return [port["dialed"] for port in ports if port["dialed"]]
 
 
-@pytest.mark.parametrize("has_signed", [False, True])
-def test_port_of_a_running_relay_is_borrowed_only_before_the_cutover(has_signed):
-    assert PLAN["ports"]("validator", *cluster(), has_signed)["relay"]["stand_in"] is not has_signed
+def test_new_services_get_a_stand_in():
+    assert dialed_ports("kms1") == ["10.0.0.11:9430"]
+    assert dialed_ports("validator", has_signed=True) == ["10.0.0.20:9440"]
 
 
-@pytest.mark.parametrize("changes", [{"relay_problems": ["The node uses this port."]}, {"relay": ""}])
-def test_port_of_a_refused_or_stopped_relay_is_not_tested(changes):
-    replicas, [node] = cluster()
-    assert PLAN["ports"]("validator", replicas, [node | changes], has_signed=False) == {}
+def test_port_of_a_running_relay_is_borrowed_only_before_the_cutover():
+    assert dialed_ports("validator", **RUNNING) == ["10.0.0.20:9440"]
+    assert dialed_ports("validator", has_signed=True, **RUNNING) == []
 
 
-def run_module(**arguments):
-    request = json.dumps({"ANSIBLE_MODULE_ARGS": {"node_rpc": "none", "_ansible_no_log": True, **arguments}})
-    return json.loads(subprocess.check_output([sys.executable, MODULE], input=request, text=True, timeout=60))
+def test_port_of_a_stopped_relay_is_not_tested():
+    assert dialed_ports("validator", relay_home="complete") == []
+
+
+def run_module(module, **arguments):
+    request = json.dumps({"ANSIBLE_MODULE_ARGS": {"_ansible_no_log": True, **arguments}})
+    done = subprocess.run(
+        [sys.executable, *module], input=request, capture_output=True, text=True, timeout=60, check=False
+    )
+    return json.loads(done.stdout)
 
 
 def test_stand_in_identifies_itself_until_it_is_stopped():
     with socket.socket() as reserved:
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reserved.bind(("127.0.0.1", 0))
-        port = {
-            "address": f"127.0.0.1:{reserved.getsockname()[1]}",
-            "setting": "it",
-            "stand_in": True,
-            "is_running": False,
-        }
-
-        def dial(token):
-            return "".join(probe([port | {"name": "the relay", "token": token}], [], "", [])["problems"])
-
-        opened = run_module(ports={"relay": port}, stand_in=port["address"])
+        name = f"127.0.0.1:{reserved.getsockname()[1]}"
+        port = {"service": "relay", "listen": name, "dialed": name, "setting": "it", "is_running": False}
         try:
-            assert dial(opened["tokens"]["relay"]) == ""
-            assert "another host or program accepted the connection" in dial("another token")
-            assert "Address already in use" in run_module(ports={"relay": port})["problems"][0]
-            assert run_module(ports={"relay": port | {"is_running": True}})["tokens"] == {"relay": ""}
+            assert run_module(STAND_IN, name=name, ports=[port])["listening"] == [port]
+            with socket.create_connection(reserved.getsockname(), timeout=10) as caller:
+                assert caller.recv(100).decode() == name
+            [problem] = run_module(STAND_IN, name=f"other {name}", ports=[port])["problems"]
+            assert "Address already in use" in problem
+            in_use = run_module(STAND_IN, name=f"other {name}", ports=[port | {"is_running": True}])
+            assert (in_use["listening"], in_use["problems"]) == ([], [])
         finally:
-            run_module(stand_in=port["address"])
-        assert "Connection refused. Open port" in dial(opened["tokens"]["relay"])
+            run_module(STAND_IN, name=name)
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(reserved.getsockname(), timeout=10)
 
 
 @contextmanager
@@ -105,10 +90,18 @@ def status(network="testnet-1", **sync_info):
     return {"node_info": {"network": network}, "sync_info": {"latest_block_height": "100", **sync_info}}
 
 
+def problems_of(url):
+    """Query a sentry as tasks/sentries.yaml does, while one node is at height 101 and another is down."""
+    request = NETWORK["status_request"](url)
+    response = run_module(URI, url=request["url"], headers=request["headers"], return_content=True, use_proxy=False)
+    nodes = [{"status": 200, "content": json.dumps(status(latest_block_height="101"))}, {"status": -1}]
+    return NETWORK["sentry_problems"]([response | {"item": request}], nodes, "testnet-1")
+
+
 @pytest.mark.parametrize("reply", [{"result": status(catching_up=False)}, status()])
 def test_sentry_that_is_in_sync_is_accepted(reply):
     with sentry(200, reply) as url:
-        assert probe([], [url], "testnet-1", [101]) == {"problems": [], "sentry_problems": []}
+        assert problems_of(url) == []
 
 
 @pytest.mark.parametrize(
@@ -123,6 +116,6 @@ def test_sentry_that_is_in_sync_is_accepted(reply):
 )
 def test_unusable_sentry_is_refused_without_showing_its_credentials(code, reply, cause):
     with sentry(code, reply) as url:
-        [problem] = probe([], [url], "testnet-1", [101])["sentry_problems"]
+        [problem] = problems_of(url)
     assert cause in problem
     assert "secret" not in problem

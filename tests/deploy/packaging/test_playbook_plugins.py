@@ -3,7 +3,6 @@
 import base64
 import hashlib
 import json
-import os
 import runpy
 
 import pytest
@@ -11,18 +10,17 @@ import pytest
 from cmkms.config.settings import RELAY_PORT
 from tests.support.guard_records import SIGNERS
 from tests.support.packaging.installation import REPOSITORY
-from tests.support.packaging.playbook import ROLE
+from tests.support.packaging.playbook import RELAYS, ROLE, hosts
 
 holds_key = runpy.run_path(ROLE / "filter_plugins/key_material.py")["holds_key"]
 key_type = runpy.run_path(ROLE / "filter_plugins/key_material.py")["key_type"]
-with_relays = runpy.run_path(ROLE / "filter_plugins/relay_addresses.py")["with_relays"]
-survey = runpy.run_path(ROLE / "library/cmkms_node_addresses.py")["survey"]
+key_copies = runpy.run_path(ROLE / "library/cmkms_key_copies.py")["key_copies"]
 
 KEY_FILE = (SIGNERS / "priv_validator_key.json").read_text()
 SECRET = json.loads(KEY_FILE)["priv_key"]["value"]
 SEED = base64.b64decode(SECRET)[:32]
 PUBLIC = hashlib.sha256(b"public").digest()
-ID = "a" * 40
+ADDRESS = json.loads(KEY_FILE)["address"]
 
 
 @pytest.mark.parametrize(
@@ -93,142 +91,97 @@ def test_playbook_and_installer_agree_with_the_cli_on_the_relay_port():
     assert f"':{RELAY_PORT}$'" in (REPOSITORY / "release/install.sh").read_text()
 
 
-def node(uses=(), **changes):
-    return {
-        "name": "validator",
-        "address": "10.0.0.20",
-        "owns_address": True,
-        "relay_port": "9440",
-        "relay_options": [],
-        "node_laddr": "unix:///run/cometbft/privval.sock",
-        "saved_listen": "",
-        "saved_relay": {},
-        "listening": [],
-        "configured": [{"source": "config.toml", "address": address} for address in uses],
-        "has_node_config": True,
-    } | changes
+TMKMS = "tcp://0.0.0.0:26659"
 
 
-def chain(*dialed, state="armed"):
-    return {"guard": {"state": state}, "connections": [{"address": address} for address in dialed]}
-
-
-TMKMS = ["tcp://0.0.0.0:26659"]
-SOCKET = ["unix:///run/cometbft/privval.sock"]
-OLD_RELAY = f"tcp://{ID}@10.0.0.20:26659"
+def node(saved_relay=(), **variables):
+    return RELAYS["with_relay"](hosts(validator=variables)[-1] | {"saved_relay": dict(saved_relay)})
 
 
 @pytest.mark.parametrize(
-    ("host", "status", "port"),
+    ("host", "listen", "address"),
     [
-        pytest.param(node(TMKMS), {}, 9440, id="new"),
-        pytest.param(node(relay_port=26659), {}, 26659, id="unused-port-by-choice"),
-        pytest.param(node(SOCKET, saved_listen="10.0.0.20:26659"), chain(OLD_RELAY), 26659, id="existing"),
-        pytest.param(node(TMKMS, saved_listen=":26659"), chain(OLD_RELAY), 26659, id="active-with-stale-files"),
-        pytest.param(node(SOCKET, saved_listen=":7000"), chain(state="unborn"), 7000, id="during-the-cutover"),
-        pytest.param(node(SOCKET), chain(OLD_RELAY), 26659, id="lost-home"),
-        pytest.param(node(has_node_config=False), chain("tcp://10.0.0.20:26659"), 26659, id="lost-host-without-id"),
-        pytest.param(node(), chain(f"tcp://{ID}@10.0.0.99:26659"), 26659, id="replaced-at-another-address"),
-        pytest.param(node(["tcp://127.0.0.1:26659"]), chain(OLD_RELAY), 26659, id="node-on-loopback"),
-        pytest.param(node(), chain(OLD_RELAY, f"tcp://{ID}@10.0.0.20:9440"), 9440, id="several-candidates"),
-        pytest.param(node(TMKMS), chain("tcp://10.0.0.20:26659"), 9440, id="replicas-dial-the-node"),
+        (node(), "10.0.0.20:9440", "10.0.0.20:9440"),
+        (node(relay_port=7000), "10.0.0.20:7000", "10.0.0.20:7000"),
+        (node(relay_options="--listen :7000"), ":7000", "10.0.0.20:7000"),
+        (node({"listen": ":26659"}, relay_port=7000), ":26659", "10.0.0.20:26659"),
+        (node(address="fd00::21"), ":9440", "[fd00::21]:9440"),
     ],
+    ids=["default", "variable", "option", "existing relay", "address is not local"],
 )
-def test_relay_gets_its_port(host, status, port):
-    [planned] = with_relays([host], status)
-    assert (planned["relay_address"], planned["relay_problems"]) == (f"10.0.0.20:{port}", [])
+def test_relay_gets_its_port(host, listen, address):
+    assert (host["relay_listen"], host["relay_address"]) == (listen, address)
 
 
-def test_additional_node_does_not_inherit_the_port_of_an_existing_relay():
-    planned = with_relays([node(), node(address="fd00::21", owns_address=False)], chain(OLD_RELAY))
-    assert [(one["relay_listen"], one["relay_address"]) for one in planned] == [
-        ("10.0.0.20:26659", "10.0.0.20:26659"),
-        (":9440", "[fd00::21]:9440"),
-    ]
+@pytest.mark.parametrize("address", ["none", TMKMS, "0.0.0.0:26659", "unix:///run/tmkms.sock", "noise://ab@[::]:26659"])
+def test_relay_that_avoids_the_old_signer_is_accepted(address):
+    assert RELAYS["old_signer_problems"](node(old_signer_addr=address)) == []
+
+
+@pytest.mark.parametrize("address", [None, "", 26659, False, "/run/tmkms.sock", [TMKMS, "tcp://0.0.0.0:1234"]])
+def test_old_signer_must_be_stated(address):
+    [problem] = RELAYS["old_signer_problems"](node(old_signer_addr=address))
+    assert problem.startswith("Set cmkms_old_signer_addr on validator")
 
 
 @pytest.mark.parametrize(
-    ("host", "status", "problem"),
+    ("host", "setting"),
     [
-        (node(TMKMS, relay_port=26659), {}, "cannot use port 26659: config.toml has tcp://0.0.0.0:26659"),
-        (node(["tcp://127.0.0.1:9440"]), {}, "cannot use port 9440"),
-        (node(listening=["[::]:9440"]), {}, "another program is listening on [::]:9440"),
-        (node(relay_port=26659, has_node_config=False), {}, "config.toml was not found"),
-        (node(TMKMS, saved_listen=":26659"), chain(OLD_RELAY, state="unborn"), "Change listen in the relay's"),
-        (node(TMKMS), chain(OLD_RELAY), "Change the port in validator_addr"),
-        (node(TMKMS, node_laddr="tcp://127.0.0.1:26659"), {}, "cannot dial tcp://127.0.0.1:26659"),
-        (node(TMKMS, relay_options=["--node", "tcp://localhost:26659"]), {}, "cannot dial tcp://localhost:26659"),
-        (node(["unix:///var/run/cometbft/privval.sock"]), {}, "cannot dial unix:///run/cometbft/privval.sock"),
-        (node(TMKMS, relay_options=["--listen=:26659"]), {}, "cannot use :26659"),
-        (node(["localhost:8081"]), {}, "Set --http-addr in cmkms_relay_options"),
+        (node(old_signer_addr=TMKMS, relay_port=26659), "cmkms_relay_port"),
+        (node(old_signer_addr="tcp://127.0.0.1:9440"), "cmkms_relay_port"),
+        (node(old_signer_addr=TMKMS, relay_options="--listen=:26659"), "cmkms_relay_port"),
+        (node(old_signer_addr=TMKMS, node_laddr="tcp://127.0.0.1:26659"), "cmkms_node_laddr"),
+        (node(old_signer_addr=TMKMS, node_laddr="noise://ab@127.0.0.1:26659"), "cmkms_node_laddr"),
+        (node(old_signer_addr=TMKMS, relay_options="--node tcp://localhost:26659"), "cmkms_node_laddr"),
+        (node(old_signer_addr="unix:///var/run/cometbft/privval.sock"), "cmkms_node_laddr"),
+        (node(old_signer_addr="localhost:8081"), "--http-addr"),
+        (node({"listen": ":26659"}, old_signer_addr=TMKMS), "listen in /var/lib/cmkms-relay/config.toml"),
+        (node({"node": "tcp://127.0.0.1:26659"}, old_signer_addr=TMKMS), "node in /var/lib/cmkms-relay/config.toml"),
     ],
 )
-def test_address_that_the_node_uses_is_refused(host, status, problem):
-    [[found]] = (planned["relay_problems"] for planned in with_relays([host], status))
-    assert problem in found
+def test_address_of_the_old_signer_is_refused(host, setting):
+    [problem] = RELAYS["old_signer_problems"](host)
+    assert f"Change {setting}" in problem
 
 
-def survey_of(root, files):
+def copies_in(root, files):
     for name, text in ({"etc/passwd": "gaia:x:999:999::/people/gaia:/bin/sh\n"} | files).items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
-    return survey(root, "gaia", "/var/lib/cmkms-relay", "hub-4")
+    return [file.removeprefix(f"{root}/") for file in key_copies(root, "gaia", "hub-4", [ADDRESS])]
 
 
-CONFIG = '# laddr = "tcp://0.0.0.0:1"\npriv_validator_laddr = "tcp://0.0.0.0:1234"\nseeds = "id@seed:2"\n'
+def home(path, *, chain_id="hub-4", key=KEY_FILE):
+    files = {"config.toml": "", "genesis.json": json.dumps({"chain_id": chain_id}), "priv_validator_key.json": key}
+    return {f"{path}/config/{name}": text for name, text in files.items()}
+
+
 UNIT = "etc/systemd/system/gaiad.service"
 
 
 @pytest.mark.parametrize(
-    "files",
+    ("path", "launcher"),
     [
-        {"people/gaia/.gaia/config/config.toml": CONFIG},
-        {"var/lib/node/config/config.toml": CONFIG},
-        {"disk/hub/config/config.toml": CONFIG, UNIT: "ExecStart=gaiad start --home \\\n  /disk/hub\n"},
-        {"disk/hub/config/config.toml": CONFIG, f"{UNIT}.d/home.conf": 'Environment="DAEMON_HOME=/disk/hub"\n'},
-        {"disk/hub/config/config.toml": CONFIG, UNIT: "EnvironmentFile=-/etc/hub\n", "etc/hub": "CMTHOME=/disk/hub"},
-        {"proc/7/root/hub/config/config.toml": CONFIG, "proc/7/cmdline": "gaiad\0start\0--home=/hub\0"},
-        {UNIT: "ExecStart=cometbft node --priv_validator_laddr tcp://0.0.0.0:1234\n"},
-        {"proc/7/environ": "PASSWORD=host:5\0GAIAD_PRIV_VALIDATOR_LADDR=tcp://0.0.0.0:1234\0"},
+        ("people/gaia/.gaia", {}),
+        ("var/lib/node", {}),
+        ("disk/hub", {UNIT: "ExecStart=gaiad start --home \\\n  /disk/hub\n"}),
+        ("disk/hub", {f"{UNIT}.d/home.conf": 'Environment="DAEMON_HOME=/disk/hub"\n'}),
+        ("disk/hub", {UNIT: "EnvironmentFile=-/etc/hub\n", "etc/hub": "CMTHOME=/disk/hub"}),
+        ("proc/7/root/hub", {"proc/7/cmdline": "gaiad\0start\0--home=/hub\0"}),
     ],
 )
-def test_signer_address_is_found_without_a_listening_node(tmp_path, files):
-    assert [use["address"] for use in survey_of(tmp_path, files)["configured"]] == ["tcp://0.0.0.0:1234"]
+def test_validator_key_is_found_in_the_home_of_a_node(tmp_path, path, launcher):
+    assert copies_in(tmp_path, home(path) | launcher) == [f"{path}/config/priv_validator_key.json"]
 
 
-def test_config_without_a_genesis_file_is_not_taken_for_the_node(tmp_path):
-    assert not survey_of(tmp_path, {"root/.gaia/config/config.toml": CONFIG})["has_node_config"]
-    assert survey_of(tmp_path, {"root/.gaia/config/genesis.json": "{}"})["has_node_config"]
-
-
-def test_homes_and_units_of_the_chains_node_are_found_without_returning_a_key(tmp_path):
-    files = {
+def test_validator_key_is_found_under_the_name_that_the_node_gives_it(tmp_path):
+    named = {
         "srv/hub/config/config.toml": 'priv_validator_key_file = "keys/own.json"',
-        "srv/hub/config/genesis.json": '{"chain_id": "hub-4"}',
         "srv/hub/keys/own.json": KEY_FILE,
-        "srv/other/config/config.toml": "",
-        "srv/other/config/genesis.json": '{"chain_id": "other-1"}',
-        UNIT: "User=gaia\nExecStart=/bin/cosmovisor run start\n",
-        "etc/systemd/system/feeder.service": "User=gaia\nExecStart=/bin/feeder\n",
-        "etc/systemd/system/other.service": "User=other\nExecStart=/bin/otherd start\n",
     }
-    found = survey_of(tmp_path, files)
-    home = tmp_path / "srv/hub"
-    address = json.loads(KEY_FILE)["address"]
-    assert found["node_homes"] == [{"path": str(home), "key_file": f"{home}/keys/own.json", "key_address": address}]
-    assert found["node_units"] == ["gaiad.service"]
-    assert SECRET not in str(found)
+    assert copies_in(tmp_path, home("srv/hub") | named) == ["srv/hub/keys/own.json"]
 
 
-def test_sockets_of_the_relay_are_not_reported(tmp_path):
-    (tmp_path / "proc/7/fd").mkdir(parents=True)
-    os.symlink("socket:[12]", tmp_path / "proc/7/fd/3")  # noqa: PTH211 - the target is not a path
-    files = {
-        "proc/7/cmdline": "python\0/opt/cmkms/bin/cmkms\0relay\0",
-        "proc/net/tcp": "0: 00000000:6823 0:0 0A 0 0 0 0 0 11\n1: 00000000:24E0 0:0 0A 0 0 0 0 0 12\n"
-        "2: 00000000:0016 0:0 01 0 0 0 0 0 13\n",
-        "proc/net/unix": "0: 2 0 00010000 0001 01 14 /run/node.sock\n0: 2 0 00000000 0001 03 15 /run/client.sock\n",
-        "var/lib/cmkms-relay/config.toml": 'listen = ":9440"\n',
-    }
-    found = survey_of(tmp_path, files)
-    assert (found["listening"], found["saved_listen"]) == (["0.0.0.0:26659", "unix:///run/node.sock"], ":9440")
+def test_dummy_key_and_node_of_another_chain_are_not_reported(tmp_path):
+    dummy = KEY_FILE.replace(ADDRESS, "0" * 40)
+    assert copies_in(tmp_path, home("srv/hub", key=dummy) | home("srv/other", chain_id="other-1")) == []

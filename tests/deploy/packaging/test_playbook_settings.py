@@ -58,6 +58,8 @@ def test_sign_without_proof_is_a_switch_for_the_whole_cluster():
         ("kms0", {"init_options": "--chain-id other-1"}, "differs from cmkms_chain_id"),
         ("validator", {"relay_options": "--home other"}, "has --home, but takes only"),
         ("kms0", {"init_options": "--http-addr 8080"}, "needs HOST:PORT or :PORT"),
+        ("kms0", {"init_options": "--allow-unsafe"}, "has --allow-unsafe, but takes only"),
+        ("kms0", {"retired_addrs": "10.0.0.20:9440"}, "cmkms_retired_addrs must be the same"),
         ("kms0", {"init_options": "--rpc"}, "has no value for --rpc"),
         ("kms0", {"init_options": {"http_addr": ":8080"}}, "does not start with an option"),
         ("kms0", {"rpc": "(undefined)"}, "cmkms_rpc on kms0 refers to an undefined variable"),
@@ -85,6 +87,11 @@ def test_variable_that_would_not_be_honored_is_refused(name, variables, problem)
 )
 def test_ordinary_inventory_is_accepted(inventory):
     assert review(inventory) == {"problems": [], "warnings": []}
+
+
+def test_retired_address_needs_a_port():
+    [problem] = review(hosts({"retired_addrs": ["10.0.0.20"]}))["problems"]
+    assert "cmkms_retired_addrs as HOST:PORT" in problem
 
 
 def test_relay_gets_its_identity_and_every_additional_replica():
@@ -118,11 +125,10 @@ def replacement(config, *shared, **own):
     return with_settings([*with_homes(inventory[:2], config), inventory[2]])[2]
 
 
-@pytest.mark.parametrize(
-    ("peers", "new"), [(":8080", ":8080"), ("10.0.0.10:8080", "10.0.0.12:8080"), ("192.0.2.1:8080", "ADDRESS:8080")]
-)
-def test_replacement_gets_the_counterpart_of_its_peers_monitoring_address(peers, new):
-    assert replacement(f'http_addr = "{peers}"')["settings"] == {"http_addr": new}
+def test_replacement_takes_its_monitoring_address_only_from_the_inventory():
+    config = 'http_addr = "10.0.0.10:8080"'
+    assert replacement(config)["settings"] == {}
+    assert replacement(config, {"init_options": "--http-addr :9"})["settings"] == {"http_addr": ":9"}
 
 
 def test_replacement_follows_its_peers_unless_the_inventory_singles_it_out():

@@ -42,10 +42,7 @@ def edit(config, program="true", add=NEW, **options):
         (f'"{LOST}, {KEPT}"', f'["{KEPT}", "{NEW}"]'),
         (f'"""\n{LOST}\n{KEPT}\n"""', f'["{KEPT}", "{NEW}"]'),
         (f'["{KEPT}","{LOST}"]', f'["{KEPT}", "{NEW}"]'),
-        (
-            f'[  # "a" ]\n  "{LOST}",\n\n  "{KEPT}" # Bob\'s\n]',
-            f'[  # "a" ]\n\n  "{KEPT}", # Bob\'s\n    "{NEW}",\n]',
-        ),
+        (f'[\n  "{LOST}",\n  "{KEPT}",\n]', f'["{KEPT}", "{NEW}"]'),
     ],
 )
 def test_edit_changes_only_this_chains_addresses(config, layout, newline, before, after):
@@ -53,6 +50,13 @@ def test_edit_changes_only_this_chains_addresses(config, layout, newline, before
     assert edit(config)["changed"]
     assert config.read_bytes().decode() == layout.replace("VALUE", after).replace("\n", newline)
     assert not edit(config)["changed"]
+
+
+def test_array_with_comments_is_left_to_the_operator(config):
+    config.write_text(before := SINGLE.replace("VALUE", f'[\n  "{LOST}",  # Bob\n]'))
+    with pytest.raises(MODULE["EditError"], match="has comments"):
+        edit(config)
+    assert config.read_text() == before
 
 
 def test_edit_keeps_the_symlink_owner_and_mode(config):

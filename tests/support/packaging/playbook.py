@@ -10,8 +10,9 @@ from tests.support.packaging.installation import REPOSITORY
 ROLE = REPOSITORY / "configs/ansible/roles/cmkms"
 INVENTORY = runpy.run_path(ROLE / "filter_plugins/inventory.py")
 SETTINGS = runpy.run_path(ROLE / "filter_plugins/settings.py")
+RELAYS = runpy.run_path(ROLE / "filter_plugins/relay_addresses.py")
 _replica_settings = runpy.run_path(ROLE / "files/read_config.py")["replica_settings"]
-_DEFAULTS = yaml.safe_load((ROLE / "defaults/main.yaml").read_text()) | {"cmkms_shares": False}
+_DEFAULTS = yaml.safe_load((ROLE / "defaults/main.yaml").read_text())
 _ADDRESSES = {"kms0": "10.0.0.10", "kms1": "10.0.0.11", "kms2": "10.0.0.12", "validator": "10.0.0.20"}
 
 
@@ -23,7 +24,8 @@ def hosts(shared=(), **own):
 def _host(name, variables):
     given = {f"cmkms_{key}": value for key, value in ({"chain_id": "testnet-1"} | variables).items()}
     values = _DEFAULTS | {"cmkms_id": name, "cmkms_address": _ADDRESSES[name]} | given
-    empty = {"home": "empty", "relay_home": "empty", "replica": "", "relay": "", "saved": {}, "saved_relay": {}}
+    empty = {"home": "empty", "relay_home": "empty", "replica": "", "relay": "", "relay_id": ""}
+    empty |= {"saved": {}, "saved_relay": {}}
     facts = {
         "name": name,
         "machine": name,
@@ -31,7 +33,6 @@ def _host(name, variables):
         "is_node": name == "validator",
         "variables": {key: INVENTORY["texts"](value) for key, value in values.items()},
         "given": list(given),
-        "has_former_shares": False,
     }
     return INVENTORY["describe"](empty | facts, [_ADDRESSES[name]])
 

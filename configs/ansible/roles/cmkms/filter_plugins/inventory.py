@@ -20,9 +20,7 @@ RELAY_OPTIONS = ("node", "listen", "pub_key", "replica", "identity", "node_rpc",
 _SWITCHES = {
     "generate_key": {"generate_key": True},
     "shares": {"shares": True},
-    "allow_unsafe": {"allow_unsafe_disk": True},
     "allow_unsafe_disk": {"allow_unsafe_disk": True},
-    "no_allow_unsafe": {"allow_unsafe_disk": False},
     "no_allow_unsafe_disk": {"allow_unsafe_disk": False},
     "sign_without_proof": {"sign_without_proof": True},
     "no_sign_without_proof": {"sign_without_proof": False},
@@ -30,10 +28,10 @@ _SWITCHES = {
 _LISTS = ("rpc", "validator_addr", "replica")
 _LISTEN_OPTIONS = ("raft_addr", "http_addr", "listen")
 
-_SHARED = ("cmkms_chain_id", "cmkms_archive", "cmkms_key_file", "cmkms_shares")
+_SHARED = ("cmkms_chain_id", "cmkms_archive", "cmkms_key_file", "cmkms_shares", "cmkms_retired_addrs")
 _USED_BY = {
     "replica": ("cmkms_id", "cmkms_peer_port", "cmkms_rpc", "cmkms_init_options"),
-    "node": ("cmkms_node_user", "cmkms_node_laddr", "cmkms_relay_port", "cmkms_relay_options"),
+    "node": ("cmkms_node_user", "cmkms_node_laddr", "cmkms_old_signer_addr", "cmkms_relay_port", "cmkms_relay_options"),
 }
 _UNDEFINED = ["(undefined)"]
 """What tasks/variables.yaml records for a value that cannot be evaluated on a host."""
@@ -70,7 +68,8 @@ def describe(host: Facts, ip_addresses: Sequence[str]) -> Facts:
     owns_address = address in ip_addresses
     return {
         **host,
-        **{name: text[name] for name in ("id", "peer_port", "relay_port", "node_user")},
+        **{name: text[name] for name in ("id", "peer_port", "relay_port", "node_user", "old_signer_addr")},
+        "retired_addrs": _split(text["retired_addrs"]),
         "variables": variables,
         "address": address,
         "ip_addresses": list(ip_addresses),
@@ -157,8 +156,6 @@ def review(hosts: Sequence[Facts]) -> dict[str, list[str]]:
                 (warnings if any(name in host["given"] for host in users) else problems).append(
                     f"{name} has no effect on {_names(ignored)}. Set it on the hosts in the cmkms_{role}s group."
                 )
-    if any(host["variables"]["cmkms_shares"] and host["has_former_shares"] for host in hosts):
-        warnings.append("`shares: true` is read as `cmkms_shares: true`. Set cmkms_shares instead.")
     return {"problems": list(dict.fromkeys(problems)), "warnings": warnings}
 
 
@@ -204,19 +201,21 @@ def repetitions(hosts: Sequence[Facts]) -> list[str]:
 
 
 def _copied_homes(hosts: Sequence[Facts]) -> Iterator[str]:
-    """Check for a replica's home that was copied along with its host's disk."""
+    """Check for the home of a replica or a relay that was copied along with its host's disk."""
     for same in _group((host, host["saved"]["id"]) for host in hosts if "id" in host["saved"]):
-        if len(_group((host, _machine(host)) for host in same)) == 1:
-            continue
-        replica = same[0]["saved"]["id"]
-        at_own_address = [host for host in same if host["saved"].get("peer_address") == host["peer_address"]]
-        originals = at_own_address or [host for host in same if host["id"] == replica]
-        copies = [host for host in same if _machine(host) not in map(_machine, originals)]
-        where = _names(copies) if originals and copies else "the host that has the copy"
-        yield (
-            f"{_names(same)} each have the home of replica {replica}, which must run on only one machine. On {where}, "
-            "run `sudo systemctl disable --now cmkms` and empty /var/lib/cmkms."
-        )
+        if len(_group((host, _machine(host)) for host in same)) > 1:
+            yield (
+                f"{_names(same)} each have the home of replica {same[0]['saved']['id']}, which must run on only one "
+                "machine. Leave the host that `peer` lists in the replicas' config.toml as it is. On the copy, run "
+                "`sudo systemctl disable --now cmkms` and empty /var/lib/cmkms."
+            )
+    for same in _group((host, host["relay_id"]) for host in hosts if host["is_node"] and host["relay_id"]):
+        if len(same) > 1:
+            yield (
+                f"The relays on {_names(same)} have the same identity, so the replicas cannot tell their nodes apart. "
+                "Leave the host that `cmkms status` shows voting as it is. On the copy, stop cmkms-relay, delete "
+                "/var/lib/cmkms-relay and any identity key outside it, and give the node its own node_key.json."
+            )
 
 
 def _disagreements(hosts: Sequence[Facts]) -> Iterator[str]:
@@ -262,6 +261,8 @@ def _invalid_values(host: Facts, role: str) -> Iterator[str]:
         yield f"Set cmkms_id on {name} to at most 32 letters, digits, dots, underscores or hyphens."
     if role == "replica" and not _is_port(host["peer_port"]):
         yield f"Set cmkms_peer_port on {name} to a port number."
+    if role == "replica" and not all(map(_NODE_ADDRESS.fullmatch, host["retired_addrs"])):
+        yield "Write each of cmkms_retired_addrs as HOST:PORT, or as it appears in validator_addr."
     if role == "node" and not _NODE_ADDRESS.fullmatch(host["node_laddr"]):
         yield f"Set cmkms_node_laddr on {name} to unix:///PATH, tcp://HOST:PORT or noise://ID@HOST:PORT."
     if role == "node" and _HIDDEN_SOCKET.match(host["node_laddr"]):

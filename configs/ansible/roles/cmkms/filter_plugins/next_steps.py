@@ -50,7 +50,7 @@ def cutover_steps(
     steps += [_point_at_relay(node) for node in nodes] or [["Set priv_validator_laddr in the node's config.toml."]]
     if not is_new_key:
         steps.append([stop])
-    steps += [_start(node, "start") for node in nodes] or [["Start the node."]]
+    steps += [[f"Start the node on {node['name']}."] for node in nodes] or [["Start the node."]]
     if not is_new_key:
         source = "" if has_sentry else " --from STATE_FILE"
         steps.append([f"Activate the cluster on {replica}:", f"  {_CMKMS} cluster activate{source}"])
@@ -58,13 +58,13 @@ def cutover_steps(
 
 
 def node_steps(changes: Facts, chain_id: str, replica: str, results: Facts) -> list[str]:
-    """Return the steps that connect the joining nodes to a cluster that has signed before, if there are any."""
+    """Return the steps that complete the changes to a cluster that has signed before, if there are any."""
     if not (joining := changes["joining"]):
-        return []
+        return list(_numbered(_manual_edits(changes, chain_id, results)))
     names = " and ".join(node["name"] for node in joining)
     # A node exits unless a signer answers within 3 s of its start, so the replicas must dial its relay by then.
     connect = _manual_edits(changes, chain_id, results)
-    connect += [_point_at_relay(node) + _start(node, "restart") for node in joining]
+    connect += [[*_point_at_relay(node), f"Restart the node on {node['name']}."] for node in joining]
     status = f"  {_CMKMS} status"
     if changes["awaits_node"]:
         headline = "No node is connected, so the validator is NOT SIGNING until you complete these steps in order."
@@ -76,16 +76,7 @@ def node_steps(changes: Facts, chain_id: str, replica: str, results: Facts) -> l
         addresses = " and ".join(node["relay_address"] for node in joining)
         check = [f"On {replica}, repeat this until it shows the node at {addresses} voting:", status]
         steps = [sync, *connect, check]
-    expected = "Until then, doctor reports that it cannot reach the new node or any that it replaces."
-    return [headline, *_numbered(steps), expected, *_removals(changes)]
-
-
-def _removals(changes: Facts) -> list[str]:
-    removed = {address for edit in changes["edits"].values() for address in edit["remove"]}
-    return [
-        f"In validator_addr, the new relay replaces {address}, which is neither connected nor in the inventory."
-        for address in sorted(removed)
-    ]
+    return [headline, *_numbered(steps), "Until then, doctor reports that it cannot reach the new node."]
 
 
 def _manual_edits(changes: Facts, chain_id: str, results: Facts) -> list[Step]:
@@ -112,33 +103,21 @@ def _manual_edits(changes: Facts, chain_id: str, results: Facts) -> list[Step]:
 
 def _point_at_relay(node: Facts) -> Step:
     laddr = node["relay_laddr"]
-    config = (
-        f"{node['node_homes'][0]['path']}/config/config.toml" if len(node["node_homes"]) == 1 else "its config.toml"
-    )
-    step = [f"On {node['name']}, point the node at the relay. In {config}:", f"  priv_validator_laddr = '{laddr}'"]
+    step = [
+        f"On {node['name']}, point the node at the relay. In its config.toml:",
+        f"  priv_validator_laddr = '{laddr}'",
+    ]
     if "RELAY_ID" in laddr:
         step.append(f"`install.sh --relay {node['node_user']}` prints this line with the ID filled in.")
-    unit = _unit(node)
     if directory := re.match("unix:///run/([^/]+)/", laddr):
         step += [
-            f"In the [Service] section of {unit or 'its systemd unit'}:",
+            "In the [Service] section of its systemd unit:",
             f"  RuntimeDirectory={directory[1]}",
             f"  ExecStartPre=-/bin/rm -f {laddr.removeprefix('unix://')}",
             "Reload the unit:",
             "  sudo systemctl daemon-reload",
         ]
     return step
-
-
-def _start(node: Facts, verb: str) -> Step:
-    start = f"{verb.capitalize()} the node on {node['name']}"
-    unit = _unit(node)
-    return [f"{start}:", f"  sudo systemctl {verb} {unit}"] if unit else [f"{start}."]
-
-
-def _unit(node: Facts) -> str:
-    """Return the name of the node's unit, or an empty string unless it is certain."""
-    return node["node_units"][0] if len(node["node_units"]) == len(node["node_homes"]) == 1 else ""
 
 
 def _numbered(steps: Iterable[Step]) -> Iterator[str]:

@@ -21,12 +21,11 @@ Facts = Mapping[str, Any]
 _LOG_DEFAULTS = {"log_level": "info", "log_format": "auto"}
 DEFAULTS = _LOG_DEFAULTS | {"http_addr": "127.0.0.1:8080", "default_ttl": "400ms"}
 RELAY_DEFAULTS = _LOG_DEFAULTS | {"http_addr": "127.0.0.1:8081", "node_rpc": "http://127.0.0.1:26657"}
-_PER_REPLICA = ("http_addr", "log_level", "log_format", "rpc")
+_PER_REPLICA = ("log_level", "log_format", "rpc")
 _INHERITED = (*_PER_REPLICA, "default_ttl", "validator_addr", "allow_unsafe_disk", "sign_without_proof")
 _FILE_ONLY = ("on_outage", "raw_bytes")
 _SHARES_TABLE = ("renew", "recovery")
 _NOT_IN_CONFIG = ("key", "generate_key", "type", "state", "shares", "threshold")
-_ON_EVERY_HOST = ("", "0.0.0.0", "[::]", "127.0.0.1", "[::1]", "localhost")  # noqa: S104 - only compared
 
 
 def with_settings(replicas: Sequence[Facts]) -> list[Facts]:
@@ -55,26 +54,13 @@ def _own_settings(host: Facts) -> Facts:
 def _joining_settings(host: Facts, model: Facts) -> Facts:
     """Return the settings of `model` for a replica that joins it, except where the inventory singles that one out."""
     settings = {key: model["saved"][key] for key in _INHERITED if key in model["saved"]}
-    if "http_addr" in settings:
-        settings["http_addr"] = _http_addr_for(host, model)
     own = _own_settings(host)
     for key in _PER_REPLICA:
         if own.get(key) != model["replica_settings"].get(key):
             settings[key] = own.get(key)
-    settings["raft_addr"] = own.get("raft_addr")
+    # The model's listen addresses may be on interfaces that only its host has.
+    settings |= {key: own.get(key) for key in ("raft_addr", "http_addr")}
     return {key: value for key, value in settings.items() if value}
-
-
-def _http_addr_for(host: Facts, model: Facts) -> str:
-    """Adapt the model's `http_addr` to `host`. If its interface is unknown, the operator must replace ADDRESS."""
-    http_addr = model["saved"]["http_addr"]
-    interface, _, port = http_addr.rpartition(":")
-    if interface in _ON_EVERY_HOST:
-        return http_addr
-    if interface.strip("[]") == model["address"]:
-        peer_interface, _, _ = host["peer_address"].rpartition(":")
-        return f"{peer_interface}:{port}"
-    return f"ADDRESS:{port}"
 
 
 def _copy_file_settings(saved: Facts) -> list[str]:

@@ -30,10 +30,9 @@ _VALIDATION_SECONDS = 60
 """Far longer than the command takes on a busy host, but a hang must not stall a recovery indefinitely."""
 
 _STRING = r'''(?:"""[\s\S]*?"""|'{3}[\s\S]*?'{3}|"(?:[^"\\\n]|\\.)*"|'[^'\n]*')'''
-_COMMENT = r"#[^\r\n]*"
-_ARRAY = rf"\[(?:{_STRING}|{_COMMENT}|[\s,])*+\]"
+_ARRAY = rf"\[(?:{_STRING}|[\s,])*+\]"
+"""An array without comments, which rewriting it would lose."""
 _SETTING = re.compile(rf"""\bvalidator_addr["']?[ \t]*=[ \t]*(?P<value>{_STRING}|{_ARRAY})""")
-_ITEM_OR_COMMENT = re.compile(rf"{_COMMENT}|(?P<item>{_STRING})(?P<comma>[ \t]*,)?")
 
 
 class EditError(Exception):
@@ -58,31 +57,6 @@ def _addresses(text: str, chain_id: str) -> list[str]:
     return value.replace(",", " ").split() if isinstance(value, str) else value
 
 
-def _edited_value(value: str, addresses: list[str]) -> str:
-    """Return the TOML for `addresses`. If `value` is an array on several lines, keep its layout and comments."""
-    if not value.startswith("[") or "\n" not in value:
-        return json.dumps(addresses)
-    added = list(addresses)
-
-    def keep_or_delete(found: re.Match[str]) -> str:
-        if not found["item"]:
-            return found[0]
-        address = _parse(f"item = {found['item']}")["item"]
-        if address not in added:
-            return ""
-        added.remove(address)
-        return found[0] if found["comma"] else f"{found[0]},"
-
-    lines = []
-    for line in value.removesuffix("]").rstrip().splitlines():
-        edited = _ITEM_OR_COMMENT.sub(keep_or_delete, line)
-        if edited == line or edited.strip():
-            lines.append(edited)
-    lines += [f"    {json.dumps(address)}," for address in added]
-    newline = "\r\n" if "\r\n" in value else "\n"
-    return newline.join([*lines, "]"])
-
-
 def _with_addresses(text: str, chain_id: str, addresses: list[str]) -> str:
     wanted = _parse(text)
     _chain_table(wanted, chain_id)["validator_addr"] = addresses
@@ -90,10 +64,10 @@ def _with_addresses(text: str, chain_id: str, addresses: list[str]) -> str:
     for found in _SETTING.finditer(text):
         start, end = found.span("value")
         with suppress(tomllib.TOMLDecodeError):
-            edited = text[:start] + _edited_value(found["value"], addresses) + text[end:]
+            edited = text[:start] + json.dumps(addresses) + text[end:]
             if _parse(edited) == wanted:
                 return edited
-    raise EditError("the setting is missing, or its formatting is too unusual")
+    raise EditError("the setting is missing, has comments among its addresses, or is formatted unusually")
 
 
 def _validate(text: str, program: str) -> None:

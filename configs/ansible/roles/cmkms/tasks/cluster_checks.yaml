@@ -5,17 +5,13 @@
   vars:
     _cmkms_prefix: "{{ 'cmkms was reinstalled. ' if _cmkms_was_reinstalled else '' }}"
     _cmkms_was_reinstalled: "{{ _cmkms_reinstalled.changed | default(false) }}"
-    _cmkms_relay_ids: "{{ _cmkms_hosts | selectattr('is_node') | map(attribute='relay_id') | select | list }}"
     _cmkms_problems: "{{ _cmkms_checks | rejectattr('ok') | map(attribute='problem') | list }}"
     _cmkms_checks:
       - ok: "{{ not _cmkms_is_replica or _cmkms_host.home != 'complete' or _cmkms_host.replica != '' }}"
         problem: >-
           The replica on {{ inventory_hostname }} is stopped. If no other signer has taken over the key, start it with
           `sudo systemctl enable --now cmkms`. If it does not start, see `journalctl -u cmkms`.
-      # A copied relay must not be started. node_safety.yaml reports it.
-      - ok: >-
-          {{ not _cmkms_is_node or _cmkms_host.relay_home != 'complete' or _cmkms_host.relay != ''
-             or _cmkms_relay_ids | select('eq', _cmkms_host.relay_id) | list | length > 1 }}
+      - ok: "{{ not _cmkms_is_node or _cmkms_host.relay_home != 'complete' or _cmkms_host.relay != '' }}"
         problem: >-
           The relay on {{ inventory_hostname }} is stopped. If the node should use it, start it with
           `sudo {{ _cmkms_release ~ '/install.sh --relay ' ~ _cmkms_host.node_user if _cmkms_was_reinstalled else 'systemctl start cmkms-relay' }}`.

@@ -13,7 +13,7 @@
     _cmkms_planned_edits: "{{ _cmkms_node_changes.edits }}"
   run_once: true
 
-- name: Add the relays to validator_addr
+- name: Update validator_addr
   cmkms_validator_addr:
     path: "{{ _cmkms_home }}/config.toml"
     program: "{{ _cmkms_program }}"

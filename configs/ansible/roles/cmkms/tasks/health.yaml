@@ -10,33 +10,24 @@
       changed_when: false
       failed_when: false  # doctor gets to explain the problem first
 
-    # Until the cutover, doctor reports that the cluster cannot sign, so its errors do not fail the run.
+    # Until the cutover, doctor reports that the cluster cannot sign, so only its findings about the sentries count.
     - name: Run cmkms doctor
       ansible.builtin.command: "{{ _cmkms_command }} doctor --home {{ _cmkms_home }} --output json"
       register: _cmkms_doctor
       changed_when: false
       failed_when: _cmkms_doctor.rc not in [0, 1] or _cmkms_doctor.stdout == ''
 
-    - name: Read the replica's status, to tell which findings only await the cutover
-      ansible.builtin.command: "{{ _cmkms_command }} status --home {{ _cmkms_home }} --output json"
-      register: _cmkms_own_status
-      changed_when: false
-      failed_when: false  # without a status, every finding is shown
-      when: not _cmkms_has_signed
-
     - name: Show what doctor found
       ansible.builtin.debug:
         msg: "{{ _cmkms_lines.splitlines() }}"
       vars:
-        _cmkms_shown: >-
-          {{ _cmkms_findings | cmkms_unexpected_before_cutover(_cmkms_own_status.stdout | from_json, is_new_key=_cmkms_is_new_key)
-             if _cmkms_own_status.rc | default(1) == 0 else _cmkms_findings }}
         _cmkms_lines: |-
-          {% for finding in _cmkms_shown %}
+          {% for finding in _cmkms_findings %}
           {{ 'error   ' if finding.kind == 'bad' else 'warning ' }}{{ finding.about }}: {{ finding.text }}
           {% else %}
           No problems.
           {% endfor %}
+      when: _cmkms_has_signed or _cmkms_health.rc != 0
 
 - name: Repeat the steps for a new node, which have scrolled away
   ansible.builtin.debug:
@@ -50,15 +41,14 @@
     - name: Fail if the cluster is not healthy
       ansible.builtin.fail:
         msg: "{{ _cmkms_health.stderr_lines[-1:] | join }}. See what doctor found above."
-      # Under --check, the installed release may be too old to know the command's options.
-      when: _cmkms_health.rc != 0 and not (_cmkms_health.rc == 2 and ansible_check_mode)
+      when: _cmkms_health.rc != 0
 
-    # The network test asks only for /status, whereas doctor makes the same calls as a guard.
+    # sentries.yaml asks only for /status, whereas doctor makes the same calls as a guard.
     - name: Fail if a guard could not use the sentry
       ansible.builtin.fail:
         msg: "{{ inventory_hostname }}: {{ _cmkms_failures | join(' ') }}"
       vars:
         _cmkms_failures: >-
-          {{ _cmkms_sentry_probe.sentry_problems
+          {{ _cmkms_sentry_problems
              or _cmkms_sentry_findings | selectattr('code', 'eq', 'rpc-fails') | map(attribute='text') | list }}
       when: _cmkms_failures != [] and not _cmkms_is_new_key

@@ -14,14 +14,6 @@
   changed_when: false
   check_mode: false
 
-- name: Find the addresses that the node uses
-  cmkms_node_addresses:
-    user: "{{ cmkms_node_user }}"
-    relay_home: "{{ _cmkms_relay_home }}"
-    chain_id: "{{ cmkms_chain_id | string }}"
-  register: _cmkms_addresses
-  when: _cmkms_is_node
-
 - name: Combine the findings with the saved settings and the inventory
   vars:
     _cmkms_found: "{{ _cmkms_inspection.stdout | from_json }}"
@@ -49,7 +41,7 @@
     - name: Record the findings
       ansible.builtin.set_fact:
         _cmkms_host: >-
-          {{ _cmkms_found | combine(_cmkms_basics, _cmkms_node_usage, _cmkms_saved_settings) | cmkms_describe(_cmkms_local_addresses) }}
+          {{ _cmkms_found | combine(_cmkms_basics, _cmkms_saved_settings) | cmkms_describe(_cmkms_local_addresses) }}
       vars:
         _cmkms_basics:
           name: "{{ inventory_hostname }}"
@@ -58,11 +50,9 @@
           has_home: "{{ _cmkms_has_replica_home or _cmkms_has_relay_home }}"
           variables: "{{ _cmkms_variables }}"
           given: "{{ hostvars[inventory_hostname] | list | intersect(_cmkms_known) }}"  # the variables that the inventory sets
-          has_former_shares: "{{ shares is defined and 'cmkms_shares' not in hostvars[inventory_hostname] }}"
           saved: {}
           saved_relay: {}
-        # These two are empty if their tasks were skipped.
-        _cmkms_node_usage: "{{ _cmkms_addresses.found | default({}) }}"
+        # This is empty if the previous task was skipped.
         _cmkms_saved_settings: "{{ _cmkms_saved.stdout | default('{}') | from_json }}"
         _cmkms_local_addresses: "{{ ansible_facts.all_ipv4_addresses | default([]) + ansible_facts.all_ipv6_addresses | default([]) }}"
       no_log: true

@@ -10,8 +10,8 @@
       ansible.builtin.import_tasks: variables.yaml
 
     - name: End a network test that an interrupted run left behind
-      cmkms_network:
-        stand_in: "{{ _cmkms_stand_in }}"
+      cmkms_stand_in:
+        name: "{{ _cmkms_stand_in }}"
 
     - name: Inspect the hosts
       ansible.builtin.import_tasks: inspect.yaml
@@ -29,12 +29,12 @@
       when: _cmkms_broken == [] or not ansible_check_mode
 
     # The remaining replicas may be enough to sign, so a new node does not wait for one that has lost its home.
-    - name: Connect the new nodes to a running cluster
+    - name: Connect the new nodes to a running cluster, and drop the retired ones
       ansible.builtin.include_tasks: connect.yaml
       when:
         - _cmkms_keys.stdout is defined
         - _cmkms_all_problems == []
-        - _cmkms_node_changes.joining != []
+        - _cmkms_node_changes.joining != [] or _cmkms_node_changes.edits != {}
 
     - name: Check the sentries and the settings
       ansible.builtin.include_tasks: review.yaml

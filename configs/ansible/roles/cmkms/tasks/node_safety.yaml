@@ -1,9 +1,19 @@
-- name: Check that the relays would not disturb the nodes, and that no new node has the key
+- name: Look for the validator's key on the nodes that join a cluster in service
+  cmkms_key_copies:
+    user: "{{ cmkms_node_user }}"
+    chain_id: "{{ cmkms_chain_id | string }}"
+    addresses: "{{ ([_cmkms_chain.address] + _cmkms_chain['keys'] | map(attribute='address') | list) | select | list }}"
+  register: _cmkms_key_copies
+  when: _cmkms_has_signed and inventory_hostname in _cmkms_node_changes.joining | map(attribute='name')
+
+- name: Check that the relays would not disturb the old signer, and that no new node has the key
   ansible.builtin.set_fact:
-    _cmkms_obstacles: >-
-      {{ _cmkms_obstacles + _cmkms_relay.relay_problems
-         + (_cmkms_host | cmkms_key_copies(_cmkms_chain) if _cmkms_has_signed and _cmkms_needs_relay else []) }}
-  when: _cmkms_is_node
+    _cmkms_obstacles: "{{ _cmkms_obstacles + _cmkms_old_signer_problems + (_cmkms_copies or '').splitlines() }}"
+  vars:
+    _cmkms_copies: |-
+      {% for file in _cmkms_key_copies.files | default([]) %}
+      {{ file }} on {{ inventory_hostname }} is the validator's key, with which the node could double-sign. Stop the node, and move that file offline. The node will generate a dummy key.
+      {% endfor %}
 
 # These nodes need not be in the inventory, so the playbook cannot tell whether another signer serves them.
 - name: Warn that the replicas will dial a node directly

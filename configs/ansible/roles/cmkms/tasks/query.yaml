@@ -26,7 +26,7 @@
   run_once: true
 
 - name: Wait for the validator's public key, which the replicas may still be generating
-  ansible.builtin.command: "{{ _cmkms_command }} key show --home {{ _cmkms_home }} --chain-id {{ cmkms_chain_id | quote }} --output json"
+  ansible.builtin.command: "{{ _cmkms_command }} key show --home {{ _cmkms_home }} --output json -- {{ cmkms_chain_id | quote }}"
   delegate_to: "{{ _cmkms_running[0] }}"
   run_once: true
   register: _cmkms_keys

@@ -1,23 +1,6 @@
 # None of these checks can show that it was wrong to connect a node, so they do not hold that up.
-- name: Query the sentries from every replica
-  cmkms_network:
-    targets: []
-    sentries: "{{ _cmkms_replica.settings.rpc | default([]) }}"
-    node_heights: "{{ _cmkms_listeners.values() | selectattr('height', 'defined') | map(attribute='height') | list }}"
-    chain_id: "{{ cmkms_chain_id | string }}"
-  register: _cmkms_sentry_probe
-  no_log: true  # an RPC URL may hold credentials
-  when: _cmkms_is_replica
-
-# A sentry that is down must not hold up the recovery of a validator, so health.yaml reports it afterward.
-- name: Record the sentries' problems
-  ansible.builtin.set_fact:
-    _cmkms_obstacles: "{{ _cmkms_obstacles + _cmkms_sentry_probe.sentry_problems | map('regex_replace', '^', inventory_hostname ~ ': ') | list }}"
-  vars:
-    _cmkms_needs_sentry: "{{ _cmkms_upgraded_replicas != [] if _cmkms_has_signed else not _cmkms_is_new_key }}"
-  when:
-    - _cmkms_sentry_probe.sentry_problems | default([]) != []
-    - _cmkms_needs_sentry
+- name: Check the sentries
+  ansible.builtin.import_tasks: sentries.yaml
 
 - name: Read the signing threshold
   ansible.builtin.command: "{{ _cmkms_command }} shares show --home {{ _cmkms_home }} --output json -- {{ cmkms_chain_id | quote }}"
@@ -34,7 +17,10 @@
     _cmkms_warnings: >-
       {{ (_cmkms_hosts | cmkms_review).warnings + _cmkms_hosts | cmkms_not_applied
          + (lookup('ansible.builtin.template', 'key_differences.j2') or '').splitlines() | select | list
-         + ((lookup('ansible.builtin.template', 'node_warnings.j2') or '').splitlines() | select | list if _cmkms_has_signed else []) }}
+         + _cmkms_node_changes.warnings
+         + ([_cmkms_postponement] if _cmkms_postpones_upgrade and _cmkms_outdated_replicas else []) }}
+  vars:
+    _cmkms_postponement: The upgrade to {{ _cmkms_version }} is postponed until the new node votes. Run the playbook again then.
   run_once: true
 
 - name: Show the warnings before any failure that they may explain

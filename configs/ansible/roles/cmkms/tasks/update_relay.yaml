@@ -12,8 +12,8 @@
     - _cmkms_voting | length > 1
     - _cmkms_own != []
   vars:
-    _cmkms_voting: "{{ _cmkms_chain.nodes | default([]) | selectattr('is_voting', 'defined') | selectattr('is_voting') | list }}"
-    _cmkms_own: "{{ _cmkms_voting | selectattr('id', 'defined') | selectattr('id', 'eq', hostvars[_cmkms_node]._cmkms_host.relay_id) | list }}"
+    _cmkms_voting: "{{ _cmkms_chain.nodes | default([]) | selectattr('is_voting') | list }}"
+    _cmkms_own: "{{ _cmkms_voting | selectattr('id', 'eq', hostvars[_cmkms_node]._cmkms_host.relay_id) | list }}"
     _cmkms_is_replica_outdated: "{{ inventory_hostname in _cmkms_outdated_replicas and (_cmkms_updates_relays_first or _cmkms_postpones_upgrade) }}"
     _cmkms_spare_program: "{{ _cmkms_release }}/program"
   block:

@@ -20,6 +20,9 @@
         problem: Set cmkms_chain_id to the chain_id in the genesis file.
       - ok: "{{ cmkms_shares | string | lower in ['true', 'false', 'yes', 'no'] }}"
         problem: Set cmkms_shares to true or false.
+      # If this were ignored, every replica would get the whole key. Any other value of `shares` belongs to another role.
+      - ok: "{{ shares | default(false) | string | lower not in ['true', 'yes'] }}"
+        problem: The playbook does not read `shares`. Remove it, and set cmkms_shares to true to split the key.
       - ok: "{{ cmkms_archive is falsy or _cmkms_archive_path is file }}"
         problem: >-
           cmkms_archive does not name a file. Set it to the path of a release's cmkms-VERSION.tar.gz, either absolute or

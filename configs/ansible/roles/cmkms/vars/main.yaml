@@ -23,7 +23,7 @@ _cmkms_release: /usr/local/src/cmkms-{{ _cmkms_version }}
 # Derived from the facts that inspect.yaml collects.
 _cmkms_hosts: "{{ ansible_play_hosts | map('extract', hostvars, '_cmkms_host') | list }}"
 _cmkms_replica_facts: "{{ _cmkms_replicas | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_settings }}"
-_cmkms_node_facts: "{{ _cmkms_nodes | map('extract', hostvars, '_cmkms_host') | list | cmkms_with_relays(_cmkms_chain) }}"
+_cmkms_node_facts: "{{ _cmkms_nodes | map('extract', hostvars, '_cmkms_host') | map('cmkms_with_relay') | list }}"
 _cmkms_relay: "{{ _cmkms_node_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
 _cmkms_replica: "{{ _cmkms_replica_facts | selectattr('name', 'eq', inventory_hostname) | first }}"
 _cmkms_first_running: "{{ _cmkms_replica_facts | selectattr('saved') | map(attribute='name') | first | default(_cmkms_replicas[0]) }}"
@@ -59,16 +59,18 @@ _cmkms_is_relay_outdated: >-
 _cmkms_chain: >-
   {{ (_cmkms_status.stdout | default('{}', true) | from_json).chains | default([])
      | selectattr('chain_id', 'eq', cmkms_chain_id | string) | first | default({}) }}
-# A single key is printed on its own, and older releases do not give its state.
+# A single key is printed on its own, not in a list.
 _cmkms_keys_shown: "{{ _cmkms_keys.stdout | from_json }}"
 _cmkms_key: "{{ _cmkms_keys_shown if _cmkms_keys_shown is mapping else _cmkms_keys_shown | selectattr('state', 'eq', 'signing') | first }}"
 _cmkms_is_in_shares: "{{ _cmkms_key.file is match('none') }}"
 _cmkms_share_set: "{{ _cmkms_shares_shown.stdout | default('{}', true) | from_json }}"
+_cmkms_is_active: "{{ _cmkms_chain.guard.state | default('unborn') not in ['unborn', 'bound'] }}"
+# If no replica has responded, only a relay that is about to be installed is checked.
+_cmkms_may_have_old_signer: "{{ _cmkms_is_node and not _cmkms_is_active if _cmkms_chain else _cmkms_needs_relay }}"
+_cmkms_old_signer_problems: "{{ _cmkms_relay | cmkms_old_signer_problems if _cmkms_may_have_old_signer else [] }}"
 _cmkms_has_signed: "{{ _cmkms_chain.guard.height | default(0) > 0 }}"
 # A key that the replicas generate needs no cutover, and its chain may not have started yet.
-_cmkms_is_new_key: >-
-  {{ (cmkms_key_file is falsy) if _cmkms_is_unfinished
-     else _cmkms_chain.guard.state | default('unborn') != 'unborn' and not _cmkms_has_signed }}
+_cmkms_is_new_key: "{{ (cmkms_key_file is falsy) if _cmkms_is_unfinished else _cmkms_is_active and not _cmkms_has_signed }}"
 _cmkms_node_changes: "{{ _cmkms_replica_facts | cmkms_node_changes(_cmkms_node_facts, _cmkms_chain) }}"
 _cmkms_awaits_node: "{{ _cmkms_has_signed and _cmkms_node_changes.awaits_node }}"
 # An upgrade needs a connected node, and could cost a block during a move.
@@ -79,8 +81,7 @@ _cmkms_updates_relays_first: >-
   {{ _cmkms_upgraded_replicas != []
      and _cmkms_relay_lists | map('map', 'lower') | reject('superset', _cmkms_identities | map(attribute='pin') | list) | list != [] }}
 
-# Derived from the results of network.yaml and connect.yaml.
-_cmkms_listeners: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, '_cmkms_listener'))) }}"
+# Derived from the results of connect.yaml.
 _cmkms_edit_results: >-
   {{ dict(_cmkms_replicas | zip(_cmkms_replicas | map('extract', hostvars, '_cmkms_edit'))) if _cmkms_edit is defined else {} }}
 _cmkms_node_steps: "{{ _cmkms_node_changes | cmkms_node_steps(cmkms_chain_id | string, _cmkms_first_running, _cmkms_edit_results) }}"
