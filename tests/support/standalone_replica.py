@@ -1,17 +1,11 @@
 """Run a standalone `cmkms start` process in tests, and manage its home, log, signals and exit."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
-import signal
 import time
-import urllib.request
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from subprocess import PIPE
 
 from typer.testing import CliRunner
@@ -21,13 +15,12 @@ from cmkms.core.files import make_private_dir
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import create_identity
-from judge import signer_process
 from judge.chain import block_id
 from judge.errors import RemoteSignerError
-from judge.signer_process import CMKMS, RunningProgram, run_cmkms
+from judge.signer_process import CMKMS, run_cmkms
 from judge.values import MessageType, Time, Vote
 from tests.support.ports import free_port
-from tests.support.timeouts import within
+from tests.support.service import PATIENCE, Service
 
 SEED = bytes(range(100, 132))
 """The seed of every home's consensus key, which is fixed so that tests can search logs for leaks."""
@@ -38,8 +31,6 @@ CHAIN = "testnet-1"
 OTHER = "other-1"
 
 UP = "cmkms is up"
-PATIENCE = within(10.0)
-"""Timeout for waiting on a process, in seconds."""
 
 
 def vote(height, kind=MessageType.PREVOTE):
@@ -53,25 +44,16 @@ async def signs(node, asked):
         return False
 
 
-@dataclass(slots=True)
-class Replica:
-    """A home and the successive processes that run in it. `chains` maps each chain ID to its node addresses."""
+class Replica(Service):
+    """A standalone replica in `folder`. `chains` maps each chain ID to its node addresses."""
 
-    folder: Path
-    chains: dict[str, list[str]]
-    log_level: str = "debug"
-    raft_addr: str = field(default_factory=lambda: f"127.0.0.1:{free_port()}")
-    process: RunningProgram | None = None
-    environment: dict[str, str] = field(default_factory=dict)
-    _read_from: int = 0
-
-    @property
-    def home(self):
-        return self.folder / "home"
-
-    @property
-    def log_file(self):
-        return self.folder / "log"
+    def __init__(self, folder, chains):
+        super().__init__(folder / "home", folder / "log")
+        self.folder = folder
+        self.chains = chains
+        self.log_level = "debug"
+        self.raft_addr = f"127.0.0.1:{free_port()}"
+        self._read_from = 0
 
     def key_file(self, chain):
         return self.home / "priv" / chain / "priv_validator_key.json"
@@ -114,31 +96,12 @@ class Replica:
         """Start a process without waiting for it."""
         statements = [part for chain in self.chains if never_signed for part in ("--never-signed", chain)]
         self._read_from = self.log_file.stat().st_size if self.log_file.exists() else 0
-        arguments = ("start", "--home", str(self.home), *statements, *flags)
-        with self.log_file.open("ab") as log:
-            self.process = signer_process.launch(CMKMS, arguments, log, log, self.environment)
+        self.launch("start", "--home", self.home, *statements, *flags)
 
     async def start(self, *flags, never_signed=False):
         """Start a process and wait until it logs that it is up."""
         self.spawn(*flags, never_signed=never_signed)
         await self.logged(UP)
-
-    async def ended(self, seconds=PATIENCE):
-        """Wait for the process to exit and return its exit code, or raise `TimeoutError`."""
-        async with asyncio.timeout(seconds):
-            while (code := self.process.poll()) is None:  # noqa: ASYNC110 - there is no event to await
-                await asyncio.sleep(0.005)
-        return code
-
-    async def stop(self, number=signal.SIGTERM):
-        self.process.send_signal(number)
-        return await self.ended()
-
-    def close(self):
-        """Kill the process if it is running."""
-        if self.process is not None and self.process.poll() is None:
-            self.process.kill()
-            self.process.wait()
 
     # --------------------------------------------------------------------------------------------------------- commands
 
@@ -186,14 +149,14 @@ class Replica:
         lines = (json.loads(line) for line in self.log.splitlines() if line.startswith("{"))
         return [line for line in lines if line.get("message", line["event"]) == event]
 
-    async def status(self):
+    async def get(self, path):
         (line,) = self.events(UP)
-        return json.loads(await asyncio.to_thread(_get, f"http://{line['http']}/status"))
+        self.http_addr = line["http"]  # Each process picks a free port.
+        return await super().get(path)
 
     async def gauges(self, *names):
         """Return the value of each metric's first series."""
-        (line,) = self.events(UP)
-        text = (await asyncio.to_thread(_get, f"http://{line['http']}/metrics")).decode()
+        _, text = await self.get("/metrics")
         return [float(re.search(rf"^{name}\b.* (\S+)$", text, re.MULTILINE)[1]) for name in names]
 
     async def chain_status(self, chain=CHAIN):
@@ -209,11 +172,6 @@ class Replica:
 
     async def guard_state(self, chain=CHAIN):
         return (await self.chain_status(chain))["guard"]["state"]
-
-
-def _get(url):
-    with urllib.request.urlopen(url, timeout=PATIENCE) as answer:  # noqa: S310 - plain HTTP on loopback
-        return answer.read()
 
 
 precommit = partial(vote, kind=MessageType.PRECOMMIT)

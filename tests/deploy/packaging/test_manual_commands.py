@@ -16,10 +16,10 @@ from judge.node import SimulatedNode
 from tests.support.command_tree import find_command
 from tests.support.machines import machines, on, why_none
 from tests.support.markdown import Fence, command_lines, documents, fences, repository
+from tests.support.node_rpc import sentry
 from tests.support.packaging.machine import Machine, why_not_here
 from tests.support.recovery_key import RECOVERY
 from tests.support.replica_processes import signed, vote
-from tests.support.sentry_rpc import sentry
 
 OBSTACLE = why_none() or why_not_here() or ("" if shutil.which("sudo") else "needs sudo")
 HOME = "/var/lib/cmkms"

@@ -25,10 +25,12 @@ def check_safety(site):
         require(not node.oracle.violations, f"the oracle objects: {[*map(str, node.oracle.violations[:1])]}")
     require("Traceback" not in (site.directory / "transcript.txt").read_text(), "traceback in the output of a command")
     for service in site.services:
-        log = service.log.read_text() if service.log.exists() else ""
+        log = service.log_file.read_text() if service.log_file.exists() else ""
         if "Traceback" in log:
             exception = re.search(r"^\S.*", log.partition("Traceback")[2].partition("\n")[2], re.MULTILINE)
-            raise DrillError(f"traceback in {service.log.relative_to(site.directory)}: {exception and exception[0]}")
+            raise DrillError(
+                f"traceback in {service.log_file.relative_to(site.directory)}: {exception and exception[0]}"
+            )
         service.require_alive()
 
 

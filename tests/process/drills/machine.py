@@ -1,46 +1,39 @@
 """The simulated hosts of a drill, each with a home directory, a loopback address and a cmkms service."""
 
-import asyncio
 import json
 import re
 import shutil
 import signal
 from pathlib import Path
 
-from judge.guard_files import read_watermark
-from tests.process.drills.outcomes import DEADLINE_SECONDS, DrillError, require, until
-from tests.process.drills.program import exit_status
-from tests.support.liveness_markers import marker_path
+from tests.process.drills.outcomes import DrillError, require, until
+from tests.support.service import Service
 
 _RAFT_PORT = 19430
 HTTP_PORT = 18080
 _RELAY_PORT = 26661
 
 
-class Service:
-    """A long-running cmkms process with an HTTP status."""
+class Host(Service):
+    """A loopback address, and the service that runs there in one version of cmkms, `program`."""
 
     def __init__(self, name, home, host, program):
+        super().__init__(home, home.with_name(f"{home.name}.log"), f"{host}:{HTTP_PORT}")
         self.name = name
-        self.home = home
         self.host = host
         self.program = program
-        self.log = home.with_name(f"{home.name}.log")
-        self._process = None
 
     @property
     def is_started(self):
         """Whether the service is supposed to be running."""
-        return self._process is not None
+        return self.process is not None
 
     async def _start(self, *words):
-        flags = ("--home", self.home, "--http-addr", f"{self.host}:{HTTP_PORT}", "--log-format", "plain")
-        self._spawn(*words, *flags)
+        self.launch(*words, "--home", self.home, "--http-addr", self.http_addr, "--log-format", "plain")
         await self._wait_for_status()
 
-    def _spawn(self, *words):
-        with self.log.open("ab") as log:
-            self._process = self.program.launch(words, log, log, self.home.parent)
+    def _launch(self, arguments, log):
+        return self.program.launch(arguments, log, log, self.home.parent)
 
     async def _wait_for_status(self):
         async def problem():
@@ -49,44 +42,26 @@ class Service:
         await until(problem)
 
     async def stop(self, how=signal.SIGTERM):
-        if self._process is None:
-            return
-        self._process.send_signal(how)
         try:
-            await asyncio.wait_for(exit_status(self._process), DEADLINE_SECONDS)
+            await super().stop(how)
         except TimeoutError:
             raise DrillError(f"{self.name} does not stop on {how.name}") from None
-        self._process = None
+        self.process = None
 
     async def kill(self):
         await self.stop(signal.SIGKILL)
 
     def require_alive(self):
-        if self._process is not None and (status := self._process.poll()) is not None:
-            raise DrillError(f"{self.name} exited with status {status}: {self.log.read_text().splitlines()[-1:]}")
+        if self.is_started and not self.is_running:
+            last_line = self.log_file.read_text().splitlines()[-1:]
+            raise DrillError(f"{self.name} exited with status {self.process.poll()}: {last_line}")
 
     async def status(self):
-        """Return the parsed `/status` response, or None if it is unavailable."""
         self.require_alive()
-        code, body = await self.get("/status")
-        return json.loads(body) if code == 200 else None
-
-    async def get(self, path):
-        """Return the status code and body of an HTTP request. The code is 0 if the request fails."""
-        try:
-            async with asyncio.timeout(DEADLINE_SECONDS):
-                reader, writer = await asyncio.open_connection(self.host, HTTP_PORT)
-                try:
-                    writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
-                    head, _, body = (await reader.read()).decode().partition("\r\n\r\n")
-                finally:
-                    writer.close()
-        except OSError as error:
-            return 0, f"no response to {path}: {error}"
-        return (int(head.split()[1]), body) if head else (0, f"no response to {path}")
+        return await super().status()
 
 
-class Relay(Service):
+class Relay(Host):
     @property
     def address(self):
         return f"{self.host}:{_RELAY_PORT}"
@@ -97,7 +72,7 @@ class Relay(Service):
         await self._start("relay", *flags, *pins)
 
 
-class Machine(Service):
+class Machine(Host):
     """The host of one replica."""
 
     def __init__(self, name, home, host, program):
@@ -124,9 +99,7 @@ class Machine(Service):
 
     async def stop(self, how=signal.SIGTERM):
         await super().stop(how)
-        guards = (path for path in self.home.glob("data/**/guard*") if path.is_file())
-        watermarks = filter(None, (read_watermark(path.read_bytes()) for path in guards))
-        self._markers |= {marker_path(watermark) for watermark in watermarks}
+        self._markers |= self.liveness_markers()
 
     async def power_off(self):
         """Kill the replica and clear its liveness markers, as a power failure would."""
@@ -145,13 +118,13 @@ class Machine(Service):
     def take_snapshot(self):
         """Copy the disk at one instant, as a hypervisor does."""
         shutil.rmtree(self.snapshot, ignore_errors=True)
-        self._process.send_signal(signal.SIGSTOP)
+        self.process.send_signal(signal.SIGSTOP)
         try:
-            while _state_of(self._process.pid) not in "TZ":
+            while _state_of(self.process.pid) not in "TZ":
                 pass
             shutil.copytree(self.home, self.snapshot, ignore=_sockets)
         finally:
-            self._process.send_signal(signal.SIGCONT)
+            self.process.send_signal(signal.SIGCONT)
 
     def restore_snapshot(self):
         shutil.rmtree(self.home)

@@ -1,6 +1,5 @@
 """Run one version of cmkms through a fork server, from a private copy of its source."""
 
-import asyncio
 import os
 import re
 import tempfile
@@ -11,7 +10,6 @@ from tests.support.fork_server import ForkServer
 
 SLOW_DISK_MARKER = "slow-disk"
 """While this file exists in a process's working directory, its disk is slow."""
-_POLL_SECONDS = 0.01
 
 
 class Program:
@@ -48,9 +46,3 @@ class Program:
 @cache
 def program_at(source):
     return Program(source)
-
-
-async def exit_status(process):
-    while (status := process.poll()) is None:  # noqa: ASYNC110 - it is not our child, so we must poll
-        await asyncio.sleep(_POLL_SECONDS)
-    return status

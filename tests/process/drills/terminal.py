@@ -10,8 +10,8 @@ import time
 from dataclasses import dataclass
 
 from tests.process.drills.outcomes import DEADLINE_SECONDS, DrillError, require
-from tests.process.drills.program import exit_status
 from tests.process.drills.remedies import remedies_in
+from tests.support.service import exit_status
 from tests.support.timeouts import within
 
 _MAX_REMEDY_ROUNDS = 3

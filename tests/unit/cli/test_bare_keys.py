@@ -6,8 +6,8 @@ import pytest
 
 from cmkms.keys.file import generate_key, load_key_file
 from cmkms.keys.types import ED25519, SECP256K1
+from tests.support.node_rpc import sentry
 from tests.support.operator import CHAIN
-from tests.support.sentry_rpc import sentry
 from tests.unit.cli.samples import NODES
 
 KEY = generate_key(SECP256K1)

@@ -15,10 +15,10 @@ from cmkms.keys.state_file import render_state
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
 from tests.support.guard_homes import open_alone
 from tests.support.guard_records import precommit, signed
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.operator import CHAIN
 from tests.support.ports import free_port
 from tests.support.releases import NOW
-from tests.support.sentry_rpc import HEIGHT, sentry
 
 
 def record_of(operator):

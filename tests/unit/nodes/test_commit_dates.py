@@ -1,7 +1,5 @@
 """A commit's date, which proves that its round had no quorum any earlier."""
 
-import json
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,7 +10,7 @@ from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.replies import Commit, CommitSignature, Header, SignedHeader
 from cmkms.nodes.rpc_observer import RpcObserver
-from tests.support.web_server import web
+from tests.support.fake_rpc import NodeState, commit_entry, serve
 from tests.unit.nodes.vote_rpc import OURS, blocks_in
 
 START = 1_700_000_000
@@ -87,15 +85,8 @@ def test_each_validator_set_is_requested_once_and_at_its_own_height():
 def test_observer_reports_the_weighted_date_and_the_round(watches):
     powers = {"A": 1, "B": 9, "C": 1, "D": 1}
     times = {"A": 0, "B": 5, "C": HOUR, "D": HOUR}
-    signatures = [
-        {"block_id_flag": 2, "validator_address": name, "timestamp": rfc3339(START + times[name])} for name in powers
-    ]
-    results = {
-        "/status": {"node_info": {"network": "c-1"}, "sync_info": {"latest_block_height": "9"}},
-        "/commit": {"signed_header": {"commit": {"height": "9", "round": 2, "signatures": signatures}}},
-        "/validators": {"validators": [{"address": k, "voting_power": v} for k, v in powers.items()], "total": 4},
-    }
-    with web(lambda _, path, __: (200, json.dumps({"result": results.get(path.split("?")[0])}).encode())) as url:
+    commit = {"round": 2, "signatures": [commit_entry(name, rfc3339(START + times[name])) for name in powers]}
+    with serve(lambda: NodeState(height=9, powers_at=lambda _: powers, commit_at=lambda _: commit)) as url:
         observer = RpcObserver(NodeRpc(url), "c-1", OURS)
         shown = blocks_in(observer.show_tip() if watches else observer.show(10))
     assert {one.commit_round for one in shown} == {2}

@@ -1,14 +1,11 @@
 """Jail status on chains without a standard staking store, when queries fail, and when the host's clock is ahead."""
 
-import json
 import time
-from base64 import b64encode
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import unquote
 
 import pytest
 from msgspec.structs import replace
 
-from cmkms.core.votes.wire import varint_field
 from cmkms.diagnosis.status.obstacles import exclusion
 from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.keys.types import address_of
@@ -21,9 +18,9 @@ from cmkms.nodes.rpc.key_usage import Needed, Unknown, Unused, read_key_usage
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.problems import text_of
-from tests.support.node_rpc import OPERATOR, PARAMS, signing_info
+from tests.support.fake_rpc import ABSENT, NodeState, commit_entry, serve
+from tests.support.node_rpc import signing_info, slashing_store
 from tests.support.statuses import CHAIN, STATUS
-from tests.support.web_server import web
 
 PAST = 1_700_000_000
 FUTURE = 4_000_000_000
@@ -54,28 +51,19 @@ class Sentry:
         self.flag = False
         self.errors = {}
 
-    def answer(self, _method, target, _body):
-        url = urlsplit(target)
-        result = self._result(url.path, {name: values[0] for name, values in parse_qs(url.query).items()})
-        return (200, json.dumps({"result": result}).encode()) if result else (403, b"")
+    def state(self):
+        return NodeState(
+            height=self.height,
+            sync_info={"latest_block_time": rfc3339(time.time() - self.block_age), "catching_up": self.is_catching_up},
+            powers_at=lambda _: {ADDRESS if self.is_in_set else "CD" * 20: 1} if self.serves_set else None,
+            commit_at=lambda _: {"signatures": [commit_entry(ADDRESS) if self.is_voting else ABSENT]},
+            store=slashing_store(ADDRESS, self.info, is_jailed=self.flag),
+        )
 
-    def _result(self, path, query):
-        if path == "/status":
-            sync = {"latest_block_height": self.height, "latest_block_time": rfc3339(time.time() - self.block_age)}
-            return {"node_info": {"network": "c-1"}, "sync_info": sync | {"catching_up": self.is_catching_up}}
-        if path == "/commit":
-            ours = {"validator_address": ADDRESS, "block_id_flag": 2 if self.is_voting else 1}
-            return {"signed_header": {"commit": {"signatures": [ours]}}}
-        if path == "/validators" and self.serves_set:
-            return {
-                "validators": [{"address": ADDRESS if self.is_in_set else "CD" * 20, "voting_power": 1}],
-                "total": 1,
-            }
-        if path == "/abci_query":
-            store = {"0x01": self.info, "0x22": OPERATOR, "0x21": varint_field(3, self.flag), "": PARAMS}
-            value = {"value": b64encode(store[query.get("data", "")[:4]]).decode()}
-            return {"response": self.errors.get(query["path"].strip('"'), value)}
-        return None
+    def error_for(self, target):
+        return next(
+            ((200, {"response": error}) for path, error in self.errors.items() if path in unquote(target)), None
+        )
 
     def read(self, **changes):
         vars(self).update(changes)
@@ -85,7 +73,7 @@ class Sentry:
 @pytest.fixture
 def sentry():
     sentry = Sentry()
-    with web(sentry.answer) as url:
+    with serve(sentry.state, intercept=sentry.error_for) as url:
         sentry.url = url
         sentry.rpc = NodeRpc(url)
         sentry.reader = ValidatorReader(sentry.rpc, "c-1", ADDRESS)

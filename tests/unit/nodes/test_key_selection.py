@@ -1,7 +1,6 @@
 """Choosing which public key to give a node during key rotation. A node requests the key after every block."""
 
 import asyncio
-import json
 import threading
 from contextlib import contextmanager
 from functools import partial
@@ -17,9 +16,9 @@ from cmkms.signing.raw_bytes import RawBytes
 from cmkms.signing.signing_key import UnsharedKey
 from judge.protobuf import delimited
 from judge.wire import PubKeyReply, PubKeyRequest, SignVoteRequest
+from tests.support.fake_rpc import NodeState, serve
 from tests.support.timeouts import eventually, within
 from tests.support.votes import CHAIN, KEY
-from tests.support.web_server import web
 from tests.unit.nodes.link_harness import vote
 
 NEW = Ed25519Key(b"n" * 32)
@@ -54,15 +53,13 @@ def serve_both_keys(seat):
 def rpc(newest, validators=lambda height: [NEW if height >= CHANGED else KEY], chain=CHAIN, before=lambda _path: None):
     """Serve the RPC of a node whose latest block is `newest`. `before` is called for every request."""
 
-    def answer(_method, path, _data):
-        before(path)
-        height = int(path.partition("&height=")[2] or newest + 1)
-        rows = [{"address": key.address, "voting_power": "1"} for key in validators(height)]
-        result = {"validators": rows, "total": len(rows), "sync_info": {"latest_block_height": newest}}
-        result["node_info"] = {"network": chain}
-        return 200 if height <= newest + 1 else 500, json.dumps({"result": result}).encode()
+    def powers_at(height):
+        return {key.address: 1 for key in validators(height)} if height <= newest + 1 else None
 
-    return web(answer)
+    def intercept(target):
+        before(target)
+
+    return serve(lambda: NodeState(chain_id=chain, height=newest, powers_at=powers_at), intercept=intercept)
 
 
 async def public_key(peer):

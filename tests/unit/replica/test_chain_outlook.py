@@ -12,7 +12,7 @@ from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import PowerReport, RpcObserver
 from cmkms.replica.key.chain_outlook import RpcChainOutlook
 from cmkms.signing.node_arbiter import Need
-from tests.support.sentry_rpc import HEIGHT, sentry
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY
 
 NOW = 1_800_000_000

@@ -8,8 +8,8 @@ import tempfile
 from contextlib import ExitStack, asynccontextmanager
 
 from tests.process.drills.outcomes import DEADLINE_SECONDS
-from tests.process.drills.program import exit_status
 from tests.process.drills.terminal import discard_option, together
+from tests.support.service import exit_status
 
 _END_OF_INPUT = b"\x04"
 """Makes a prompt fail at once, where a real script would hang."""

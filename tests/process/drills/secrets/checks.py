@@ -33,8 +33,8 @@ async def check_service(site, failure):
     await site.publish(BUSY_APP)
     await check_applications(site)
     for host in site.hosts:
-        log = host.log.read_text()
-        require("Traceback" not in log and "-password-" not in log, f"{host.log} shows a traceback or a secret")
+        log = host.log_file.read_text()
+        require("Traceback" not in log and "-password-" not in log, f"{host.log_file} shows a traceback or a secret")
 
 
 async def check_histories(site):

@@ -167,7 +167,7 @@ async def _reload(site):
     """Distribute the configuration, and wait until every key server has read it."""
 
     def count(server):
-        return server.log.read_text().count('"event":"the configuration file has changed"')
+        return server.log_file.read_text().count('"event":"the configuration file has changed"')
 
     async def problem():
         return any(count(server) == seen for server, seen in before.items()) and "the new file is not loaded"
@@ -199,7 +199,7 @@ async def remove(site):
 
 async def _retire(site, leaving):
     async def problem():
-        waiting = [server.name for server in leaving if "share was wiped" not in server.log.read_text()]
+        waiting = [server.name for server in leaving if "share was wiped" not in server.log_file.read_text()]
         return waiting and f"still holding a share: {waiting}"
 
     site.servers = [server for server in site.servers if server not in leaving]

@@ -11,7 +11,7 @@ from itertools import count
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from tests.process.drills.machine import HTTP_PORT, Service
+from tests.process.drills.machine import HTTP_PORT, Host
 from tests.process.drills.outcomes import until
 from tests.process.drills.terminal import Terminal, together
 from tests.process.drills.workspace import Workspace
@@ -36,7 +36,7 @@ class Key:
         path.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
 
 
-class KeyServer(Service):
+class KeyServer(Host):
     """One operator's host, with its own copy of the configuration."""
 
     def __init__(self, site, number):
@@ -61,24 +61,21 @@ class KeyServer(Service):
 
     async def start(self):
         self._site.note(f"starting {self.name}")
-        self._spawn_server()
-        await self._wait_for_status()
-
-    def _spawn_server(self):
-        self._spawn(
+        self.launch(
             *("kms-server", "--config", self.config, "--home", self.home, "--node-id", self.number, "--dkg-at", 0),
             *("--host", self.host, "--port", HTTP_PORT, "--threshold-override", self._site.override),
             *self.passphrase_options,
         )
+        await self._wait_for_status()
 
     @asynccontextmanager
     async def hung(self):
         self._site.note(f"{self.name} hangs")
-        self._process.send_signal(signal.SIGSTOP)
+        self.process.send_signal(signal.SIGSTOP)
         self.is_hung = True
         yield
         self.is_hung = False
-        self._process.send_signal(signal.SIGCONT)
+        self.process.send_signal(signal.SIGCONT)
 
     @asynccontextmanager
     async def offline(self):

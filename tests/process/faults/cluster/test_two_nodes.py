@@ -20,11 +20,11 @@ from judge.signer_cluster import CmkmsCluster, HomeSetup
 from judge.signer_process import CMKMS, environment, run_cmkms
 from judge.values import NIL_BLOCK, MessageType
 from tests.support.key_stores import OpenBao
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.relay_process import Relay, accepted_by
 from tests.support.releases import PREVIOUS, command_of
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote, warnings
 from tests.support.screens import unwrapped
-from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import KEY
 from tests.support.tcp_proxy import TcpProxy
 

@@ -14,14 +14,13 @@ import urllib.request
 from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
-from cmkms.core.guard.liveness_marker import FOLDER
 from cmkms.keys.file import write_key_file
 from judge import signer_process
 from judge.endpoint import NodeTimings
-from judge.guard_files import read_watermark
 from judge.node import SimulatedNode
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.ports import free_port
-from tests.support.sentry_rpc import HEIGHT, sentry
+from tests.support.service import Service
 from tests.support.standalone_replica import CHAIN, KEY, signs, vote
 from tests.support.timeouts import within
 
@@ -40,32 +39,18 @@ class Result(NamedTuple):
     text: str
 
 
-class Replica:
-    """A home, and the process that runs in it."""
+class Replica(Service):
+    """One of the site's replicas. Its properties query the status, and block meanwhile."""
 
     def __init__(self, site, name):
+        super().__init__(site.homes / name, site.homes / f"{name}.log", f"127.0.0.1:{free_port()}")
         self._site = site
         self.name = name
-        self.home = site.homes / name
-        self.log_file = site.homes / f"{name}.log"
         self.raft_addr = f"127.0.0.1:{free_port()}"
-        self._http_addr = f"127.0.0.1:{free_port()}"
-        self._process = None
-
-    @property
-    def is_running(self):
-        return self._process is not None and self._process.poll() is None
 
     async def start(self, *flags):
-        arguments = ("start", "--home", str(self.home), "--http-addr", self._http_addr, *flags)
-        with self.log_file.open("ab") as log:
-            self._process = signer_process.launch(signer_process.CMKMS, arguments, log, log)
-        await self._site.until(self.status, f"{self.name} starts")
-
-    async def stop(self, number=signal.SIGTERM):
-        if self._process is not None:
-            self._process.send_signal(number)
-            await self._site.until(lambda: not self.is_running, f"{self.name} stops")
+        self.launch("start", "--home", self.home, "--http-addr", self.http_addr, *flags)
+        await self._site.until(self.read_status, f"{self.name} starts")
 
     @asynccontextmanager
     async def stopped(self):
@@ -75,9 +60,8 @@ class Replica:
 
     def lose_memory(self):
         """Delete the liveness markers, as a reboot does."""
-        for guard in self.home.glob("data/*/guard*"):
-            if watermark := read_watermark(guard.read_bytes()):
-                (FOLDER / f"cmkms-{watermark.nonce.hex()}").unlink(missing_ok=True)
+        for marker in self.liveness_markers():
+            marker.unlink(missing_ok=True)
 
     def configure(self, line):
         config = self.home / "config.toml"
@@ -86,14 +70,14 @@ class Replica:
     async def run(self, *words, expect=0):
         return await self._site.run(*words, "--home", self.home, expect=expect)
 
-    def status(self):
-        with suppress(OSError), _HTTP.open(f"http://{self._http_addr}/status", timeout=_PATIENCE) as response:
+    def read_status(self):
+        with suppress(OSError), _HTTP.open(f"http://{self.http_addr}/status", timeout=_PATIENCE) as response:
             return json.load(response)
         return None
 
     @property
     def chain(self):
-        chains = (self.status() or {}).get("chains", ())
+        chains = (self.read_status() or {}).get("chains", ())
         return next((chain for chain in chains if chain["chain_id"] == CHAIN), {})
 
     @property
@@ -176,7 +160,7 @@ class Site:
         """Wait until every member has the others' guard reports."""
 
         def sees_all(replica):
-            peers = (replica.status() or {}).get("peers", ())
+            peers = (replica.read_status() or {}).get("peers", ())
             seen = {peer["id"] for peer in peers if peer["connected"] and peer["guards"]}
             return {member.name for member in self.members} <= {replica.name, *seen}
 

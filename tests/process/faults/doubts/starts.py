@@ -4,7 +4,7 @@ from cmkms.core.votes.hrs import HRS, Step
 from cmkms.core.votes.signbytes import vote_sign_bytes
 from cmkms.keys.state_file import SignState, render_state
 from tests.support import votes
-from tests.support.sentry_rpc import HEIGHT
+from tests.support.node_rpc import HEIGHT
 from tests.support.standalone_replica import CHAIN, KEY, precommit, signs
 
 CONFIRM = ("--confirm", CHAIN)

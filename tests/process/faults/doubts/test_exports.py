@@ -6,7 +6,7 @@ import signal
 from cmkms.core.votes.hrs import MAX_ROUND
 from tests.process.faults.doubts.starts import CONFIRM, intact, migrated
 from tests.process.faults.doubts.uses import REFUSED
-from tests.support.sentry_rpc import HEIGHT
+from tests.support.node_rpc import HEIGHT
 from tests.support.standalone_replica import CHAIN
 
 

@@ -3,7 +3,7 @@
 import shutil
 
 from tests.process.faults.doubts.starts import CONFIRM, imported, intact, reclaimed
-from tests.support.sentry_rpc import HEIGHT
+from tests.support.node_rpc import HEIGHT
 from tests.support.standalone_replica import CHAIN
 
 

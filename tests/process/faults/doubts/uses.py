@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from tests.process.faults.doubts.starts import CONFIRM, state_file
-from tests.support.sentry_rpc import HEIGHT
+from tests.support.node_rpc import HEIGHT
 from tests.support.standalone_replica import CHAIN, OTHER, SECRET
 
 FAILED = 1

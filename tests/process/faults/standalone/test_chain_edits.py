@@ -10,9 +10,9 @@ from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import Reload
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.relay_process import accepted_by
 from tests.support.replica_processes import eventually
-from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, PATIENCE, precommit, signs, vote
 
 

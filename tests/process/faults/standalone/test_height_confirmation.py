@@ -9,9 +9,8 @@ import pytest
 
 from cmkms.core.guard.liveness_marker import FOLDER
 from judge.errors import NodeSideError
-from tests.support import standalone_replica
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.releases import PREVIOUS, command_of
-from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, precommit, signs, vote
 
 CONFIRM = ("chain", "allow-height", CHAIN, str(HEIGHT))
@@ -49,7 +48,7 @@ def has_heard_sentry(chain):
 
 async def test_upgrade_during_a_halt_needs_no_operator(replica, node, halted, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(standalone_replica, "CMKMS", command_of(PREVIOUS, tmp_path))
+        patch.setattr(replica, "command", command_of(PREVIOUS, tmp_path))
         await stop_at_the_halt(replica, node, halted[0], reboots=False)
     await replica.start()
     assert (await replica.chain_status())["guard"]["verification"]["trust"] == "intact"

@@ -10,8 +10,8 @@ from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.replica.control.client import call
 from cmkms.replica.control.requests import GetKeyHistory
 from judge.errors import RemoteSignerError
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.screens import unwrapped
-from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, vote
 
 

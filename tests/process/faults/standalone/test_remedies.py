@@ -15,10 +15,10 @@ import pytest
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import write_key_file
 from judge.signer_process import run_cmkms
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.relay_process import accepted_by
 from tests.support.replica_processes import eventually
 from tests.support.screens import unwrapped
-from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, OTHER, PATIENCE, signs, vote
 
 

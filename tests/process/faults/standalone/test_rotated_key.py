@@ -16,8 +16,8 @@ from cmkms.keys.types import address_of
 from cmkms.replica.control.replies import RotationPlan
 from judge.errors import RemoteSignerError
 from judge.node import SimulatedNode
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.raw_bytes import message
-from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, signs, vote
 
 

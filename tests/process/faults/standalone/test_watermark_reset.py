@@ -3,8 +3,8 @@
 import asyncio
 import subprocess
 
+from tests.support.node_rpc import HEIGHT, sentry
 from tests.support.releases import NOW
-from tests.support.sentry_rpc import HEIGHT, sentry
 from tests.support.standalone_replica import CHAIN, KEY, signs, vote
 
 
