@@ -116,7 +116,7 @@ class Replica(Service):
     @asynccontextmanager
     async def begin_at_its_prompt(self, *words):
         """Run `cmkms cluster activate` up to its confirmation prompt, and yield the process."""
-        words = ("cluster", "begin", "--home", str(self.home), *words)
+        words = ("cluster", "activate", "--home", str(self.home), *words)
         command = await asyncio.create_subprocess_exec(*CMKMS, *words, stdin=PIPE, stdout=PIPE, stderr=PIPE)
         try:
             async with asyncio.timeout(PATIENCE):

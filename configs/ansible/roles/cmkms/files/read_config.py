@@ -22,7 +22,7 @@ _OVERRIDES = {"--validator-addr": "cmdline", "CMKMS_VALIDATOR_ADDR": "environ", 
 
 def _load(path: str) -> dict[str, Any]:
     text = Path(path).read_text(encoding="utf-8-sig") if path else ""
-    return tomllib.loads(text)  # noqa: TID251 - the installed release may lack our own parser
+    return tomllib.loads(text)  # noqa: TID251 - the playbook imports nothing from cmkms
 
 
 def _items(value: str | list[str]) -> list[str]:

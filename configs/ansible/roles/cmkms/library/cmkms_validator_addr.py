@@ -40,7 +40,7 @@ class EditError(Exception):
 
 
 def _parse(text: str) -> dict[str, Any]:
-    return tomllib.loads(text.removeprefix("\ufeff"))  # noqa: TID251 - the installed release may lack our own parser
+    return tomllib.loads(text.removeprefix("\ufeff"))  # noqa: TID251 - the playbook imports nothing from cmkms
 
 
 def _chain_table(config: dict[str, Any], chain_id: str) -> dict[str, Any]:
