@@ -36,4 +36,6 @@
 - name: Record the sentries' problems
   ansible.builtin.set_fact:
     _cmkms_obstacles: "{{ _cmkms_obstacles + _cmkms_sentry_problems | map('regex_replace', '^', inventory_hostname ~ ': ') | list }}"
-  when: _cmkms_upgraded_replicas != [] if _cmkms_has_signed else not _cmkms_is_new_key
+  vars:
+    _cmkms_needs_sentry: "{{ _cmkms_upgraded_replicas != [] if _cmkms_has_signed else not _cmkms_is_new_key }}"
+  when: _cmkms_needs_sentry
