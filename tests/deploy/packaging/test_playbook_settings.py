@@ -127,7 +127,7 @@ def replacement(config, *shared, **own):
 
 def test_replacement_takes_its_monitoring_address_only_from_the_inventory():
     config = 'http_addr = "10.0.0.10:8080"'
-    assert replacement(config)["settings"] == {}
+    assert replacement(config)["settings"] == {"http_addr": "127.0.0.1:8080"}
     assert replacement(config, {"init_options": "--http-addr :9"})["settings"] == {"http_addr": ":9"}
 
 
@@ -147,7 +147,7 @@ def test_replacement_gets_its_chains_settings_but_no_credentials():
         chain = [{id = "testnet-1", on_outage = "refuse", raw_bytes = ["none"]}]
     """
     new = replacement(config)
-    assert new["settings"] == {}
+    assert new["settings"] == {"http_addr": "127.0.0.1:8080"}
     assert edited(new).items() >= {"on_outage": "refuse", "raw_bytes": ["none"], "shares": {"renew": "1h"}}.items()
     [peer] = with_homes(hosts()[:1], config)
     assert peer["saved"]["omitted"] == ["[vault]", "sealed_by", "chain other-1"]

@@ -59,7 +59,8 @@ def _joining_settings(host: Facts, model: Facts) -> Facts:
         if own.get(key) != model["replica_settings"].get(key):
             settings[key] = own.get(key)
     # The model's listen addresses may be on interfaces that only its host has.
-    settings |= {key: own.get(key) for key in ("raft_addr", "http_addr")}
+    settings["raft_addr"] = own.get("raft_addr")
+    settings["http_addr"] = own.get("http_addr", DEFAULTS["http_addr"])
     return {key: value for key, value in settings.items() if value}
 
 
