@@ -54,6 +54,7 @@ CLOSE_SECONDS: Final = 0.5
 """How long to wait for the final message to be sent."""
 
 _TICK_SECONDS: Final = 0.2
+_HEARTBEAT: Final = with_length(encode(WatermarkUpdate()))
 
 _MAX_ECHOES: Final = 8
 """Upper bound on unanswered echoes. One is sent on every tick."""
@@ -389,7 +390,7 @@ class Session(asyncio.Protocol):
         if self._silent_ticks * _TICK_SECONDS > max_silence:
             self.end(f"silent: nothing received for {max_silence:.1f} s")
             return
-        self.send(WatermarkUpdate())
+        self.write(_HEARTBEAT)
         if len(self._echoes_sent_at) < _MAX_ECHOES:
             self._echoes_sent_at.append(self._owner.clock())
             self.send(Echo(is_response=False))

@@ -58,7 +58,6 @@ def read_everything(process):
             if isinstance(getattr(type(part), name, None), property) and not name.startswith("_"):
                 getattr(part, name)
     process.network.handlers.hello()
-    process.network.handlers.status()
     process.chain_status()
     for request in (GetKeys, GetKeyHistory, *([GetProgress] if key.is_active else [])):
         handle(replica, request(chain=CHAIN))

@@ -144,7 +144,10 @@ def test_reports_node_that_uses_another_signer(ready):
     [chain] = STATUS.chains
     for elsewhere, kind in (("", "doubt"), (waits.address, "bad")):
         found = findings_while_running(
-            ready, replace(STATUS, chains=(replace(chain, can_sign=False, elsewhere=elsewhere, connections=(waits,)),))
+            ready,
+            replace(
+                STATUS, chains=(replace(chain, can_sign=False, served=0, elsewhere=elsewhere, connections=(waits,)),)
+            ),
         )
         assert found[waits.address] == (
             kind,

@@ -59,7 +59,7 @@ async def setting_up(sh, site):
     )
     await sh.run(f"init --home shared/kms-2 --shares --chain-id testnet-1 --public-key {key.public.hex()}")
     await sh.run(f"init --home alone --standalone --chain-id testnet-1 --validator-addr {node} --rpc {rpc}")
-    await sh.run("key generate --home alone --chain-id testnet-1 --type secp256k1")
+    await sh.run("key generate testnet-1 --home alone --type secp256k1")
     await sh.run("shares recovery-key --out recovery.key")
 
     shutil.copytree(SIGNERS, site.directory / "signers")
