@@ -221,6 +221,8 @@ class PeerDispatcher:
         replica = self._replica
         member = other.member
         match message:
+            case WatermarkUpdate(guards=()):
+                pass  # This is the heartbeat, which has already counted as hearing from the peer.
             case WatermarkUpdate(guards=guards):
                 self._apply_watermark_updates(other, guards)
             case RaftMessage(data=data):
