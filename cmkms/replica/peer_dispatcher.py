@@ -120,6 +120,7 @@ class PeerDispatcher:
     def _send_current_state(self, member: str) -> None:
         """Send a newly connected peer the reports that the other peers have already received."""
         replica = self._replica
+        self._send(member, WatermarkUpdate())  # A peer of protocol version 1 sends updates only after receiving one.
         self._send(member, PeerList(replica.info.members))
         self._send(member, replica.broadcast.proof_report)
         self._send(member, replica.broadcast.starting_guards)
@@ -221,8 +222,6 @@ class PeerDispatcher:
         replica = self._replica
         member = other.member
         match message:
-            case WatermarkUpdate(guards=()):
-                pass  # This is the heartbeat, which has already counted as hearing from the peer.
             case WatermarkUpdate(guards=guards):
                 self._apply_watermark_updates(other, guards)
             case RaftMessage(data=data):

@@ -19,6 +19,7 @@ from cmkms.cluster.peers.frames import FrameReader, with_length
 from cmkms.cluster.peers.handshake import Greeting, SessionDeclinedError, check_hello, check_versions
 from cmkms.cluster.peers.journal import LinkState, PeerJournal
 from cmkms.cluster.peers.messages import (
+    FIRST_OPTIONAL,
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
     Declined,
@@ -53,8 +54,10 @@ MAX_BACKLOG_FRAMES: Final = 16
 CLOSE_SECONDS: Final = 0.5
 """How long to wait for the final message to be sent."""
 
+_TYPE_OFFSET: Final = len(with_length(b""))
 _TICK_SECONDS: Final = 0.2
-_HEARTBEAT: Final = with_length(encode(WatermarkUpdate()))
+_KEEPALIVE_SECONDS: Final = 0.1
+"""The idle time after which the next tick sends a heartbeat."""
 
 _MAX_ECHOES: Final = 8
 """Upper bound on unanswered echoes. One is sent on every tick."""
@@ -141,7 +144,7 @@ class Session(asyncio.Protocol):
         """Whether the session was declined because the hellos disagree."""
         self.has_said_goodbye = False
         """Whether the peer has sent a `Goodbye`."""
-        self.received_at = loop.time()
+        self.received_at = self._last_sent_at = loop.time()
         self._echoes_sent_at = deque[float]()
         self.echoes: Final = Durations()
         self.round_trip: float | None = None
@@ -194,6 +197,9 @@ class Session(asyncio.Protocol):
         transport = self._transport
         if self.end_reason or transport is None or transport.is_closing():
             return False
+        # An optional message, such as an echo, may not reach the peer's replica, so it does not postpone the heartbeat.
+        if framed[_TYPE_OFFSET] < FIRST_OPTIONAL:
+            self._last_sent_at = self._loop.time()
         transport.write(framed)
         return True
 
@@ -380,7 +386,7 @@ class Session(asyncio.Protocol):
         self.end(f"{self.member or self.address} declined the session: {reason}")
 
     def _tick(self) -> None:
-        """End the session if the peer has gone silent, or else send a heartbeat and an echo.
+        """End the session if the peer has gone silent, or else send an echo and any heartbeat that is due.
 
         This runs every `_TICK_SECONDS`. We count ticks rather than seconds, so that a pause in this process is not
         mistaken for the peer's silence.
@@ -390,12 +396,13 @@ class Session(asyncio.Protocol):
         if self._silent_ticks * _TICK_SECONDS > max_silence:
             self.end(f"silent: nothing received for {max_silence:.1f} s")
             return
-        self.write(_HEARTBEAT)
+        now = self._loop.time()
+        if now - self._last_sent_at > _KEEPALIVE_SECONDS:
+            self.send(WatermarkUpdate())
         if len(self._echoes_sent_at) < _MAX_ECHOES:
             self._echoes_sent_at.append(self._owner.clock())
             self.send(Echo(is_response=False))
-        delay = until_next(_TICK_SECONDS, self._loop.time())
-        self._timer = self._loop.call_later(delay, self._run_callback, self._tick)
+        self._timer = self._loop.call_later(until_next(_TICK_SECONDS, now), self._run_callback, self._tick)
 
     def _mark_ended(self, reason: str) -> bool:
         """Mark the session as ended and tell the owner. Return False if it had already ended."""

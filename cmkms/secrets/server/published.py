@@ -35,7 +35,7 @@ from cmkms.secrets.server.revocation import is_revoked_by_peers
 REVOCATIONS_FILE: Final = "revocations.json"
 """A second record of the revocations, by application and publication number, stored beside the logs.
 
-A build that predates revocations drops them when it rewrites the logs, but leaves this file alone.
+It also remembers those of superseded publications, and any that are missing from a stored log.
 """
 _MAX_BYTES: Final = 64 * 1024 * 1024
 
