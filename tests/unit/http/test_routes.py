@@ -42,7 +42,7 @@ async def test_status_describes_replica_and_chains(served):
     assert (body["id"], body["version"], body["uptime_seconds"], body["fuse"]) == ("a", "0.2.0", 3700.0, None)
     [chain] = body["chains"]
     guard = {"state": "armed", "path": "data/testnet-1/guard", "generation": 1, "members": [*"abc"], "nonce": "c0ffee"}
-    guard |= {"sequence": 61, "height": 20, "round": 0, "step": 3, "sealed": False, "max_height": None, "fuse": None}
+    guard |= {"sequence": 61, "height": 20, "round": 0, "step": 3, "sealed": False, "fuse": None}
     node = {"address": "tcp://10.0.0.20:26659", "state": "connected", "requests": 61}
     roster = {"number": 1, "members": [*"abc"], "together": 2, "approved_by": [*"ab"]}
     part = empty("guard", "key", "node", "diagnosis") | {"left": False, "away": False, "remedy": None}
@@ -87,7 +87,7 @@ async def test_status_describes_replica_and_chains(served):
         "proof": None,
         "lock_notice": "",
         "restart_risks": [],
-        "served": None,
+        "served": 1,
         "remedy": None,
         "next": {"height": 0, "round": 0, "step": 0},
         "spare": 1,
