@@ -428,14 +428,5 @@ def _session(address: ValidatorAddress, caller: Connector) -> ValidatorSession:
 
 
 def _wrong_id(remote_id: str, address: ValidatorAddress) -> ConnectionProblem:
-    if address.scheme is Scheme.NOISE:
-        node_change = "has a new node_key.json, in which case update validator_addr"
-    else:
-        node_change = (
-            "was restarted (CometBFT generates a new key for tcp:// at every start, so omit the ID from the address)"
-        )
-    causes = f"either another program is listening there, or the node {node_change}"
-    return ConnectionProblem(
-        ConnectionProblemKind.WRONG_ID,
-        f"the node's ID is {remote_id}, but the address specifies {address.node_id}: {causes}",
-    )
+    reason = f"the node's ID is {remote_id}, but the address specifies {address.node_id}"
+    return ConnectionProblem(ConnectionProblemKind.WRONG_ID, reason)

@@ -79,8 +79,6 @@ class NodeLink:
         self.connection: NodeConnection | None = None
         """The current connection. If one is set before `run`, the link starts with it instead of dialing."""
         self._problem: ConnectionProblem | None = None
-        self._dial_error: tuple[type[OSError], int | None] | None = None
-        """The class and errno of the failed dial that `_problem` describes, if any."""
         self._previous_connection: NodeConnection | None = None
         """The last connection that carried requests, or that outlasted a complaint as a standby.
 
@@ -97,19 +95,25 @@ class NodeLink:
     async def run(self) -> None:
         """Connect, report why the dial or the connection ended, and redial after a short delay, until canceled."""
         loop = asyncio.get_running_loop()
-        event: ConnectionEvent | None = None
         try:
             while True:
-                problem = await self._connect_once()
-                # A repeated dial error yields the same object, so its event is reused too.
-                if event is None or problem is not self._problem:
-                    self._problem = problem
-                    event = ConnectionEvent(
-                        self.caller.chain_id, self._name, "dialling", problem.kind.value, problem.detail
-                    )
+                try:
+                    problem = await self._connect_once()
+                    had_connection = True
+                except OSError as error:
+                    problem = from_os_error(error)
+                    had_connection = False
+                self._problem = problem
+                event = ConnectionEvent(
+                    self.caller.chain_id, self._name, "dialling", problem.kind.value, problem.detail
+                )
                 self.caller.observer.connection(event)
-                bounds = self._update_redial_bounds()
-                await self._wait_before_redial(redial_delay(loop.time(), self._random.random(), bounds))
+                seconds = redial_delay(loop.time(), self._random.random(), self._update_redial_bounds())
+                if had_connection and self.address.scheme is Scheme.UNIX:
+                    # The node may be exiting. Its socket file must be removed before it restarts, or it cannot listen.
+                    await watch_for_exit(self.address.path, seconds)
+                else:
+                    await asyncio.sleep(seconds)
         finally:
             self._down_addresses.discard(self._name)
             if self.connection is not None:
@@ -121,14 +125,6 @@ class NodeLink:
             self._down_addresses.add(self._name)
         is_one_of_many_down = len(self._down_addresses) > MANY_DOWN and self._name in self._down_addresses
         return SLOW_REDIAL_SECONDS if is_one_of_many_down else REDIAL_SECONDS
-
-    async def _wait_before_redial(self, seconds: float) -> None:
-        had_connection = self._dial_error is None
-        if self.address.scheme is Scheme.UNIX and had_connection:
-            # The node may be exiting. Its socket file must be removed before it restarts, or it cannot listen.
-            await watch_for_exit(self.address.path, seconds)
-        else:
-            await asyncio.sleep(seconds)
 
     @property
     def is_served(self) -> bool:
@@ -245,13 +241,9 @@ class NodeLink:
         return "refused" if self.connection.complaint else self.connection.state
 
     async def _connect_once(self) -> ConnectionProblem:
-        """Dial unless there is a connection already, and return the reason once the dial or the connection ends."""
-        try:
-            connection = self.connection or await self._dial()
-        except OSError as error:
-            return self._explain_dial_error(error)
+        """Dial unless there is a connection already, and return why it ended. Raises `OSError` if the dial fails."""
+        connection = self.connection or await self._dial()
         self.connection = connection
-        self._dial_error = None
         self._down_addresses.discard(self._name)
         # If this is canceled, `run` closes `self.connection`.
         problem = await connection.ended
@@ -274,15 +266,6 @@ class NodeLink:
         clears_complaint = had_complaint and was_usable
         if connection.requests or clears_complaint:
             self._previous_connection = connection
-
-    def _explain_dial_error(self, error: OSError) -> ConnectionProblem:
-        """Explain a failed dial. This inspects the host, so the result is reused while the same error repeats."""
-        previous_error = self._dial_error
-        self._dial_error = (type(error), error.errno)
-        is_repeat = error.errno is not None and previous_error == self._dial_error
-        if is_repeat and self._problem is not None:
-            return self._problem
-        return from_os_error(error, self.address)
 
     async def _dial(self) -> NodeConnection:
         """Connect to the node.

@@ -33,7 +33,7 @@ def is_stale(path: str) -> bool:
 
 
 def remove_if_stale(path: str) -> None:
-    """Remove a stale socket if that is permitted. Otherwise, the next dial reports it."""
+    """Remove a stale socket if that is permitted."""
     with suppress(OSError):
         # Hold the file open during the check, so that a new socket at this path cannot get the same inode number.
         descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW)

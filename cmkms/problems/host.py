@@ -304,14 +304,9 @@ class NodeSendsNothing(Problem, frozen=True):
     )
 
 
-class WrongScheme(Problem, frozen=True):
-    code = "wrong-node-address"
-    message = "the node listens on tcp://; use tcp:// here, or noise:// in its priv_validator_laddr"
-
-
 class NotANode(Problem, frozen=True):
     code = "wrong-node-address"
-    message = "this is not a node's signer port; use the address from its priv_validator_laddr"
+    message = "this is not a node's signer port; use the scheme and address from its priv_validator_laddr"
 
 
 class RpcOfOtherChain(Problem, frozen=True):

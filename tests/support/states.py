@@ -5,7 +5,6 @@ from pathlib import PurePath
 from msgspec.structs import replace
 
 from cmkms.common.reports import KeyState, NodeSeen, SignEvent, Stage, Stall
-from cmkms.config.syntax import parse_validator_addr
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.diagnosis.periods import dated
 from cmkms.diagnosis.status.inclusion import unchecked
@@ -285,7 +284,7 @@ class Cluster:
             return ConnectionStatus(address, "connected", "", relay=self._replica.get("leader_id", "kms-1") or "kms-0")
         if state == "waits":
             return ConnectionStatus(address, "waiting", "")
-        problem = from_os_error(self._dial_error, parse_validator_addr(address))
+        problem = from_os_error(self._dial_error)
         return ConnectionStatus(
             address, "dialling", "", problem.detail, reason=problem.kind.value, diagnosis=problem.diagnosis
         )

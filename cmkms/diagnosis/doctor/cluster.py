@@ -34,7 +34,7 @@ from cmkms.problems.host import (
     SentriesUnusable,
 )
 from cmkms.problems.inclusion import LockNotKept
-from cmkms.problems.problem import Several, text_of
+from cmkms.problems.problem import Several
 from cmkms.problems.signing import TooFew
 from cmkms.replica.home.guard_opening import inspect_guard, recovery_hint
 from cmkms.replica.home.guard_recovery import may_have_been_active
@@ -135,13 +135,9 @@ def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
         observer = RpcObserver(node, loaded.config.id, loaded.key.address, addresses)
         _discover_backends(observer)
         blocks, problem = observer.inspect(MAX_HEIGHT)
-        if blocks is None:
-            problems.append(text_of(problem))
-        elif not signs_for(loaded.config.id, blocks.chain_id):
-            problems.append(f"{node.name} is on chain {node.endpoint.quote(blocks.chain_id)}")
-        elif problem and not blocks.is_own:
-            problems.append(f"{node.name} does not report votes: {str(problem).removeprefix(f'{node.name}: ')}")
-        elif not blocks.is_own:
+        if problem:
+            problems.append(str(problem))
+        elif blocks and not blocks.is_own:
             sentries.append(node.name)
         if blocks and blocks.needs_key:
             chain_needs_key = True

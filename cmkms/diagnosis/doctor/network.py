@@ -17,9 +17,9 @@ from cmkms.common.tcp import dial, given_to_loop, listen, loopback_problem
 from cmkms.config.model import HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
 from cmkms.core.errors import UnavailableError
 from cmkms.diagnosis.doctor import Finding
-from cmkms.nodes.connection_errors import from_lost_connection, from_os_error
+from cmkms.nodes.connection_errors import from_os_error
 from cmkms.privval.secret_connection import EPHEMERAL_PREFIX
-from cmkms.problems.host import NodeSendsNothing, NotANode, WrongScheme
+from cmkms.problems.host import NodeSendsNothing, NotANode
 from cmkms.replica.home.stored_members import stored_members
 
 _DIAL_SECONDS: Final = 3.0
@@ -70,7 +70,7 @@ async def _check_node(address: ValidatorAddress) -> Finding:
     try:
         reader, writer = await _connect(address)
     except OSError as error:
-        return Finding("bad", about, from_os_error(error, address).detail)
+        return Finding("bad", about, from_os_error(error).detail)
     try:
         async with asyncio.timeout(_FIRST_BYTES_SECONDS):
             received = b"" if address.scheme is Scheme.UNIX else await reader.read(len(EPHEMERAL_PREFIX))
@@ -78,16 +78,12 @@ async def _check_node(address: ValidatorAddress) -> Finding:
         if address.scheme is Scheme.NOISE:
             return Finding("good", about, "the port accepts connections, as expected of a noise:// node")
         return Finding.of("doubt", about, NodeSendsNothing())
-    except OSError as error:
-        return Finding("bad", about, from_lost_connection(error, has_sent=False).detail)
+    except OSError:
+        return Finding.of("bad", about, NotANode())
     finally:
         writer.transport.abort()
-    if address.scheme is Scheme.NOISE and received == EPHEMERAL_PREFIX:
-        return Finding.of("bad", about, WrongScheme())
-    if address.scheme is Scheme.UNIX or received == EPHEMERAL_PREFIX:
+    if address.scheme is Scheme.UNIX or (address.scheme is Scheme.TCP and received == EPHEMERAL_PREFIX):
         return Finding("good", about, "a node is listening and waiting for a signer")
-    if not received:
-        return Finding("bad", about, from_lost_connection(None, has_sent=False).detail)
     return Finding.of("bad", about, NotANode())
 
 

@@ -31,7 +31,6 @@ class RelayMonitor:
     def __init__(self, log: Log, node: str, replicas: Mapping[bytes, str], order: Callable[[], list[str]]) -> None:
         self._log = log
         self._node = node
-        self._replicas: list[str] = []
         self._connected_replicas = order
         self.node_state = "dialling"
         self._node_detail = ""
@@ -68,9 +67,8 @@ class RelayMonitor:
 
     def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
         self._names = replicas
-        self._replicas = sorted(replicas.values())
         self._replica_connected.clear()  # A removed replica must not be reported as disconnected.
-        for replica in self._replicas:
+        for replica in self._names.values():
             self._repeats.setdefault(replica, RepeatFilter())
             # Create the series now, so that they are exported as 0 before their first event.
             self._answers.labels(replica)
@@ -153,7 +151,8 @@ class RelayMonitor:
         connected = self._connected_replicas()
         responder = connected[0] if connected else None
         replicas = [
-            {"id": name, "connected": name in connected, "answers": name == responder} for name in self._replicas
+            {"id": name, "connected": name in connected, "answers": name == responder}
+            for name in sorted(self._names.values())
         ]
         node = {"address": self._node, "state": self.node_state, "detail": self._node_detail}
         body = {"version": __version__, "can_answer": not self.problems(), "node": node, "replicas": replicas}
@@ -165,6 +164,6 @@ class RelayMonitor:
         """Return the body of `GET /metrics`."""
         connected = self._connected_replicas()
         self._node_connected.set(self.node_state == "connected")
-        for replica in self._replicas:
+        for replica in self._names.values():
             self._replica_connected.labels(replica).set(replica in connected)
         return generate_latest(self._registry)

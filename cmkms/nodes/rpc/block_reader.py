@@ -151,7 +151,7 @@ class BlockReader:
             return None
         if self._validator_set is None or not self._validator_set.applies_to(height, entry):
             try:
-                self._validator_set = _ValidatorSet(height, entry.set_hash, self._node.validators(height))
+                self._validator_set = _ValidatorSet(height, entry.set_hash, frozenset(self._node.all_powers(height)))
             except RpcError:  # A proxy may not allow this call.
                 return None
         return self._address in self._validator_set.addresses

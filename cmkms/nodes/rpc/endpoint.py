@@ -33,7 +33,7 @@ from cmkms.common.binary import quoted
 from cmkms.common.dns import ResolveError, look_up
 from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import UnavailableError
-from cmkms.problems import Hinted, Problem, Verbatim
+from cmkms.problems import Problem, Verbatim
 from cmkms.problems.network import EndpointFails, RpcRateLimited
 
 MAX_PAUSE_SECONDS: Final = 60.0
@@ -49,6 +49,7 @@ _MIN_SECRET_CHARS: Final = 6
 """URL components shorter than this, such as `rpc` or `v1`, are not redacted from a node's messages."""
 
 CHECK_ADDRESS: Final = "check that this is the RPC endpoint of a running CometBFT node (usually on port 26657)"
+_CHECK_URL: Final = "check the URL and its credentials, that any proxy allows this call, and that the node is running"
 _UNTRUSTED_ISSUER_REMEDY: Final = "add the issuer to the system's trust store, or point SSL_CERT_FILE at it"
 _CLIENT_CERTIFICATE_REMEDY: Final = (
     "cmkms does not present one to nodes, so use a password in the URL or a tunnel instead"
@@ -287,47 +288,13 @@ class Endpoint:
         retry_after = response.headers.get("Retry-After")
         if status in {HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR}:  # A node reports JSON-RPC errors as 500.
             return
-        summary = f"{call} failed with HTTP {status}"
         asks_to_wait = status == HTTPStatus.SERVICE_UNAVAILABLE and bool(retry_after)
         if status == HTTPStatus.TOO_MANY_REQUESTS or asks_to_wait:
             reason = EndpointFails(self.name, RpcRateLimited(call, status))
             self._throttle.pause(reason, _seconds_in(retry_after))
             raise _ThrottledError(reason)
-        if status in _GATEWAY_ERRORS:
-            raise _TransientError(
-                EndpointFails.of(
-                    self.name, f"{summary}: a proxy cannot reach the node", "check that the node is running"
-                )
-            )
-        raise RpcError(
-            EndpointFails(self.name, self._explain_status(summary, status, response.headers.get("Location", "")))
-        )
-
-    def _explain_status(self, summary: str, status: int, location: str) -> Problem:
-        if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-            target = self._describe_redirect(location)
-            return Hinted(f"{summary}: it redirects to {target}", "use the final URL instead")
-        match status:
-            case HTTPStatus.UNAUTHORIZED:
-                return Hinted(
-                    f"{summary}: it requires valid credentials", "add them to the URL, as in https://USER:PASSWORD@HOST"
-                )
-            case HTTPStatus.FORBIDDEN:
-                return Hinted(
-                    f"{summary}: access was denied",
-                    "allow this host and this path in the proxy, or check the provider's API key",
-                )
-            case HTTPStatus.EXPECTATION_FAILED:  # sent by Sei
-                return Hinted(f"{summary}: the node is lagging", "wait until it has caught up")
-        checks = f"check the URL's scheme and path, check that any proxy allows this call, and {CHECK_ADDRESS}"
-        return Hinted(summary, checks)
-
-    def _describe_redirect(self, location: str) -> str:
-        """Return only the scheme and host of a redirect's target, because the rest may contain an API key."""
-        scheme, separator, rest = location.partition("://")
-        authority = rest.partition("/")[0].partition("?")[0]
-        host = authority.rpartition("@")[2]
-        return self.quote(f"{scheme}://{host}") if separator else "another path"
+        error_type = _TransientError if status in _GATEWAY_ERRORS else RpcError
+        raise error_type(EndpointFails.of(self.name, f"{call} failed with HTTP {status}", _CHECK_URL))
 
 
 def _rotated(addresses: Iterable[str], turn: int) -> list[str]:

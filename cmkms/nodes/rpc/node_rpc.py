@@ -111,10 +111,6 @@ class NodeRpc:
         validators, _ = self._read_validator_pages(seconds, height)
         return {address: validator.voting_power for address, validator in validators.items()}
 
-    def validators(self, height: int) -> frozenset[str]:
-        """Return the addresses in the complete validator set at `height`."""
-        return frozenset(self.all_powers(height))
-
     def all_powers(self, height: int = 0, seconds: float = TIMEOUT_SECONDS) -> dict[str, int]:
         """Like `powers`, but reject an incomplete set."""
         return {address: validator.voting_power for address, validator in self._complete_set(height, seconds).items()}

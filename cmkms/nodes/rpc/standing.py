@@ -10,11 +10,10 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import Final, Self
 
-from cmkms.core.votes.names import KeyId, chain_of, signs_for
+from cmkms.core.votes.names import KeyId
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import TIMEOUT_SECONDS, NodeRpc
-from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, lag_of
-from cmkms.problems import Hinted
+from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS, lag_of, require_chain
 
 
 class Standing:
@@ -31,11 +30,7 @@ class Standing:
 
     def for_key(self, key_id: KeyId) -> Self:
         """Return this standing, or raise `RpcError` if the node is not on the key's chain."""
-        if not signs_for(key_id, self.network):
-            other_chain = self.node.endpoint.quote(self.network)
-            raise RpcError(
-                Hinted(f"{self.node.name} is on chain {other_chain}, not {chain_of(key_id)}", "correct `rpc`")
-            )
+        require_chain(self.node, self.network, key_id)
         return self
 
     @property

@@ -114,11 +114,7 @@ class ValidatorReader:
         network = status.node_info.network
         sync = status.sync_info
         observed_at = rfc3339(time.time())
-        if not signs_for(self._key_id, network):
-            other_chain = node.endpoint.quote(network)
-            raise RpcError(
-                Hinted(f"{node.name} is on chain {other_chain}, not {chain_of(self._key_id)}", "correct `rpc`")
-            )
+        require_chain(node, network, self._key_id)
         self.node_address = status.validator_address
         height = sync.latest_block_height
         clock_ahead = self._clock_check.measure(sync, asked_at)
@@ -235,6 +231,13 @@ class ValidatorReader:
         was_seen_in_set_since = info.jailed_until == self._last_finished_jail_time
         has_not_returned = report.is_outside and info.is_idle_since_jailing and not was_seen_in_set_since
         return True if has_not_returned else None
+
+
+def require_chain(node: NodeRpc, network: str, key_id: KeyId) -> None:
+    """Raise `RpcError` unless the key signs for `network`, the chain that the node has reported."""
+    if not signs_for(key_id, network):
+        other_chain = node.endpoint.quote(network)
+        raise RpcError(Hinted(f"{node.name} is on chain {other_chain}, not {chain_of(key_id)}", "correct `rpc`"))
 
 
 def lag_of(sync: SyncInfo) -> Problem | None:

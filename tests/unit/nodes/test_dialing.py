@@ -38,7 +38,7 @@ async def test_node_is_reached_promptly_after_a_hundred_failures(seat, monkeypat
 
 
 @pytest.mark.parametrize("scheme", [Scheme.TCP, Scheme.UNIX])
-async def test_failed_dial_creates_no_task_and_reuses_its_event(seat, monkeypatch, tmp_path, scheme):
+async def test_failed_dial_creates_no_task(seat, monkeypatch, tmp_path, scheme):
     monkeypatch.setattr(link_module, "REDIAL_SECONDS", (0.001, 0.002))
     loop = asyncio.get_running_loop()
     tasks = []
@@ -52,7 +52,6 @@ async def test_failed_dial_creates_no_task_and_reuses_its_event(seat, monkeypatc
         await eventually(lambda: len(seat.troubles) >= 20)
         loop.set_task_factory(None)
     assert not tasks
-    assert all(event is seat.changes[0] for event in seat.changes)
 
 
 async def test_dial_error_is_explained_again_when_it_changes(seat, tmp_path):

@@ -181,7 +181,7 @@ def test_no_client_sends_a_request_during_a_long_backoff(retry_after):
 def test_gateway_error_is_retried_twice():
     with scripted((502, b""), (504, b""), GOOD, *[(502, b"")] * 3, GOOD) as url:
         assert NodeRpc(url).status().node_info.network == "c-1"
-        assert "HTTP 502: a proxy cannot reach the node" in failure(url)
+        assert "HTTP 502" in failure(url)
 
 
 SEI_ERROR = json.dumps({"code": -32603, "message": "Internal error", "data": "height 9 is not available"}).encode()
@@ -190,11 +190,8 @@ SEI_ERROR = json.dumps({"code": -32603, "message": "Internal error", "data": "he
 @pytest.mark.parametrize(
     ("response", "expected"),
     [
-        ((401, b""), "HTTP 401: it requires valid credentials"),
-        ((403, b"<html>"), "HTTP 403: access was denied"),
         ((404, b""), "HTTP 404; check the URL"),
-        ((417, b""), "the node is lagging"),
-        ((308, b"", ("Location", "https://me:pw@rpc.example/key/status")), "redirects to https://rpc.example; use"),
+        ((308, b"", ("Location", "https://me:pw@rpc.example/key/status")), "HTTP 308; check the URL"),
         ((200, b"<html>"), "unexpected format; check that this is the RPC"),
         ((200, b"[" * 100_000), "unexpected format"),
         ((200, GOOD[1].replace(b'"7"', b'"-7"')), "unexpected format"),

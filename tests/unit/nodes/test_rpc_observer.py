@@ -265,8 +265,8 @@ def test_doctor_names_the_exception_that_applies(how, codes, tmp_path):
     [
         ({}, "reports what the c-1 key has signed"),
         ({"own": True}, "Add a sentry to config.toml"),
-        ({"shows": False}, "does not report votes"),
-        ({"version": "0.34.28"}, "does not report votes"),
+        ({"shows": False}, "/dump_consensus_state failed"),
+        ({"version": "0.34.28"}, "hangs when asked for its votes"),
         ({"network": "c-2"}, "is on chain c-2"),
     ],
 )

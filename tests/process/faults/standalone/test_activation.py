@@ -218,7 +218,7 @@ async def test_rpc_access_denied_is_reported_by_status_doctor_and_activate(repli
         configure_rpc(replica, NodeRpc(url))
         await replica.start()
         await on_chain(replica)
-        expected = f"{url}: /status failed with HTTP 403: access was denied; allow this host"
+        expected = f"{url}: /status failed with HTTP 403; check the URL"
         assert expected.partition(";")[0] in unwrapped(await replica.cmkms("status"))
         for command in (partial(replica.cmkms, "doctor"), partial(begin, replica, "--timeout", "2")):
             with pytest.raises(SignerProcessError, match=expected):
