@@ -290,7 +290,6 @@ class ChainStatus(Struct, frozen=True):
         heights_missed: How many of the last `heights_counted` heights have no precommit from this validator.
         nil_heights: The number of consecutive recent heights at which the node voted nil.
         key_notice: Any problem with this replica's copy of the key.
-        key_silent_since: When the key stopped working on this replica. Empty if it works.
     """
 
     chain_id: ChainId
@@ -328,7 +327,6 @@ class ChainStatus(Struct, frozen=True):
     nil_heights: int = 0
     on_chain: OnChain | None = None
     key_notice: str = ""
-    key_silent_since: str = ""
     roster: RosterStatus | None = None
     rotation: str = ""
     """A description of the key rotation that is in progress or just completed, if any."""

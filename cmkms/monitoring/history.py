@@ -88,14 +88,6 @@ _UNABLE_CHECKS: Final = 2
 _NO_NODE_CHECKS: Final = 5
 """Consecutive checks before a missing node is recorded, enough for it to restart or switch replicas."""
 
-_REFUSALS: Final = {
-    "conflict": "cmkms already signed a different block there; check whether two nodes disagree",
-    "regression": (
-        "the key has already signed later heights; check whether the node is behind or was restored from a backup"
-    ),
-    "held": "cmkms already signed it with a different timestamp",
-}
-
 
 class _MergedEntry(Struct):
     """An entry that covers the same event on several chains. `subjects` holds each chain's text."""
@@ -493,7 +485,7 @@ def _describe_request(request: CompletedRequest) -> _RequestText:
         return _RequestText("note", "Refused for ", event.chain_id, f": {event.detail}")
     if event.result == "refused":
         kind: Kind = "doubt" if event.reason == "regression" else "bad"
-        return _RequestText(kind, "Refused: ", vote, f": {_REFUSALS.get(event.reason, event.detail or event.reason)}")
+        return _RequestText(kind, "Refused: ", vote, f": {event.detail or event.reason}")
     if event.result == "gone":
         reason = event.detail or "the node hung up"
         return _RequestText("bad", "No signature: ", f"{vote} within {event.seconds:.1f} s", f": {reason}")
@@ -541,21 +533,6 @@ def _leader_change(before: NodeStatus, after: NodeStatus) -> Iterator[tuple[Kind
     if not old:
         yield "note", f"{new} is the leader (term {after.term})"
     elif old != new:
-        yield "note", f"{new} is the leader (term {after.term}) {_why_leader_changed(old, new, after)}"
+        yield "note", f"{new} is the leader (term {after.term}) {after.handover or f'in place of {old}'}"
     elif after.lease is None or after.lease.epoch == after.term:  # A lease from an earlier term is about to end.
         yield "note", f"{new} was re-elected leader (term {after.term}, previously {before.term})"
-
-
-def _why_leader_changed(old: str, new: str, after: NodeStatus) -> str:
-    replicas = {replica.id: replica for replica in after.replicas}
-    former = replicas.get(old)
-    leader = replicas.get(new)
-    if after.handover:
-        return after.handover
-    if former is not None and not former.connected:
-        return f"because {old} is offline: {former.detail or 'the connection was closed'}"
-    if former is not None and any(guard.state != "armed" for guard in former.guards):
-        return f"because the guard on {old} is not ready"
-    if former is not None and leader is not None and leader.nodes > former.nodes:
-        return f"because the node is connected to it; the previous leader was {old}"
-    return f"because {old} timed out or transferred leadership"

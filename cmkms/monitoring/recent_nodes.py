@@ -30,8 +30,6 @@ class RecentNodes:
         """The replica that reported each of `heights`."""
         self.leading_height: Final[dict[ChainId, int]] = {}
         """The height of each chain's last request that no other node had preempted."""
-        self.last_proposal: Final[dict[ChainId, SignEvent]] = {}
-        """The last proposal that was signed for each chain."""
         self.votes: Final = defaultdict[ChainId, NodeVotes](NodeVotes)
         """The recent rounds of each chain that has several nodes."""
         self.restarts: Final = defaultdict[ChainId, NodeRestarts](NodeRestarts)
@@ -58,8 +56,6 @@ class RecentNodes:
         """Record the height that a node has requested from `member`."""
         if event.reason != OTHER_NODE:
             self.leading_height[event.chain_id] = event.height
-        if event.kind == "proposal" and event.is_signed:
-            self.last_proposal[event.chain_id] = event
         heights = self.heights[event.chain_id]
         sources = self._height_sources[event.chain_id]
         heights[event.who] = event.height

@@ -246,12 +246,6 @@ class ProposalsLost(Problem, frozen=True):
     height: int
 
 
-class NodeProposalsLost(ProposalsLost, frozen=True):
-    message = ProposalsLost.message + ", through {node}"
-
-    node: str
-
-
 class VotesSlow(Problem, frozen=True):
     code = "votes-slow"
     message = "a typical recent vote took {total}: {stages}"

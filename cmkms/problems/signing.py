@@ -365,26 +365,13 @@ class NoValidator(Problem, frozen=True):
 
 class Jailed(Problem, frozen=True):
     code = "jailed"
-    message = "this validator is jailed, so its votes do not count"
-
-
-class JailedInSet(Problem, frozen=True):
-    code = "jailed"
-    message = (
-        "this validator is jailed, although its votes still count until the chain removes it from the validator set"
-    )
-
-
-class JailedAtLastCheck(Problem, frozen=True):
-    code = "jailed"
-    message = "this validator is jailed, as far as is known; `rpc` does not show whether it is in the validator set"
+    message = "this validator is jailed"
 
 
 class UnjailableAfter(Problem, frozen=True):
     code = "jailed"
-    message = "{cause}. It can be unjailed after {time} UTC"
+    message = "this validator is jailed, and can be unjailed after {time} UTC"
 
-    cause: Problem
     time: str
 
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from msgspec.structs import asdict, replace
 
-from cmkms.common.reports import SignEvent, Stage
+from cmkms.common.reports import Stage
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import ChainId
 from cmkms.diagnosis.findings import Findings
@@ -39,11 +39,11 @@ from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import Problem, text_of
 from cmkms.problems.host import NoBlockSource, OnlyOwnNodes
-from cmkms.problems.inclusion import MissesShared, NodeProposalsLost, ProposalsLost, SpareNodeFails, VotesSlow
+from cmkms.problems.inclusion import MissesShared, ProposalsLost, SpareNodeFails, VotesSlow
 from cmkms.problems.signing import NodeGaveUp
 from cmkms.replica.home.guard_status import guard_status
 from cmkms.replica.key.open_key import OpenKey
-from cmkms.replica.key.queries import is_guard_starting, key_notice, key_silent_since, rpc_problems, situation
+from cmkms.replica.key.queries import is_guard_starting, key_notice, rpc_problems, situation
 from cmkms.replica.membership.history import roster_status
 from cmkms.replica.ports import Environment
 
@@ -113,7 +113,6 @@ class ChainStatuses:
         blocks = self._recent.blocks[key.chain_id]
         signed = self._recent.requests.last_signed(key.chain_id)
         missed, counted = blocks.tally(on_chain)
-        silent_since = key_silent_since(key)
         return ChainStatus(
             chain_id=key.chain_id,
             address=key.address,
@@ -128,7 +127,6 @@ class ChainStatuses:
             on_chain=on_chain,
             rpc=tuple(RpcStatus(name, _is_up(key, name, report)) for name, report in key.rpc.reports.items()),
             awaits_block=is_guard_starting(key) and key.nodes.is_served,
-            key_silent_since="" if silent_since is None else rfc3339(silent_since),
             roster=None if key.roster is None else roster_status(key.roster, key.roster_change.proofs[-1:]),
             proof=proof_evidence(key, self._environment),
         )
@@ -226,7 +224,7 @@ class ChainStatuses:
         blocks = self._recent.blocks[key.chain_id]
         lost = blocks.lost_proposals
         if len(lost) >= _LOST_PROPOSALS and max(lost) > blocks.maintained_through:
-            yield _lost_proposals(lost, self._recent.nodes.last_proposal.get(key.chain_id), view)
+            yield ProposalsLost(len(lost), max(lost))
         # The view leaves out the misses that the other validators share.
         if view.missing is None and (shared := blocks.missing(self._clock())):
             yield MissesShared(shared.extent(None))
@@ -236,12 +234,6 @@ class ChainStatuses:
             yield OnlyOwnNodes()
         if key.lacks_block_source:
             yield NoBlockSource()
-
-
-def _lost_proposals(heights: Collection[int], last_proposal: SignEvent | None, view: ChainView) -> Problem:
-    if view.has_several_nodes and last_proposal is not None and last_proposal.height == max(heights):
-        return NodeProposalsLost(len(heights), max(heights), view.name_node(last_proposal.who))
-    return ProposalsLost(len(heights), max(heights))
 
 
 def _slow_votes(timeline: Mapping[Stage, float], block_seconds: float) -> Problem | None:

@@ -33,8 +33,6 @@ from cmkms.problems.signing import (
     ChainReset,
     HeightSkipped,
     Jailed,
-    JailedAtLastCheck,
-    JailedInSet,
     LeaderCutOff,
     NodeBehind,
     NodeHangs,
@@ -236,17 +234,10 @@ def exclusion(report: OnChain) -> Problem | None:
     if report.is_tombstoned:
         return Tombstoned()
     if report.is_jailed:
-        jailed = _jailed(report)
-        return UnjailableAfter(jailed, to_second(report.jailed_until)) if report.jailed_until else jailed
+        return UnjailableAfter(to_second(report.jailed_until)) if report.jailed_until else Jailed()
     if report.is_outside:
         return PerhapsJailed() if report.is_jail_unknown else NoValidator()
     return None
-
-
-def _jailed(report: OnChain) -> Problem:
-    if report.is_outside:
-        return Jailed()
-    return JailedInSet() if report.shows_set else JailedAtLastCheck()
 
 
 def _old_signer(view: ChainView) -> Problem | None:

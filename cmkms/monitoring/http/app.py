@@ -48,13 +48,6 @@ def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
 
     for path, handler in pages.items():
         add(path, handler)
-    *others, last = sorted(["/healthz", "/livez", *pages])
-
-    @app.exception_handler(404)
-    async def not_found(request: Request, error: HTTPException) -> Response:
-        if request.scope["path"] in pages:  # The page exists, and has its own reason, such as an unknown chain.
-            return JSONResponse({"error": error.detail}, 404)
-        return JSONResponse({"error": f"not found; the available paths are {', '.join(others)} and {last}"}, 404)
 
     @app.exception_handler(HTTPException)
     async def refuse(_request: Request, error: HTTPException) -> Response:

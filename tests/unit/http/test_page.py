@@ -28,7 +28,7 @@ MARKUP = "</title><script>document.title='run'</script><img src=x onerror=\"docu
 async def test_page_shows_refused_requests(served):
     served.recent.record_request(SignEvent("testnet-1", "prevote", 21, 0, 2, b"", "x", "refused", "conflict"))
     text = (await served.client.get("/")).text
-    assert "Refused: prevote 21/0 on testnet-1: cmkms already signed a different block there" in text
+    assert "Refused: prevote 21/0 on testnet-1: conflict" in text
 
 
 async def test_strip_shows_the_last_100_blocks_with_the_cause_of_each_miss(served):

@@ -2,7 +2,6 @@
 
 import base64
 import json
-import re
 
 import nacl.signing
 import pytest
@@ -46,7 +45,7 @@ async def test_status_describes_replica_and_chains(served):
     node = {"address": "tcp://10.0.0.20:26659", "state": "connected", "requests": 61}
     roster = {"number": 1, "members": [*"abc"], "together": 2, "approved_by": [*"ab"]}
     part = empty("guard", "key", "node", "diagnosis") | {"left": False, "away": False, "remedy": None}
-    troubles = empty("waiting_for", "key_notice", "key_silent_since", "elsewhere", "notice", "code", "cause")
+    troubles = empty("waiting_for", "key_notice", "elsewhere", "notice", "code", "cause")
     assert chain == {
         "chain_id": "testnet-1",
         "address": "AB" * 20,
@@ -175,10 +174,10 @@ async def test_routes_are_read_only(served, path):
         assert (await served.client.request(method, path)).status_code == 405
 
 
-async def test_unknown_path_lists_valid_paths(served):
+async def test_unknown_path_is_not_found(served):
     answer = await served.client.get("/health")
     assert answer.status_code == 404
-    assert set(PATHS) <= set(re.findall(r"/\w*", answer.json()["error"]))
+    assert answer.json()["error"]
 
 
 ALLOWED = ("localhost:8080", "LOCALHOST", "127.0.0.1:8080", "[::1]:8080")

@@ -33,7 +33,7 @@ def test_records_leader_changes_and_lost_votes(tmp_path):
     history.write()
     assert kept(tmp_path / "history") == [
         "The disk on c is slow: writes take 60 ms",
-        "c is the leader (term 8) because b is offline: the connection broke",
+        "c is the leader (term 8) in place of b",
         "b is offline: the connection broke",
         "No signature: prevote 21/0 on testnet-1 within 5.0 s: 2 of 3 guards are needed",
     ]
@@ -93,7 +93,7 @@ def test_election_is_one_entry(tmp_path):
     for status in (STATUS, election, replace(STATUS, leader_id="c", term=8)):
         history.record_changes(status, {})
     [entry] = history.latest
-    assert entry.text.startswith("c is the leader (term 8) because b timed out")
+    assert entry.text.startswith("c is the leader (term 8) in place of b")
 
 
 def test_consecutive_refusals_of_a_lagging_node_are_one_entry(tmp_path):

@@ -120,9 +120,9 @@ def test_leaving_the_set_is_not_blamed_on_an_earlier_jailing_or_on_the_key(sentr
         pytest.param({"info": signing_info(until=PAST), "flag": True}, id="epoch outlasts the jail time"),
     ],
 )
-def test_jailed_validator_that_is_still_in_the_set_is_told_that_its_votes_count(sentry, state):
+def test_jailed_validator_that_is_still_in_the_set_is_reported(sentry, state):
     problem = exclusion(sentry.read(is_voting=True, **state))
-    assert (problem.code, "votes still count" in str(problem)) == ("jailed", True)
+    assert problem.code == "jailed"
 
 
 # ------------------------------------------------------------------------------------------------------- failed queries
