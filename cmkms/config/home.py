@@ -321,6 +321,8 @@ def _check_secret(path: Path, descriptor: int, directory_fd: int, max_bytes: int
 
 
 def _remedy_for_owner(status: os.stat_result) -> str:
+    if os.geteuid() == 0:
+        return f"run {as_user(status.st_uid)}"
     return f"run cmkms as user {user_name(status.st_uid)}, or use a copy that user {user_name(os.geteuid())} owns"
 
 

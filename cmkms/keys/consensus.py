@@ -41,10 +41,6 @@ class AsyncKey(ConsensusKey, Protocol):
         """The problem that currently prevents the key from signing, if known."""
 
     @property
-    def problem_since(self) -> float:
-        """When `problem` last started or ended (Unix time)."""
-
-    @property
     def warning(self) -> Problem | None:
         """A problem despite which the key still signs: a recently rejected message, or a failed credential renewal."""
 

@@ -74,8 +74,6 @@ class DeferredKey:
         self.address: Final = address_of(pub_key)
         self.problem: Problem | None = None
         """The problem that currently prevents the key from signing, if known."""
-        self.problem_since = time.time()
-        """When `problem` last started or ended (Unix time)."""
         self.durations: Final = Durations()
         self._sign = sign
         self._credentials = credentials
@@ -254,8 +252,6 @@ class DeferredKey:
             self._log_problem(problem)
         elif self.problem and not problem:
             self._log.info("the consensus key is available again", address=self.address)
-        if bool(problem) != bool(self.problem):
-            self.problem_since = time.time()
         self.problem = problem
 
     def _log_problem(self, problem: Problem) -> None:

@@ -139,12 +139,6 @@ def key_notice(key: OpenKey) -> Problem | None:
     return Verbatim(key.loaded.notice) if key.loaded.notice else None
 
 
-def key_silent_since(key: OpenKey) -> float | None:
-    """Return the Unix time at which the consensus key stopped working on this replica, or None if it works."""
-    consensus_key = key.consensus_key
-    return consensus_key.problem_since if is_async(consensus_key) and consensus_key.problem else None
-
-
 def is_guard_starting(key: OpenKey) -> bool:
     """Return True if the guard was just opened, and its first vote would have to wait for a sentry."""
     if key.guard.phase is not GuardPhase.ARMED:

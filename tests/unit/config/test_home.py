@@ -98,7 +98,7 @@ class TestReadSecret:
     @as_root
     def test_file_of_another_user_is_refused(self, secret):
         os.chown(secret, 12345, -1)
-        refused(secret, r"is owned by user 12345.*run cmkms as user #12345")
+        refused(secret, r"is owned by user 12345.*#12345")
 
 
 @as_root

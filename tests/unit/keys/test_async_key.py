@@ -127,11 +127,9 @@ async def test_dead_device_is_detected_without_a_request(monkeypatch):
         return KEY.sign(sign_bytes)
 
     key = DeferredKey(KEY.pub_key, sign, SILENT)
-    began = key.problem_since
     key.begin()
     unplugged.set()
     await eventually(lambda: key.problem == KeyStoreFails("unplugged"))
-    assert key.problem_since > began
     unplugged.clear()
     await eventually(lambda: not key.problem)
 

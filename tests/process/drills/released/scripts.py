@@ -180,6 +180,13 @@ async def key_shares(sh, site):
     await sh.run("shares renew", a)
     await sh.run_on('shares threshold 3 --why "tolerate a compromised host"', (a, b, c))
     await sh.run_on("shares delete-old", (a, b, c))
+
+    async def problem():
+        share = max(a.home.glob("data/testnet-1/share-*"))
+        copies = [*share.parent.glob(f"sealed-{share.name.removeprefix('share-')}-*")]
+        return len(copies) < 2 and "the recovery copies of the new shares have not arrived"
+
+    await until(problem)
     await site.stop_all()
     await sh.run(f"shares combine {a.home} {b.home} {c.home} --chain-id testnet-1 --out consensus.key")
     (site.directory / "recovery.key").touch(0o600)
