@@ -18,18 +18,14 @@ from cmkms.common.reports import ProofReason
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.guard.liveness_marker import LIFETIME_SECONDS
 from cmkms.core.votes.names import ChainId, chain_of
-from cmkms.monitoring.chain_status import ChainStatus, GuardEvidence, ProofEvidence
+from cmkms.monitoring.chain_status import GuardEvidence, ProofEvidence
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.monitoring.times import duration, to_second, unix
-from cmkms.problems.signing import UNSIGNED, ConfirmationNeeded, NodeGaveUp
+from cmkms.problems.signing import UNSIGNED
 from cmkms.replica.control.requests import GetConfirmation, GetKeyHistory, OpenHeight
 
 _DELIVERY_SECONDS: Final = 10.0
 """How long to wait for the peers to report a confirmation, which normally takes one heartbeat."""
-_TASKS: Final = (ConfirmationNeeded.code, NodeGaveUp.code)
-"""The warnings which say that the replicas are ready, and that the next vote awaits an operator."""
-_RETRY_SECONDS: Final = 12.0
-"""How long to wait for a node that was still asking. After 10 s without a request, the status says that it gave up."""
 _REASONS: Final[Mapping[ProofReason, str]] = {
     ProofReason.NO_MARKER: "the host's memory has no trace of the guard, as after a reboot, a move or a restore",
     ProofReason.EXPIRED_MARKER: (
@@ -40,13 +36,10 @@ _REASONS: Final[Mapping[ProofReason, str]] = {
     ProofReason.HANDED_OVER: "the key was activated, imported or reclaimed, so it may have signed without the guard",
     ProofReason.UNKNOWN_VOTE: "a block had a vote by this key that the guard had not recorded",
 }
-_IF_GIVEN_UP: Final = (
-    "If the chain is halted and the node does not repeat its request, stop the node, run this command again, and start "
-    "the node"
-)
-_WITH_SEVERAL_NODES: Final = (
-    "A confirmation ends when the last connected node disconnects, so keep any node that is crashing stopped until the "
-    "validator has voted."
+_NEXT_STEP: Final = (
+    "Start the node now if it is stopped. If a running node does not repeat its request, follow the advice in "
+    "`cmkms status`. A confirmation ends when the last connected node disconnects, so keep any node that is crashing "
+    "stopped until the validator has voted."
 )
 
 
@@ -72,8 +65,7 @@ def allow_height(
     replica = ReplicaClient(home, key_id)
     if obstacle := replica.call(GetConfirmation(height=height)).obstacle:
         raise OperatorError(obstacle)
-    status_before = _status(home, chain_id)
-    evidence = status_before.proof if status_before and status_before.proof else ProofEvidence(guards=(), endpoints={})
+    evidence = _evidence(home, chain_id)
     for line in (*_evidence_lines(evidence), *condition(evidence, height)):
         typer.echo(printable(line), err=True)
     confirm_by_chain_id(key_id, confirm, f"lift the hold on height {height}", yes=yes)
@@ -86,17 +78,15 @@ def allow_height(
 
     Deadline(_DELIVERY_SECONDS).wait_for(require_quorum, "Check `cmkms status`, and run this command again")
     typer.echo(printable(f"done: {chain_id} can sign height {height} and above"))
-    typer.echo(printable(_next_step(home, chain_id, status_before)))
+    typer.echo(printable(_NEXT_STEP))
 
 
-def _status(home: str | None, chain_id: ChainId) -> ChainStatus | None:
-    """Return a chain's status, or None if it is unavailable, which must not stand in the way of a confirmation."""
+def _evidence(home: str | None, chain_id: ChainId) -> ProofEvidence:
+    """Return the evidence in a chain's status. An unavailable status must not stand in the way of a confirmation."""
     with suppress(CmkmsError):
-        return ask_status(home).only(chain_id).chains[0]
-    return None
-
-
-# ------------------------------------------------------------------------------------------------------- the condition
+        if proof := ask_status(home).only(chain_id).chains[0].proof:
+            return proof
+    return ProofEvidence(guards=(), endpoints={})
 
 
 def _evidence_lines(evidence: ProofEvidence) -> Iterator[str]:
@@ -131,35 +121,3 @@ def condition(evidence: ProofEvidence, height: int) -> Iterator[str]:
     yield f"Confirm only if {UNSIGNED.format(height=height)}. Otherwise, the validator can double-sign."
     yield "This concerns only votes that the guards have not recorded."
     yield "Examples are another signer's votes, and those from before a host was restored, moved or rebuilt."
-
-
-# --------------------------------------------------------------------------------------------------------- the outcome
-
-
-def _next_step(home: str | None, chain_id: ChainId, status_before: ChainStatus | None) -> str:
-    """Return what the operator must do now, waiting only if the node may be about to repeat its request."""
-    if status_before is None or status_before.proof is None:
-        return _IF_GIVEN_UP
-
-    # The guards hold a vote only once the node has requested it, so before that there is no request to wait for.
-    was_idle = status_before.can_sign or any(code in status_before.warnings for code in _TASKS)
-
-    def current_advice() -> str:
-        chain = _status(home, chain_id)
-        if chain is None:
-            return _IF_GIVEN_UP
-        if (last := chain.last_signed) is not None and chain.signed_at != status_before.signed_at:
-            return f"The {last.kind} at height {last.height} is signed."
-        has_no_node = chain.served == 0
-        if has_no_node and (was_idle or chain.can_sign):
-            return "Start the node now. If it restarts again before it has voted, repeat this command."
-        if problem := chain.warnings.get(NodeGaveUp.code):
-            return f"A restart of the node is needed: {problem}."
-        if was_idle:
-            return "If the node restarts before it has voted, repeat this command."
-        raise NotYetError("the node has not repeated its request")
-
-    advice = _IF_GIVEN_UP
-    with suppress(CmkmsError):
-        advice = Deadline(_RETRY_SECONDS).wait_for(current_advice)
-    return f"{advice}\n{_WITH_SEVERAL_NODES}" if len(status_before.distinct_nodes) > 1 else advice

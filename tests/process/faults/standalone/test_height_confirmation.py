@@ -123,23 +123,23 @@ async def test_confirmation_is_recorded_in_the_log_and_the_history(replica, node
     assert f"confirmed height {HEIGHT} of {CHAIN}" in await replica.cmkms("history")
 
 
-async def test_confirmation_reports_the_signature_of_a_node_that_is_still_asking(replica, node, halted):
+async def test_node_that_is_still_asking_gets_its_signature_after_the_confirmation(replica, node, halted):
     await stop_at_the_halt(replica, node, halted[0])
     await replica.start()
     asking = asyncio.create_task(keep_asking(node))
     await replica.wait_for_status(lambda chain: chain["verdict"]["outcome"] == "cannot-sign")
     confirmed = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
-    assert (await asking, "The prevote at height 9 is signed" in confirmed.stdout) == (True, True)
+    assert (confirmed.exit_code, await asking) == (0, True)
 
 
-async def test_confirmation_says_that_a_node_that_gave_up_needs_a_restart(replica, node):
+async def test_node_that_gave_up_is_reported_until_it_asks_again(replica, node):
     """Without a sentry that responds, the vote is refused, which is final for a node."""
     await stop_at_the_halt(replica, node, "http://127.0.0.1:9")
     await replica.start()
     assert not await signs(node, vote(HEIGHT))
     confirmed = await replica.invoke(*CONFIRM, "--confirm", CHAIN)
-    assert (confirmed.exit_code, "A restart of the node is needed" in confirmed.stdout) == (0, True)
-    assert SUGGESTED in confirmed.stdout
+    assert confirmed.exit_code == 0
+    await replica.wait_for_status(lambda chain: "node-gave-up" in str(chain))
     assert (await replica.invoke("cluster", "wait", "--timeout", "0")).exit_code == 1
     assert await replica.gauges("cmkms_can_sign", "cmkms_signing_overdue") == [0, 1]
     assert await signs(node, vote(HEIGHT))
