@@ -11,7 +11,7 @@ import typer
 from cmkms.cli.terminal import CommandClock, printable
 from cmkms.core.errors import UnavailableError
 
-STEP_SECONDS: Final = 0.1
+_STEP_SECONDS: Final = 0.1
 """The minimum polling interval. Most requests take about a millisecond."""
 _MAX_STEP_SECONDS: Final = 1.0
 
@@ -32,6 +32,14 @@ class WaitAbortedError(UnavailableError):
 
 class _CutShortError(UnavailableError):
     """The deadline passed partway through a list. The message says how far the command got."""
+
+
+def settled(query: Callable[[], _Result], is_changing: Callable[[_Result], bool], seconds: float) -> _Result:
+    """Repeat `query` silently while its result is still changing, for up to `seconds`, and return the last result."""
+    deadline = time.monotonic() + seconds
+    while is_changing(result := query()) and time.monotonic() < deadline:
+        time.sleep(_STEP_SECONDS)
+    return result
 
 
 class Deadline:
@@ -79,7 +87,7 @@ class Deadline:
                     self._report(reason)
                 # Polling hundreds of chains keeps the replica busy, so pause for as long as the attempt took.
                 pause = min(CommandClock.now() - started_at, _MAX_STEP_SECONDS, self.remaining)
-                time.sleep(max(STEP_SECONDS, pause))
+                time.sleep(max(_STEP_SECONDS, pause))
         except KeyboardInterrupt:
             typer.echo(f"\n{on_timeout}", err=True)
             raise

@@ -7,14 +7,13 @@ command that changes all chains, or all keys of one chain, must therefore call `
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
 import typer
 
-from cmkms.cli.deadline import STEP_SECONDS
+from cmkms.cli.deadline import settled
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import printable
 from cmkms.config.ids import chain_named
@@ -90,8 +89,8 @@ def _refusal(problems: Iterable[Problem]) -> OperatorError:
 def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Problem]:
     """Return the keys of `chain`, or of all chains, that are configured but not open, each with the cause."""
     replica = ReplicaClient(home)
-    deadline = time.monotonic() + _LOAD_SECONDS
-    while True:
+
+    def query() -> dict[KeyId, Problem]:
         cluster = replica.call(GetMachines())
         errors = cluster.load_errors
         config = saved_config(home)
@@ -101,10 +100,9 @@ def unopened_keys(home: str | None, chain: str | None = None) -> dict[KeyId, Pro
         if chain is not None:
             key_ids = [key_id for key_id in key_ids if chain_of(key_id) == chain_named(chain)]
         unopened = [key_id for key_id in key_ids if key_id not in open_keys and not _awaits_generation(config, key_id)]
-        is_loading = any(key_id not in errors for key_id in unopened)  # It has neither opened nor failed yet.
-        if not is_loading or time.monotonic() >= deadline:
-            return {key_id: Verbatim(errors[key_id]) if key_id in errors else StillLoading() for key_id in unopened}
-        time.sleep(STEP_SECONDS)
+        return {key_id: Verbatim(errors[key_id]) if key_id in errors else StillLoading() for key_id in unopened}
+
+    return settled(query, lambda causes: StillLoading() in causes.values(), _LOAD_SECONDS)
 
 
 def saved_config(home: str | None) -> NodeConfig | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Final, TypeVar
@@ -11,7 +10,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.cli.deadline import STEP_SECONDS, Deadline
+from cmkms.cli.deadline import settled
 from cmkms.cli.options import parse_given
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort
@@ -102,12 +101,11 @@ def status_after_election(home: str | None, http_addr: str | None = None) -> Nod
 
     The replicas move the leadership on their own, so a command that looks only once could fail on a healthy cluster.
     """
-    deadline = Deadline(_ELECTION_SECONDS)
-    status = ask_status(home, http_addr)
-    while deadline.remaining and any(chain.verdict.code == Electing.code for chain in status.chains):
-        time.sleep(STEP_SECONDS)
-        status = ask_status(home, http_addr)
-    return status
+    return settled(lambda: ask_status(home, http_addr), _is_electing, _ELECTION_SECONDS)
+
+
+def _is_electing(status: NodeStatus) -> bool:
+    return any(chain.verdict.code == Electing.code for chain in status.chains)
 
 
 def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, str]:

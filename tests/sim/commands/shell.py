@@ -20,7 +20,7 @@ from typer.main import get_command
 
 from cmkms.cli import chain_keys
 from cmkms.cli.app import app
-from cmkms.cli.commands.cluster import change_and_reset, cluster
+from cmkms.cli.commands.cluster import cluster
 from cmkms.cli.terminal import CommandClock, CommandPrefix
 from cmkms.core.guard import liveness_marker
 from cmkms.nodes.rpc.endpoint import Endpoint, RpcError
@@ -68,7 +68,6 @@ class Shell:
             patch.setattr(sys, "stdin", io.StringIO())
             patch.setattr(client, "_exchange", self._exchange)
             patch.setattr(Endpoint, "get", _unreachable)
-            patch.setattr(change_and_reset, "has_relay", lambda *_: False)  # It reads the status, only to give advice.
             # No step loses unsynced data, so syncing would only cost time.
             for name in ("fsync", "fdatasync"):
                 patch.setattr(os, name, lambda _descriptor: None)

@@ -6,7 +6,6 @@ addresses, and the guards then agree on the new roster.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -17,8 +16,8 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
-from cmkms.cli.deadline import STEP_SECONDS, Deadline, NotYetError
+from cmkms.cli.commands.cluster.relay_step import print_relay_step
+from cmkms.cli.deadline import Deadline, NotYetError, settled
 from cmkms.cli.home_setup import command_for_home
 from cmkms.cli.open_chains import require_active, require_open
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
@@ -73,7 +72,6 @@ def add(
     joining = [peer.id for peer in new.values() if not _is_member(peer, cluster)]
     if joining:
         require_active(home, {*map(chain_of, cluster.members)}, distrusted=joining)
-    is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
 
     _save_peers(replica, cluster, new=new, removed=(), deadline=deadline)
@@ -85,9 +83,8 @@ def add(
     identities = {name: peer.identity.hex() for name, peer in new.items()}
     request = PlanChange(members=[f"+{name}" for name in new], identities=identities)  # "+ID" adds a member.
     approve(chain_clients, lambda _: request, deadline)
-    if is_relayed:
-        # If all were already members, an earlier run may have been interrupted before this step, so list them all.
-        print_relay_step({name: new[name].pin for name in joining or new})
+    # If all were already members, an earlier run may have been interrupted before this step, so list them all.
+    print_relay_step({name: new[name].pin for name in joining or new})
 
 
 def _show_share_command(replica: ReplicaClient, new_replicas: Collection[str], deadline: Deadline) -> None:
@@ -151,8 +148,7 @@ def renew_guard(
     # The relay knows a replica by its identity, which is new only if the whole home was lost.
     with suppress(UnavailableError):  # The renewal has succeeded, and the status reports a rejection too.
         renewed = key_clients[0].call(GetMachines())
-        new_identities = _identities_of(name, renewed) - _identities_of(name, cluster)
-        if new_identities and has_relay(home):
+        if _identities_of(name, renewed) - _identities_of(name, cluster):
             print_relay_step({name: None})
 
 
@@ -222,7 +218,6 @@ def remove(
     members_by_chain = {chain_of(key): members for key, members in reversed(cluster.members.items())}
     for chain, members in members_by_chain.items():
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
-    is_relayed = has_relay(home)
     confirm("Continue?", yes=yes)
 
     request = PlanChange(members=[f"!{name}" for name in removed])  # "!ID" removes a member.
@@ -230,8 +225,7 @@ def remove(
     cluster = _with_current_keys(replica.call(GetMachines()), _current_keys(chain_clients))
     _save_peers(replica, cluster, new={}, removed=removed, deadline=deadline)
     typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
-    if is_relayed:
-        print_relay_step({}, removed)
+    print_relay_step({}, removed)
 
 
 def _parse_line(text: str) -> Peer:
@@ -255,11 +249,7 @@ def _find_members(home: str | None, *, changing: Collection[str]) -> tuple[Machi
     """
     require_open(home)
     replica = ReplicaClient(home)
-    cluster = replica.call(GetMachines())
-    deadline = time.monotonic() + _SETTLE_SECONDS
-    while cluster.is_catching_up and time.monotonic() < deadline:
-        time.sleep(STEP_SECONDS)
-        cluster = replica.call(GetMachines())
+    cluster = settled(partial(replica.call, GetMachines()), lambda reply: reply.is_catching_up, _SETTLE_SECONDS)
     if not cluster.members:
         if cluster.others_sign and cluster.unreachable:
             raise OperatorError(_describe_cut_off(cluster))

@@ -11,7 +11,7 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve
-from cmkms.cli.commands.cluster.relay_step import has_relay, print_relay_step
+from cmkms.cli.commands.cluster.relay_step import print_relay_step
 from cmkms.cli.commands.cluster.split_key import split_keys
 from cmkms.cli.deadline import Deadline
 from cmkms.cli.discarded_watermarks import Discard, Discarded, require_named
@@ -81,12 +81,9 @@ def change(
     show_plan(plan)
     if plan_only:
         return
-    is_relayed = has_relay(home, in_use.chain_id)
     confirm("Continue?", yes=yes)
     approve([ReplicaClient(home, in_use.id)], request, deadline, confirmed=plan)
-    if is_relayed:
-        added_without_fingerprints = dict.fromkeys(plan.new)
-        print_relay_step(added_without_fingerprints, plan.dropped, in_use.chain_id)
+    print_relay_step(dict.fromkeys(plan.new), plan.dropped)
 
 
 def reset_watermark(
