@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import os
 import shlex
-from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -29,8 +29,8 @@ from cmkms.config.home_kind import refuse_nested_home
 from cmkms.config.ids import key_named
 from cmkms.config.load import peer_list_errors
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme
-from cmkms.config.settings import HTTP_ADDR, NODE, RECOVERY, RELAY_PORT, SHARES_TABLE
-from cmkms.config.syntax import parse_listen_addr, parse_peer, parse_validator_addr
+from cmkms.config.settings import HTTP_ADDR, NODE, RECOVERY, SHARES_TABLE
+from cmkms.config.syntax import parse_listen_addr, parse_peer
 from cmkms.config.value_sources import SERVICE_HOME, Flags, split_list, toml_string
 from cmkms.config.writing import ChainTable, render_sample, with_table_values
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
@@ -38,7 +38,6 @@ from cmkms.core.files import create_durably, make_private_dir
 from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
 from cmkms.keys.types import KEY_TYPES, WholeKey
-from cmkms.monitoring.summaries import name_some
 from cmkms.problems.actions import Action, Platform, user_prefix
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.stored_members import stored_members
@@ -49,6 +48,13 @@ from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker, w
 
 FROM_STATE: Final = "--from STATE_FILE    (or --above HEIGHT, or --never-signed for a new key)"
 """Placeholder for the `cmkms cluster activate` option that supplies the last signed height."""
+DISPLACEMENT_WARNING: Final = (
+    "Warning: do not let the replicas dial an address at which another signer serves the node.\n"
+    "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss "
+    "blocks.\nStop the other signer first, or point validator_addr at a relay (see "
+    "docs/WITHOUT_ANSIBLE.md#running-beside-the-old-signer)."
+)
+"""Connecting to find out whether a node is in use would itself disturb it, so the operator has to decide."""
 
 
 def make_home(home: Home) -> Identity:
@@ -94,8 +100,6 @@ class HomeSet(Struct, frozen=True):
     """The tables of the stores that hold the keys, by store."""
     http_addrs: Mapping[str, HostPort] = field(default_factory=dict)
     """HTTP addresses carried over from another signer, by replica ID."""
-    old_signer_ports: frozenset[int] = frozenset()
-    """The ports on which the nodes are known to listen for another signer."""
 
     def path(self, replica: Peer) -> Path:
         return self.out / replica.id
@@ -276,11 +280,9 @@ def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activa
         describe_activation: Returns the activation step, given the path of one replica's home on its host.
     """
     homes = [shlex.quote(str(plan.path(replica))) for replica in plan.replicas]
-    dialed = [addr for chain in plan.chains for addr in chain.validator_addr]
-    caution = displacement_warning(dialed, plan.old_signer_ports)
     if plan.is_local:
         start = "\n".join(["Start the replicas:", *(f"cmkms start --home {quoted}" for quoted in homes)])
-        print_steps([*first_steps, *caution, start, describe_activation(homes[0])])
+        print_steps([*first_steps, DISPLACEMENT_WARNING, start, describe_activation(homes[0])])
         return
     copy = ["Copy each home to its own host, and nowhere else. For example:"]
     for home, replica in zip(homes, plan.replicas, strict=True):
@@ -290,40 +292,16 @@ def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activa
         copy.append(f"{is_unused} && rsync -a --chmod=D700,F600 {home}/ root@{host}:{SERVICE_HOME}/")
     # The user name matches the systemd unit. These steps are for other hosts, even if this process is in a container.
     run = f"sudo chown -R cmkms:cmkms {SERVICE_HOME} && {Action.ENABLE.command}"
-    key = "all shares of the key" if plan.threshold else "the key"
-    secret = key if any(chain.key for chain in plan.chains) else "the replicas' identity keys"
     destroy = (
-        f"Delete the local copies of the homes, which contain {secret}:\nfind {' '.join(homes)} -type f -exec shred "
-        f"-u {{}} + && rm -r {' '.join(homes)}"
+        f"Delete the local copies of the homes, which contain private keys:\nfind {' '.join(homes)} -type f -exec "
+        f"shred -u {{}} + && rm -r {' '.join(homes)}"
     )
     relay = (
         "Install the relay on the validator host, so that the node misses no blocks when a replica's host fails (see "
         "docs/WITHOUT_ANSIBLE.md#installing-the-relay)."
     )
-    steps = [*caution, "\n".join(copy), f"Start the replica on each host:\n{run}", relay]
+    steps = [DISPLACEMENT_WARNING, "\n".join(copy), f"Start the replica on each host:\n{run}", relay]
     print_steps([*first_steps, *steps, describe_activation(SERVICE_HOME), destroy])
-
-
-def displacement_warning(addrs: Iterable[str], node_ports: Collection[int] = ()) -> list[str]:
-    """Return a warning for inactive replicas that will dial these addresses, unless they are all on the relay's port.
-
-    Connecting to find out whether the node is in use would itself disturb it, so the operator has to decide.
-    """
-    parsed = [parse_validator_addr(addr) for addr in addrs]
-    # An address on the relay's port is taken to be a relay, unless a node is known to listen on that port.
-    direct = [str(addr) for addr in parsed if addr.port != RELAY_PORT or addr.port in node_ports]
-    are_all_relays = bool(parsed) and not direct
-    if are_all_relays:
-        return []
-    where = name_some(direct) if direct else "validator_addr"
-    return [
-        (
-            f"Warning: do not run the replicas while another signer serves the node at {where}.\n"
-            "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss "
-            f"blocks.\nStop the other signer first, or point validator_addr at a relay on port {RELAY_PORT} (see "
-            "docs/WITHOUT_ANSIBLE.md#running-beside-the-old-signer)."
-        )
-    ]
 
 
 def cutover_step(command: str, *, is_key_in_store: bool = False) -> str:

@@ -377,8 +377,6 @@ NODE: Final = Setting(
     metavar="ADDR",
     hint="Node's signer address (its priv_validator_laddr).",
 )
-USUAL_NODE_PORT: Final = 26659
-"""The customary port of a node's `priv_validator_laddr`."""
 RELAY_PORT: Final = 9440
 """The port that we suggest for a relay. It is far from a node's ports, and leaves room for replicas above 9430."""
 LISTEN: Final = Setting(

@@ -16,7 +16,7 @@ from cmkms.cli.bare_keys import read_key_file
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.hard_fork import HardFork, redundant_share_files
 from cmkms.cli.height_confirmation import allow_height
-from cmkms.cli.home_setup import displacement_warning
+from cmkms.cli.home_setup import DISPLACEMENT_WARNING
 from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import Chain, HomeDir, Output, OutputFormat, Yes, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient, ask_status, home_at
@@ -26,7 +26,7 @@ from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import load_running_config
-from cmkms.config.model import NodeConfig, ValidatorAddress
+from cmkms.config.model import NodeConfig
 from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
@@ -98,7 +98,12 @@ def add(
         reference, whole_key = _choose_key(replica_home, key_id, key, urls, new_key=new_key)
 
     # Validate the new settings before anything is written.
-    lines = chain_table(_chain_settings(chain, addresses, reference, urls, fork))
+    values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": reference}
+    if fork:
+        values |= fork.settings
+    if urls:
+        values["rpc"] = urls
+    lines = chain_table(values)
     content = f"{old_content.rstrip()}\n\n{lines}"
     new_config = load_running_config(Flags(home=str(replica_home.path)), os.environ, content)
     if error := new_config.faulty.get(key_id):  # Errors in other chains' settings predate this change.
@@ -108,25 +113,13 @@ def add(
         _prepare_fork(fork, chain, whole_key, inherits_key=inherits_key)
     if whole_key is not None:
         _store_key(replica_home.chain_key_file(key_id), whole_key, is_new=new_key)
-    new_nodes = [str(addr) for addr in addresses if config is None or not config.chains_at(addr)]
-    if new_nodes:
-        _warn_of_displacement(chain, new_nodes)
+    if not fork:
+        undo = f"cmkms chain remove {shlex.quote(chain)}"
+        typer.echo(f"{DISPLACEMENT_WARNING}\nA running replica dials the node at once. To undo that: {undo}", err=True)
     how_to_apply = _how_to_apply(on_host=". The replica will load it without a restart")
     manual_steps = f"Run this command on every replica, and add the following to config.toml{how_to_apply}"
     _write_config(replica_home, content, f"{manual_steps}:\n\n{lines}")
     _reload_and_report(home, chain, should_serve=True)
-
-
-def _chain_settings(
-    chain: str, addresses: list[ValidatorAddress], key: str, urls: list[str], fork: HardFork | None
-) -> dict[str, str | list[str]]:
-    """Return the settings for a new chain's table in config.toml. `key` is the reference to its key."""
-    values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": key}
-    if fork:
-        values |= fork.settings
-    if urls:
-        values["rpc"] = urls
-    return values
 
 
 def _store_key(key_file: Path, key: WholeKey, *, is_new: bool) -> None:
@@ -136,12 +129,6 @@ def _store_key(key_file: Path, key: WholeKey, *, is_new: bool) -> None:
         typer.echo(
             f"Generated {key_file}. Back it up offline, and pass it to this command on the other hosts with --key."
         )
-
-
-def _warn_of_displacement(chain: str, new_nodes: list[str]) -> None:
-    undo = f"cmkms chain remove {shlex.quote(chain)}"
-    for warning in displacement_warning(new_nodes):
-        typer.echo(f"{warning}\nA running replica dials the node from now on. To undo that, run: {undo}", err=True)
 
 
 def _prepare_fork(fork: HardFork, chain: str, given: WholeKey | None, *, inherits_key: bool) -> None:

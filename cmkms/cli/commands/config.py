@@ -12,7 +12,6 @@ from msgspec.structs import asdict
 
 from cmkms.cli.options import Output, OutputFormat, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import status_after_election
-from cmkms.cli.tables import worst_first
 from cmkms.cli.terminal import print_findings, print_json
 from cmkms.common.hardening import harden_process
 from cmkms.config.load import load_config, load_running_config, resolve_config
@@ -88,10 +87,7 @@ def doctor(
     """
     harden_process()
     config = load_running_config(flags, os.environ)
-    findings = _diagnose(config, rpc)
-    if len(config.chain_ids) > 1 and output is OutputFormat.TEXT:
-        findings = worst_first(findings, [*config.faulty, *config.chain_ids])
-    print_findings(findings, output)
+    print_findings(_diagnose(config, rpc), output)
 
 
 def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:

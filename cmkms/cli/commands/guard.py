@@ -403,17 +403,13 @@ def import_state(
     """
     files = signer_of(file, load_keys(home, chain)).files
     result = guard_recovery.import_state(files, Disk(), file)
-    _warn_of_limits(files)
+    if warning := guard_recovery.explain_limits(files):
+        typer.echo(str(warning), err=True)
     if result.moved:
         blocked = _BLOCKED_SUFFIX if result.sealed else ""
         typer.echo(f"{chain}: raised the guard from {result.before} to {result.after}{blocked}")
     else:
         typer.echo(f"{chain}: the guard is already at {result.before}; nothing to raise")
-
-
-def _warn_of_limits(files: GuardFiles) -> None:
-    if warning := guard_recovery.explain_limits(files):
-        typer.echo(str(warning), err=True)
 
 
 state.command()(export)

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
@@ -33,7 +32,6 @@ from cmkms.cli.migration.signers import ForeignChain, ForeignDevice
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.migration.states import ambiguous_states, describe_ambiguity, last_signature_of
 from cmkms.cli.options import argument, flag, takes_settings
-from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import printable
 from cmkms.common.hardening import harden_process
 from cmkms.config.ids import key_named
@@ -45,13 +43,11 @@ from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.keys.file import genesis_pub_key
 from cmkms.keys.types import WholeKey, signed_by
-from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
 from cmkms.signing.shares.epoch import take_shares
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
 
 _SINGLE_NODE: Final = "node-0=127.0.0.1:9430"
-_ADD_THE_OTHERS: Final = "Once the replicas exist, add the remaining chains with `cmkms chain add`"
 
 
 class _ImportedChain(Struct, frozen=True):
@@ -73,38 +69,6 @@ class _ImportedChain(Struct, frozen=True):
     def place(self) -> str | None:
         """The key reference, if the key is in a device."""
         return self.device.place if self.device else None
-
-    @property
-    def key_origin(self) -> str | None:
-        """Where the key was found, or None if it was not."""
-        if self.device:
-            return self.device.description
-        if not self.key:
-            return None
-        paths = dict.fromkeys(str(path) for path in key_files(list(self.sources)))
-        return ", ".join(paths)
-
-    @property
-    def old_ports(self) -> set[int]:
-        """The TCP ports that the other signer dials, even if --validator-addr overrides its addresses."""
-        ports: set[int] = set()
-        for chain in self.sources:
-            for addr in chain.nodes:
-                with suppress(ValueError):
-                    ports.add(parse_validator_addr(addr).port)
-        return ports - {0}  # A Unix socket has no port.
-
-    @property
-    def missing_details(self) -> list[str]:
-        """Descriptions of the information that the operator still has to provide."""
-        missing_details: list[str] = []
-        if not self.key and not self.place:
-            missing_details.append(self.no_key_reason)
-        if not self.nodes:
-            missing_details.append("its node's address is unknown")
-        if self.last == NEVER:
-            missing_details.append(f"its last signed height is unknown: {self.last_signed_source}")
-        return missing_details
 
 
 @takes_settings(without=("home", "id", "peer", "sign_without_proof"))
@@ -151,10 +115,8 @@ def import_(
         chains.append(_read_chain(chain_id, with_key_type(chain_sources, rpcs[chain_id])))
     given_nodes = _values_by_chain("--validator-addr", flags.validator_addr, selected_ids)
     chains = [replace(chain, nodes=given_nodes[chain.id] or chain.nodes) for chain in chains]
-    if len(chains) > 1:
-        _show_all(chains)
-    else:
-        _show(chains[0])
+    for chain in chains:
+        _show(chain)
     if out is None:
         typer.echo(
             "\nNothing was written. To create the homes, add --out DIR, and --replica ID=HOST:PORT for each replica."
@@ -167,38 +129,21 @@ def import_(
 
 def _print_result(homes: HomeSet, chains: list[_ImportedChain], paths: list[Path]) -> None:
     """Say which homes were created from the files at `paths`, and what to do next."""
-    created = ", ".join(str(homes.path(replica)) for replica in homes.replicas)
-    in_device = ", ".join(chain.place for chain in chains if chain.place)
-    contents = "the keys" if len(chains) > 1 else "the key"
-    if in_device:
-        contents = f"{contents} at {in_device}"
-    elif homes.threshold:
-        contents = f"a share of {contents}"
-    typer.echo(f"\nCreated {created}, {'each ' if len(homes.replicas) > 1 else ''}with {contents}.")
-    state_options = _state_options(homes, chains, paths)
+    typer.echo(f"\nCreated {', '.join(str(homes.path(replica)) for replica in homes.replicas)}.")
+    state_options = FROM_STATE
+    if all(chain.last != NEVER for chain in chains):
+        state_options = " ".join(f"--from {shlex.quote(str(path.absolute()))}" for path in paths)
+        if not homes.is_local:
+            state_options += "    (on another host, use a copy taken after the signer stopped)"
     # Without a chain ID, the command activates every chain.
     chain_argument = f" {shlex.quote(chains[0].id or '')}" if len(chains) == 1 else ""
 
     def activation_step(home: str) -> str:
         command = command_for_home(home, f"cluster activate{chain_argument}")
-        return cutover_step(f"{command} {state_options}", is_key_in_store=bool(in_device))
+        return cutover_step(f"{command} {state_options}", is_key_in_store=any(chain.device for chain in chains))
 
-    print_setup_steps(homes, [*_node_steps(homes), *_access_steps(chains)], activation_step)
-
-
-def _state_options(homes: HomeSet, chains: list[_ImportedChain], paths: list[Path]) -> str:
-    """Return the `--from` options for the activation, or a placeholder unless `paths` clearly lead to the state."""
-    sources = [source for chain in chains for source in chain.sources]
-    if not any(source.files.states for source in sources):
-        return FROM_STATE
-    if any(ambiguous_states(chain.sources) for chain in chains):
-        return FROM_STATE
-    if not all(source.is_key_file or source.files.states for source in sources):
-        return FROM_STATE  # A key file has overridden a configuration's key, and with it the state.
-    options = " ".join(f"--from {shlex.quote(str(path.absolute()))}" for path in paths)
-    if not homes.is_local:
-        options += "    (on another host, use a copy taken after the signer stopped)"
-    return options
+    check_nodes = "In every config.toml, check that validator_addr has an address that this replica's host can reach."
+    print_setup_steps(homes, [check_nodes, *_access_steps(chains)], activation_step)
 
 
 def _reject_ambiguous_key_file(sources: list[ForeignChain]) -> None:
@@ -211,7 +156,7 @@ def _reject_ambiguous_key_file(sources: list[ForeignChain]) -> None:
     if key_file is not None and len(set(keys.values())) > 1:
         raise OperatorError(
             f"{key_file}: cannot tell which of {', '.join(map(str, keys))} this key belongs to; select the chain with "
-            f"--chain-id. {_ADD_THE_OTHERS}"
+            "--chain-id. Once the replicas exist, add the remaining chains with `cmkms chain add`"
         )
 
 
@@ -259,7 +204,7 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _ImportedC
             left_out.append(f"the node at {addr}: {error}")
 
     last = NEVER
-    last_signed_source = ""
+    last_signed_source = "the chain ID is needed to read the state"
     if candidates := ambiguous_states(sources):
         last_signed_source = describe_ambiguity(candidates)
     elif chain_id is not None:
@@ -281,100 +226,30 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _ImportedC
 
 
 def _show(chain: _ImportedChain) -> None:
-    """Print what was found for a single chain."""
-    last = f"{chain.last.words} ({chain.last_signed_source})"
-    if chain.last == NEVER:
-        last = f"unknown: {chain.last_signed_source}" if chain.last_signed_source else "unknown"
-    lines = [("chain", chain.id or "unknown; add --chain-id")]
-    lines += [("from", f"{source.signer}: {source.home}") for source in chain.sources]
-    if chain.key:
-        lines.append(("validator", chain.key.address))
-    else:
-        lines.append(("validator", chain.place or chain.no_key_reason))
-    if chain.key_origin:
-        lines.append(("key from", chain.key_origin))
-    if chain.key:
-        lines.append(("public key", genesis_pub_key(chain.key.pub_key)["value"]))
-    lines.append(("last signed", last))
-    lines.append(("node", ", ".join(chain.nodes) or "unknown; add --validator-addr"))
     typer.echo()
-    _print_labeled([*lines, *_differences([chain])])
+    for label, text in _findings(chain):
+        # These texts come from another signer's files, and must not pass for lines of their own.
+        typer.echo(printable(f"{label:12} {text}").replace("\n", "\\n"))
 
 
-def _show_all(chains: list[_ImportedChain]) -> None:
-    """Print a table of several chains, starting with those that are missing information."""
-    incomplete = [chain for chain in chains if chain.missing_details]
-    complete = [chain for chain in chains if not chain.missing_details]
-    rows = [_table_row(chain) for chain in incomplete + complete]
-    typer.echo()
-    typer.echo("\n".join(aligned(("chain", "validator", "key", "node", "last signed"), rows)))
-    for line in summarize_problems((chain.id or "", ". ".join(chain.missing_details)) for chain in incomplete):
-        typer.echo(printable(line))
-    typer.echo()
-    _print_labeled(_origins(chains))
-    _print_labeled(_differences(chains))
-
-
-def _table_row(chain: _ImportedChain) -> tuple[str, ...]:
-    validator = short_address(chain.key.address) if chain.key else ""
+def _findings(chain: _ImportedChain) -> Iterator[tuple[str, str]]:
+    """Yield a label and a text for each thing that was found for a chain, or is missing."""
+    yield "chain", chain.id or "unknown; add --chain-id"
+    yield from (("from", f"{source.signer}: {source.home}") for source in chain.sources)
     if chain.key:
-        key = chain.key.type_name
+        yield "validator", chain.key.address
+        yield "key from", ", ".join(map(str, dict.fromkeys(key_files(list(chain.sources)))))
+        yield "public key", genesis_pub_key(chain.key.pub_key)["value"]
     elif chain.device:
-        key = f"in {chain.device.store}"
+        yield "key from", chain.device.description
     else:
-        key = "MISSING"
-    nodes = ", ".join(map(_short_node_address, chain.nodes)) or "unknown"
-    last_signed = "unknown" if chain.last == NEVER else f"{chain.last.height}/{chain.last.round}"
-    return chain.id or "", validator, key, nodes, last_signed
-
-
-def _short_node_address(addr: str) -> str:
-    """Shorten `tcp://ID@HOST:PORT` to `HOST:PORT`."""
-    return addr.rpartition("@")[2].removeprefix("tcp://")
-
-
-def _origins(chains: list[_ImportedChain]) -> list[tuple[str, str]]:
-    """Return a label and a text for each home that was read, and for each key that was found."""
-    homes = dict.fromkeys(f"{source.signer}: {source.home}" for chain in chains for source in chain.sources)
-    lines = [("from", home) for home in homes]
-    for chain in chains:
-        if chain.key_origin:
-            validator = f", validator {chain.key.address}" if chain.key else ""
-            lines.append(("key from", f"{chain.id}: {chain.key_origin}{validator}"))
-    return lines
-
-
-def _differences(chains: list[_ImportedChain]) -> list[tuple[str, str]]:
-    """Return a label and a text for each way in which the new homes differ from the old signer."""
-    lines: list[tuple[str, str]] = []
-    celestia_ids = [chain.id for chain in chains if chain.id and CELESTIA.fullmatch(chain.id)]
-    if celestia_ids:
-        scope = f" for {name_some(celestia_ids)}" if len(chains) > 1 else ""
-        lines.append(("raw bytes", f'also signed{scope}; the new homes set raw_bytes = "celestia"'))
-    if any(source.has_extension_setting for chain in chains for source in chain.sources):
-        lines.append(("extensions", "always signed on request, so sign_extensions is not needed"))
-    lines += [("not imported", text) for text in _settings_left_out(chains)]
-    return lines
-
-
-def _settings_left_out(chains: list[_ImportedChain]) -> list[str]:
-    """Describe the settings that were not imported. Lines that differ only in a node's address become one."""
-    masked_and_original = [
-        (_mask_node_addresses(text, chain.nodes), text) for chain in chains for text in chain.left_out
-    ]
-    groups = group_by_text(masked_and_original)
-    return [masked if len(originals) > 1 else originals[0] for masked, originals in groups.items()]
-
-
-def _mask_node_addresses(text: str, nodes: Iterable[str]) -> str:
-    for addr in nodes:
-        text = text.replace(addr, "each node")
-    return text
-
-
-def _print_labeled(lines: Iterable[tuple[str, str]]) -> None:
-    for label, text in lines:
-        typer.echo(printable(f"{label:12} {text}"))
+        yield "validator", chain.no_key_reason
+    last = "unknown" if chain.last == NEVER else chain.last.words
+    yield "last signed", f"{last} ({chain.last_signed_source})"
+    yield "node", ", ".join(chain.nodes) or "unknown; add --validator-addr"
+    if chain.id and CELESTIA.fullmatch(chain.id):
+        yield "raw bytes", 'also signed; the new homes set raw_bytes = "celestia"'
+    yield from (("not imported", text) for text in chain.left_out)
 
 
 def _home_set(
@@ -385,8 +260,7 @@ def _home_set(
     rpcs = _values_by_chain("--rpc", flags.rpc, [chain.id for chain in chains])
     for imported in chains:
         if not imported.key and not imported.place:
-            prefix = f"{imported.id}: " if len(chains) > 1 else ""
-            raise OperatorError(f"{prefix}{imported.no_key_reason}. Nothing was written")
+            raise OperatorError(f"{imported.id or 'the key'}: {imported.no_key_reason}. Nothing was written")
     usable = [
         HomeChain(chain.id, chain.nodes, chain.key, chain.place or "", rpcs[chain.id]) for chain in chains if chain.id
     ]
@@ -403,7 +277,6 @@ def _home_set(
         # A single chain's settings are written at the top level, whereas several chains each get a table.
         flags = chain_flags if len(usable) == 1 else replace(flags, validator_addr=(), rpc=())
     homes = HomeSet(out.absolute(), replicas, flags, tuple(usable), key_stores=stores, http_addrs=http_addrs)
-    homes = replace(homes, old_signer_ports=frozenset(port for chain in chains for port in chain.old_ports))
     return _with_key_shares(homes, chains[0].sources) if in_shares else homes
 
 
@@ -481,8 +354,7 @@ def _store_tables(chains: list[_ImportedChain]) -> dict[str, dict[str, str]]:
         slot_or_connector.setdefault(device.store, device.slot_or_connector)
         has_other_settings = any(table[name] != value for name, value in device.table)
         if has_other_settings or slot_or_connector[device.store] != device.slot_or_connector:
-            same_store = (chain for chain in chains if chain.device and chain.device.store == device.store)
-            which = "; ".join(f"{chain.id} in {chain.key_origin}" for chain in same_store)
+            which = "; ".join(f"{chain.id} in {chain.device.description}" for chain in chains if chain.device)
             raise OperatorError(
                 f"the keys need different [{device.store}] settings, but a replica supports only one set: {which}. "
                 "Import each chain into a separate cluster, using --chain-id, a different --out, and different ports "
@@ -505,17 +377,3 @@ def _with_key_shares(homes: HomeSet, sources: tuple[ForeignChain, ...]) -> HomeS
     share_of = {replica.id: share for replica, share in zip(homes.replicas, shares.items(), strict=True)}
     public = ED25519.decode_element(homes.key.pub_key)
     return replace(homes, threshold=threshold, shares=take_shares(ED25519, public, threshold, share_of))
-
-
-def _node_steps(homes: HomeSet) -> list[str]:
-    """Return the steps needed for node addresses that are missing or only valid on the old signer's host."""
-    addrs = {chain.id: [parse_validator_addr(text) for text in chain.validator_addr] for chain in homes.chains}
-    steps: list[str] = []
-    if missing := [chain for chain, chain_addrs in addrs.items() if not chain_addrs]:
-        steps.append(f"In every config.toml, set validator_addr for {', '.join(missing)} to the node's address.")
-    all_addrs = [addr for chain_addrs in addrs.values() for addr in chain_addrs]
-    local = [str(addr) for addr in all_addrs if addr.path or HostPort(addr.host, addr.port).is_loopback]
-    if local and not homes.is_local:
-        reason = f"{name_some(local)} was reachable only from the old signer's host"
-        steps.append(f"In every config.toml, set validator_addr to the node's network address: {reason}.")
-    return steps

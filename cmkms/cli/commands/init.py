@@ -15,7 +15,7 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.home_setup import FROM_STATE, command_for_home, cutover_step, displacement_warning, make_home
+from cmkms.cli.home_setup import DISPLACEMENT_WARNING, FROM_STATE, command_for_home, cutover_step, make_home
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import print_steps
@@ -24,7 +24,7 @@ from cmkms.config.home import Home
 from cmkms.config.ids import chain_named, key_named
 from cmkms.config.load import fingerprint_problem, load_unfinished
 from cmkms.config.model import ChainConfig, Peer
-from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home, split_list
+from cmkms.config.value_sources import SERVICE_HOME, Flags, find_home
 from cmkms.config.writing import DEFAULT_ID, check_flags, render_sample, with_standalone_peer
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
@@ -148,9 +148,10 @@ def _add_missing_files(home: Home, *, has_options: bool) -> None:
     Raises OperatorError if the command has options other than --home, because they would be ignored.
     """
     if has_options:
-        inside = ", ".join(sorted(entry.name for entry in home.path.iterdir()))
-        message = f"{home.path} is already a home directory (it contains {inside}). Nothing was changed"
-        raise OperatorError(f"{message}. Edit {home.config_file}, or choose a different --home")
+        raise OperatorError(
+            f"{home.path} is already a home directory. Nothing was changed. Edit {home.config_file}, or choose a "
+            "different --home"
+        )
     missing = [path for path in (home.data_dir, home.priv_dir, home.identity_file) if is_missing(path)]
     if not missing:
         typer.echo(f"{home.path}: nothing is missing. Nothing was changed")
@@ -174,14 +175,9 @@ Set peer in that file to every replica's "id=host:port", using the same list in 
 For a standalone replica: peer = ["{sole}"]""")
     command = partial(command_for_home, where, platform=current_platform())
     start = Action.ENABLE.render_line() if where == SERVICE_HOME else command("start")
-    caution = displacement_warning(split_list(flags.validator_addr))
     if in_shares:
-        return [
-            *steps,
-            *caution,
-            start,
-            f"Run this on as many members as the signing threshold requires:\n{join_command}",
-        ]
+        join = f"Run this on as many members as the signing threshold requires:\n{join_command}"
+        return [*steps, DISPLACEMENT_WARNING, start, join]
     activation = cutover_step(f"{command(f'cluster activate {chain}')} {FROM_STATE}")
     if len(flags.peer) > 1:
         activation = (
@@ -193,4 +189,4 @@ For a standalone replica: peer = ["{sole}"]""")
         f"home.\nFor a new validator, generate a key in one home only: {command('key generate')}"
     )
     check_and_start = f"{command('config check')}\n{start}"
-    return [*steps, copy_key, *caution, check_and_start, activation]
+    return [*steps, copy_key, DISPLACEMENT_WARNING, check_and_start, activation]

@@ -65,9 +65,6 @@ Register this new key on the chain, either in the genesis file or with a create-
 _NO_COPY: Final = """\
 This key cannot be exported, so it is lost if its store loses it. To keep a backup, generate the key in a file
 instead, back up that file, and then import it with: cmkms key move"""
-_DISCARDED: Final = """
-A discarded key is never offered again, but will still sign if its transaction reaches the chain. Once you are sure that
-the transaction was not sent, run `cmkms key delete-retired --discarded` on every replica."""
 
 _KeyFields = dict[str, str | dict[str, str]]
 KeyTypeName = Annotated[
@@ -139,8 +136,6 @@ def show(
         if in_shares:
             fields["export"] = EXPORT_NOTE
         typer.echo(heading + _format_fields(fields))
-    if KeyState.DISCARDED in {states[key.id] for key in keys}:
-        typer.echo(_DISCARDED)
 
 
 def _states_by_key(config: NodeConfig, keys: Sequence[ChainConfig]) -> dict[KeyId, KeyState]:

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from cmkms.cli.options import flag, takes_relay_settings
 from cmkms.config.files import is_missing
 from cmkms.config.model import HostPort, Scheme
-from cmkms.config.settings import RELAY_PORT, USUAL_NODE_PORT
 from cmkms.config.value_sources import RelayFlags
 from cmkms.config.writing import write_config
-from cmkms.nodes.relay.config import RelayConfig, find_identity_file, load_relay_config
+from cmkms.nodes.relay.config import find_identity_file, load_relay_config
 from cmkms.nodes.relay.process import relay_identity, run_relay
 from cmkms.privval.noise import peer_id
+
+_DISPLACEMENT_WARNING: Final = (
+    "Warning: if another signer still serves the node, choose a --node address and a --listen port that the node does "
+    "not use yet. A node takes the first signer that connects, so after a restart it could get the relay and miss "
+    "blocks."
+)
 
 
 @takes_relay_settings()
@@ -42,10 +46,8 @@ def relay(
     if not save:
         raise typer.Exit(run_relay(config, lambda: load_relay_config(flags, os.environ)))
     identity = relay_identity(config.identity_file)
-    sets_addresses = flags.node or flags.listen
-    if sets_addresses or is_missing(config.home.config_file):
-        for warning in _warnings(config):
-            typer.echo(f"Warning: {warning}", err=True)
+    if flags.node or flags.listen or is_missing(config.home.config_file):
+        typer.echo(_DISPLACEMENT_WARNING, err=True)
     write_config(config.home.config_file, config.text)
     typer.echo(f"Wrote {config.home.config_file}. Set this in every replica's config.toml:")
     typer.echo("(If the validator has another node, keep its address too, and list both.)")
@@ -56,19 +58,3 @@ def relay(
     if config.node.scheme is Scheme.NOISE:
         laddr = f"noise://{peer_id(identity.public_key)}@{HostPort(config.node.host, config.node.port)}"
         typer.echo(f'Set this in the node\'s config.toml:\npriv_validator_laddr = "{laddr}"')
-
-
-def _warnings(config: RelayConfig) -> Iterator[str]:
-    """Describe how the relay could disturb a node that another signer still serves."""
-    # A socket file shows that the node has already been pointed at this address.
-    if config.node.scheme is not Scheme.UNIX or os.path.lexists(config.node.path):
-        yield (
-            f"if a signer other than these replicas still serves the node at {config.node}, stop it before the relay "
-            "starts. A node takes the first signer that connects, so after a restart it could get the relay and miss "
-            "blocks. To run both until the cutover, set --node to an address that the node does not use yet."
-        )
-    if config.listen.port == USUAL_NODE_PORT:
-        yield (
-            f"nodes usually listen for their signer on port {USUAL_NODE_PORT}. If this one does, the replicas will "
-            f"reach it instead of the relay, and can keep it from starting. Use port {RELAY_PORT} in --listen."
-        )

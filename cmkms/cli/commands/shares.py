@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, NamedTuple
@@ -42,6 +41,7 @@ from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.encrypted_file import EitherSealer, OwnSealer
 from cmkms.keys.file import write_key_file
 from cmkms.keys.key_stores import KeyStores, Owner
+from cmkms.monitoring.times import duration, rfc3339, to_second
 from cmkms.replica.control.codec import reply_document
 from cmkms.replica.control.replies import (
     ServedKey,
@@ -175,11 +175,8 @@ def delete_old(chain: OnlyChain = None, home: HomeDir = None) -> None:
     replica = client_for_open_chain(home, chain)
     clients = [replica.for_key(key) for key in replica.served_keys() if key.in_shares]
     with_old_share = [client for client in clients if client.call(GetShares()).keeps_old]
-    for client in with_old_share:
-        client.call(DeleteOldShares())
-    if not with_old_share:
-        # Send the request anyway, so that the replica explains why there is nothing to delete.
-        client = clients[0] if clients else replica
+    # If there is no old share, send the request anyway, so that the replica explains why.
+    for client in with_old_share or clients[:1] or [replica]:
         client.call(DeleteOldShares())
     typer.echo("done: this host no longer has an old share")
 
@@ -346,31 +343,19 @@ def _show(info: SharesReply) -> None:
     typer.echo(f"export      {EXPORT_NOTE}")
     reason = f" ({printable(info.threshold_reason)})" if info.threshold_reason else ""
     if info.epoch:
-        since = f"since {_local_time(info.dealt_at)}" if info.dealt_at else "dealt by a single host"
-        typer.echo(f"shares      set {info.epoch}, {since}; renewed {_renewal_schedule(info.renew_seconds)}")
+        since = f"since {to_second(rfc3339(info.dealt_at))} UTC" if info.dealt_at else "dealt by a single host"
+        schedule = f"every {duration(info.renew_seconds)}" if info.renew_seconds else "only on request"
+        typer.echo(f"shares      set {info.epoch}, {since}; renewed {schedule}")
         typer.echo(f"threshold   {info.threshold} of {info.share_count}{reason}")
     if info.next_threshold != info.threshold:
         typer.echo(f"next        threshold {info.next_threshold}{reason}")
     for holder, state in info.holders.items():
         typer.echo(f"  {holder}  {state}")
     if info.overdue_since:  # A renewal is overdue.
-        since = f"since {_local_time(info.overdue_since)}: " if info.dealt_at else ""
+        since = f"since {to_second(rfc3339(info.overdue_since))} UTC: " if info.dealt_at else ""
         typer.echo(f"overdue     {since}any stolen shares are still valid")
     if info.waiting_for:
         typer.echo(f"waiting     {printable(info.waiting_for)}")
-
-
-def _renewal_schedule(interval_seconds: float) -> str:
-    if not interval_seconds:
-        return "only on request"
-    hours, seconds = divmod(interval_seconds, 3600)
-    hours_text = f"{hours:g}h" if hours else ""
-    minutes_text = f"{seconds / 60:g}m" if seconds else ""
-    return f"every {hours_text}{minutes_text}"
-
-
-def _local_time(seconds: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
 # ------------------------------------------------------------------------------------------------------- key recovery

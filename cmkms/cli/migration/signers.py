@@ -27,13 +27,7 @@ SHARE_STATE: Final = "_share_sign_state.json"
 """File name suffix of a Horcrux cosigner's state, which holds only a partial signature."""
 
 _NO_KEY: Final = "no key is configured for it; add a key file to the paths"
-_MANUAL_STEPS: Final = 'Create the homes with `cmkms cluster init`, and set key = "{}" in each config.toml'
-_PROVIDER_ADVICE: Final = {
-    "ledgertm": "a Ledger, which cmkms does not support; add a key file to the paths if you have one",
-    "fortanixdsm": f"Fortanix DSM. {_MANUAL_STEPS.format('pkcs11:LABEL')}",
-    "hashicorp": f"HashiCorp Vault. {_MANUAL_STEPS.format('vault-transit:KEY')}",
-}
-"""Advice for each tmkms provider (see its src/keyring/providers) that cannot export a key."""
+_OTHER_PROVIDER: Final = "its key is in {}, which cannot export it; add a key file (see docs/MIGRATING.md#tmkms)"
 
 _YUBIHSM: Final = {"module": "/usr/lib/x86_64-linux-gnu/pkcs11/yubihsm_pkcs11.so", "token": "YubiHSM"}
 """The PKCS#11 module path in Yubico's packages, and the token label that it reports for every device."""
@@ -93,7 +87,6 @@ class ForeignChain(Struct, frozen=True):
         key_type: The type of a bare key, or empty if the configuration does not state it.
         homes_needed: The number of homes that must be read to determine the last signed height reliably.
         left_out: Settings that have no cmkms equivalent.
-        has_extension_setting: Whether the configuration enables or disables vote extension signing.
         devices: Keys stored in devices. There should be only one key among these and the key files.
         settings: The settings of `replica` that cmkms supports as well.
     """
@@ -107,7 +100,6 @@ class ForeignChain(Struct, frozen=True):
     homes_needed: int = 1
     nodes: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
-    has_extension_setting: bool = False
     devices: tuple[ForeignDevice, ...] = ()
     replica: str = ""
     settings: Mapping[str, str] = {}
@@ -124,10 +116,9 @@ class ForeignChain(Struct, frozen=True):
 
 def _pkcs11_key(name: str, table: dict[str, str], pin: str, slot_or_connector: str) -> ForeignDevice:
     """Describe a key in a PKCS#11 device. `pin` tells the operator what the PIN is."""
-    names = "`module`, `token` and `serial`" if "serial" in table else "`module` and `token`"
     access = (
         f"Write the device's PIN to {_PIN_FILE} in each home, with mode 0600: {pin}.\n"
-        f"Check {names} under [pkcs11] in each config.toml"
+        "Check the settings under [pkcs11] in each config.toml"
     )
     settings = {"module": "", "token": "", "serial": "", **table, "pin": f"file:{_PIN_FILE}"}
     return ForeignDevice("pkcs11", name, tuple(settings.items()), access, slot_or_connector)
@@ -155,12 +146,12 @@ def _yubihsm_keys(providers: Document, chain_id: str) -> Iterator[ForeignDevice]
 
 
 def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
-    """Describe each provider that holds a consensus key for this chain but that cmkms cannot import from."""
+    """Name each provider that holds a consensus key for this chain but that cmkms cannot import from."""
     for name in sorted(providers.keys() - {"softsign", "yubihsm"}):
         entries = providers[name] if isinstance(providers[name], list) else [providers[name]]
         keys = [key for entry in entries for key in _keys_of_provider(entry)]
         if any(_may_sign_for(key, chain_id) for key in keys):
-            yield _PROVIDER_ADVICE.get(name, name)
+            yield name
 
 
 def _keys_of_provider(entry: Document) -> list[Document]:
@@ -209,10 +200,9 @@ def _read_tmkms(path: Path, document: Document) -> list[ForeignChain]:
                 # If there is also a key in a device that we cannot read, the file may be the wrong key.
                 locate(path.parent, [] if other_provider else keys, state),
                 key_type=_TMKMS_KEY_TYPES[kind] if has_consensus_key or keys else "",
-                no_key_reason=f"its key is in {other_provider}" if other_provider else _NO_KEY,
+                no_key_reason=_OTHER_PROVIDER.format(other_provider) if other_provider else _NO_KEY,
                 nodes=tuple(node["addr"] if "://" in node["addr"] else f"tcp://{node['addr']}" for node in nodes),
                 left_out=tuple(left_out),
-                has_extension_setting="sign_extensions" in chain,
                 devices=() if other_provider else devices,
             )
         )

@@ -49,20 +49,14 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
         OperatorError: If there is no state, if a state is corrupt or belongs to another key, or if the signer keeps its
             state in more homes than were given.
     """
-    named = ", ".join(map(str, paths))
     homes_of_chain = [narrow_to(chain, pub_key) for chain in find_chains(paths) if chain.id in {None, key_id}]
-    if not homes_of_chain:
-        raise OperatorError(f"chain {key_id!r} was not found in {named}")
     if candidates := ambiguous_states(homes_of_chain):
         raise OperatorError(f"{describe_ambiguity(candidates)}; {_OTHERWISE}")
-    with_state = [chain for chain in homes_of_chain if chain.files.states]
-    if not with_state:
-        raise OperatorError(f"{named} is a key, not a state; specify the state file or, {_OTHERWISE}")
-    sources = [chain for chain in with_state if not all(map(is_missing, chain.files.states))]
+    sources = [chain for chain in homes_of_chain if not all(map(is_missing, chain.files.states))]
     if not sources:
         raise OperatorError(
-            f"{with_state[0].files.states[0]} does not exist, so the last signed height is unknown. For a new key, "
-            f"use --never-signed; {_OTHERWISE}"
+            f"no state for chain {key_id!r} was found in {', '.join(map(str, paths))}. Specify the state file; "
+            f"{_OTHERWISE}"
         )
     _require_enough_homes(sources)
     keys = {path: public_key_of(path, chain, pub_key) for chain in sources for path in chain.files.keys}

@@ -274,7 +274,7 @@ def test_installer_warns_without_a_prompt_about_a_relay_that_could_displace_a_si
         host.run("useradd", "--system", "validator")
         code, said = run_in_a_terminal(host, script, "--relay", "validator", *settings)
         assert (code, host.run("ls", "/run").count("cmkms-relay.pid")) == (0, 1)
-        assert "still serves the node at tcp://127.0.0.1:26659" in said
+        assert "if another signer still serves the node" in said
         assert "expected 64 hex digits" in host.run(script, "--relay", "validator", "--replica", "x", check=False)
 
 

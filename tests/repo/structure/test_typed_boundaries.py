@@ -12,8 +12,6 @@ from cmkms.replica.commands.dispatch import ROUTES
 from tests.support.sources import sources
 
 FORMATTERS = {
-    "cmkms/cli/commands/cluster/activate.py: _last_known",
-    "cmkms/cli/tables.py: short_address",
     "cmkms/monitoring/logs.py: render",
     "cmkms/monitoring/on_chain.py: describe_age",
     "cmkms/monitoring/on_chain.py: describe_missed",

@@ -1,15 +1,13 @@
 """Every command that sets up a connection to a node warns before cmkms can compete with the node's current signer."""
 
 import re
-import shutil
 
 import pytest
 
 from tests.support.guard_records import SIGNERS
-from tests.support.operator import replace_in
 from tests.unit.cli.samples import NODES
 
-WARNING = "Warning: do not run the replicas while another signer serves the node at"
+WARNING = "Warning: do not let the replicas dial an address at which another signer serves the node"
 KEY = str(SIGNERS / "priv_validator_key.json")
 LOCAL_NODES = ("--replica", "a=127.0.0.1:9430", "--replica", "b=127.0.0.1:9431", "--replica", "c=127.0.0.1:9432")
 # With a lease duration, the commands do not measure the round-trip time to the replicas.
@@ -26,29 +24,9 @@ COMMANDS = [
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-@pytest.mark.parametrize("addr", ["tcp://10.0.0.20:26659", f"tcp://{'a' * 40}@10.0.0.20:1234", "unix:///run/node.sock"])
-def test_warning_precedes_the_step_that_starts_the_replicas(operator, tmp_path, command, addr):
-    ran = operator.run(*command, str(tmp_path / "new"), "--chain-id", "test-1", "--validator-addr", addr)
-    assert ran.out.index(f"{WARNING} {addr}.") < re.search("cmkms start|systemctl enable", ran.out).start()
-
-
-@pytest.mark.parametrize("command", COMMANDS)
-def test_address_that_is_left_for_later_gets_the_warning(operator, tmp_path, command):
-    assert f"{WARNING} validator_addr." in operator.run(*command, str(tmp_path / "new"), "--chain-id=test-1").out
-
-
-@pytest.mark.parametrize("command", COMMANDS)
-def test_address_on_the_relay_port_gets_no_warning(operator, tmp_path, command):
-    ran = operator.run(*command, str(tmp_path / "new"), "--chain-id=test-1", "--validator-addr=tcp://10.0.0.20:9440")
-    assert (ran.code, WARNING in ran.out) == (0, False)
-
-
-@pytest.mark.parametrize("old_port", [26659, 1234, 9440])
-def test_import_warns_about_the_port_of_the_old_signer(operator, tmp_path, old_port):
-    old = shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
-    replace_in(old / "tmkms.toml", "127.0.0.1:26520", f"10.0.0.20:{old_port}")
-    ran = operator.run("import", str(old), *NODES, *TTL, "--out", str(tmp_path / "new"))
-    assert f"{WARNING} tcp://10.0.0.20:{old_port}." in ran.out
+def test_warning_precedes_the_step_that_starts_the_replicas(operator, tmp_path, command):
+    ran = operator.run(*command, str(tmp_path / "new"), "--chain-id=test-1", "--validator-addr=tcp://10.0.0.20:26659")
+    assert ran.out.index(WARNING) < re.search("cmkms start|systemctl enable", ran.out).start()
 
 
 def test_chain_add_warns_and_says_how_to_undo_it(operator, tmp_path):
@@ -56,27 +34,13 @@ def test_chain_add_warns_and_says_how_to_undo_it(operator, tmp_path):
     operator.run("init", "--standalone", "--chain-id", "test-1", "--validator-addr", "tcp://127.0.0.1:9440", *home)
     ran = operator.run("chain", "add", "test-2", "--generate-key", "--validator-addr", "tcp://127.0.0.1:26659", *home)
     assert ran.code == 0
-    assert f"{WARNING} tcp://127.0.0.1:26659." in ran.err
+    assert WARNING in ran.err
     assert "cmkms chain remove test-2" in ran.err
 
 
-@pytest.mark.parametrize(
-    ("node", "listen", "warning"),
-    [
-        ("tcp://127.0.0.1:26659", "10.0.0.20:9440", "still serves the node at tcp://127.0.0.1:26659"),
-        ("unix:///dev/null", "10.0.0.20:9440", "still serves the node at unix:///dev/null"),
-        ("unix:///nonexistent/node.sock", "10.0.0.20:26659", "Use port 9440 in --listen"),
-    ],
-)
-def test_relay_warns_when_it_is_given_an_address_that_the_node_may_use(operator, tmp_path, node, listen, warning):
+def test_relay_warns_when_its_addresses_are_set(operator, tmp_path):
     save = ("relay", "--save", "--home", str(tmp_path / "relay"), *RELAY)
-    ran = operator.run(*save, "--node", node, "--listen", listen)
-    assert (ran.code, warning in ran.err) == (0, True)
+    ran = operator.run(*save, "--node", "tcp://127.0.0.1:26659", "--listen", "10.0.0.20:9440")
+    assert (ran.code, "if another signer still serves the node" in ran.err) == (0, True)
     updated = operator.run(*save)
     assert (updated.code, updated.err) == (0, "")
-
-
-def test_relay_on_addresses_of_its_own_gets_no_warning(operator, tmp_path):
-    addresses = ("--node", "unix:///nonexistent/node.sock", "--listen", "10.0.0.20:9440")
-    ran = operator.run("relay", "--save", "--home", str(tmp_path / "relay"), *RELAY, *addresses)
-    assert (ran.code, ran.err) == (0, "")

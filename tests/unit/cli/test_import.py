@@ -154,7 +154,7 @@ def test_all_chains_are_imported_and_skipped_settings_are_listed(operator, tmp_p
     ]
 
 
-def test_table_has_a_row_per_chain_with_problems_first(operator, tmp_path):
+def test_every_chain_is_shown_and_one_without_a_key_prevents_the_import(operator, tmp_path):
     shutil.copytree(SIGNERS / "tmkms", tmp_path / "old")
     config = tmp_path / "old" / "tmkms.toml"
     nodes = {"osmosis-1": "tcp://10.0.0.21:26659", "no-node-1": "", "no-key-1": "tcp://10.0.0.22:26659"}
@@ -164,12 +164,9 @@ def test_table_has_a_row_per_chain_with_problems_first(operator, tmp_path):
     keys = 'chain_ids = ["golden-1", "osmosis-1", "no-node-1"]'
     config.write_text(config.read_text().replace('chain_ids = ["golden-1"]', keys) + "".join(more))
     ran = operator.run("import", str(config))
-    names, *rows = ran.out.splitlines()[1:7]
-    assert names.split("  ")[0] == "chain"
-    assert [row.split()[0] for row in rows] == ["no-node-1", "no-key-1", "\\x1b[2J\\nevil-1", "golden-1", "osmosis-1"]
-    assert re.fullmatch(r"osmosis-1 +4905C02ED600\S +ed25519 +10\.0\.0\.21:26659 +31/0", rows[-1])
-    assert max(map(len, [names, *rows])) <= 80
-    assert "no-node-1: its node's address is unknown" in ran.out
+    shown = re.findall(r"(?m)^chain +(.+)", ran.out)
+    assert shown == ["golden-1", "osmosis-1", "no-node-1", "no-key-1", "\\x1b[2J\\nevil-1"]
+    assert "unknown; add --validator-addr" in ran.out
     refused = operator.run("import", str(config), "--out", str(tmp_path / "homes"))
     assert (refused.code, f"no-key-1: {config}: no key is configured" in refused.err) == (2, True)
     assert not (tmp_path / "homes").exists()
@@ -237,7 +234,7 @@ REFUSED = {
     ),
     "a key in a device": (
         {"tmkms.toml": '[[chain]]\nid = "one"\n[[providers.fortanixdsm]]\napi_key = "secret"\n'},
-        "its key is in Fortanix DSM",
+        "its key is in fortanixdsm",
     ),
     "a key of an unknown type": (
         {"key": "ab" * 32, "kms.yaml": UNKNOWN_TYPE},

@@ -24,7 +24,7 @@ def test_second_init_changes_nothing(operator):
     before = tree(operator.home)
     ran = operator.init("--id", "other")
     assert ran.code == 2
-    assert "is already a home directory (it contains config.toml, data, priv). Nothing was changed" in ran.err
+    assert "is already a home directory. Nothing was changed" in ran.err
     assert tree(operator.home) == before
 
 

@@ -92,18 +92,13 @@ def test_chain_without_fault_tolerance_is_named():
     )
 
 
-def test_doctor_lists_config_errors_first_and_merges_similar_findings(ready):
+def test_doctor_lists_config_errors_first(ready):
     for number in range(9):
         ready.append(f'[[chain]]\nid = "new-{number}"\nvalidator_addr = "unix:///none/{number}"\n')
     ready.append('on_outage = "hodl"\n')
     ran = ready.at_home("doctor", "--allow-unsafe-disk")
     lines = ran.out.splitlines()
     assert (ran.code, lines[0].startswith("error   new-8: "), '"hodl"' in lines[0]) == (1, True, True)
-    alike = [line.partition(": ")[0] for line in lines if "not activated yet" in line or "no such socket" in line]
-    assert alike == [
-        "error   unix:///none/0, unix:///none/1, unix:///none/2 and 5 more",
-        "warning testnet-1, new-0, new-1 and 6 more",
-    ]
 
 
 def test_commands_and_probes_accept_a_chain(operator, served):

@@ -143,7 +143,7 @@ def test_show_lists_holders_and_reason_for_overdue_renewal(operator, tmp_path):
     cluster.run(200)
     with FakeShareHolder(cluster.live["a"], operator.home):
         shown = operator.at_home("shares", "show").out
-    assert "; renewed every 1m\nthreshold   2 of 3\n  a  set 1\n  b  set 1\n  c  away\n" in shown
+    assert "; renewed every 1 min 0 s\nthreshold   2 of 3\n  a  set 1\n  b  set 1\n  c  away\n" in shown
     assert "\noverdue     since " in shown
     assert "are offline: c" in shown
 
@@ -190,7 +190,7 @@ def test_shares_dealt_by_a_single_host_are_overdue_immediately(operator, homes):
     operator.init("--standalone")
     with FakeShareHolder(by_itself(ShareStore(Home(homes / "a"), "golden-1", KeyMarker())), operator.home):
         shown = operator.at_home("shares", "show").out
-    assert "set 1, dealt by a single host; renewed every 24h" in shown
+    assert "set 1, dealt by a single host; renewed every 1 d 0 h" in shown
     assert "\noverdue     any stolen shares" in shown
 
 

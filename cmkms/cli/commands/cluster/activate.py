@@ -8,7 +8,7 @@ guards. Scripts repeat it after a timeout, so it never confirms that a height is
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,6 @@ from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import HomeDir, Timeout, argument, flag
 from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient
-from cmkms.cli.tables import aligned, short_address
 from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
 from cmkms.cli.terminal import confirm as ask_operator
 from cmkms.config.model import ChainConfig
@@ -137,9 +136,9 @@ def activate(
     chains = deadline.wait_for(
         lambda: PendingChains(replica, chains_to_activate(home, chain), deadline, ASKING_SECONDS)
     )
-    if chains.active_count and len(chains.addresses) > 1:
+    if chains.active_count and chains.count > 1:
         advice = "If another signer has used one of their keys since, name that chain explicitly"
-        typer.echo(f"{chains.active_count} of {len(chains.addresses)} chains are already active. {advice}")
+        typer.echo(f"{chains.active_count} of {chains.count} chains are already active. {advice}")
     if not chains.is_single:
         _reject_single_chain_options(options, chains.ready)
 
@@ -159,18 +158,19 @@ def activate(
     points = chains.apply_to_ready(partial(_starting_point, options))
 
     # Show the plan, and have the operator confirm it.
-    _warn_about_rpc([chains.histories[chain] for chain in chains.ready])
+    histories = [chains.histories[chain] for chain in chains.ready]
+    # The first vote may have to wait for a failing RPC endpoint.
+    _warn((history.chain_id, f"rpc: {problem}") for history in histories for problem in history.rpc_problems)
+    _warn((history.chain_id, str(NoBlockSource())) for history in histories if history.lacks_block_source)
     reasons = chains.apply_to_ready(lambda history: _why_unproven(history, points[history.key_id], options))
     unproven = {chain: str(reason) for chain, reason in reasons.items() if reason}
-    for line in summarize_problems(unproven.items()):
-        typer.echo(printable(f"warning: {line}"), err=True)
-    if chains.is_single:
-        (history,) = chains.histories.values()
-        _print_plan(history, points[history.key_id], options.without)
-        _confirm_warnings(history.key_id, points[history.key_id], options)
-    else:
+    _warn(unproven.items())
+    if not chains.is_single:
         _skip_chains_with_warnings(chains, points)
-        _print_plan_table(chains, points)
+    for key_id in chains.ready:
+        _print_plan(chains.histories[key_id], points[key_id], options.without)
+        _confirm_warnings(key_id, points[key_id], options)
+    _warn(chains.problems.items(), "skipped")
     already_reported = dict(chains.problems)
     if chains.ready:
         keys = "this key" if chains.is_single else "these keys"
@@ -179,9 +179,7 @@ def activate(
         chains.poll_until(lambda history: _require_active(history, awaits_operator=history.key_id in unproven))
         _print_activated(chains, unproven)
 
-    new_problems = [(name, reason) for name, reason in chains.problems.items() if name not in already_reported]
-    for line in summarize_problems(new_problems):
-        typer.echo(printable(line), err=True)
+    _warn(((name, reason) for name, reason in chains.problems.items() if name not in already_reported), "failed")
     if chains.problems:
         raise typer.Exit(EXIT_FAILED)
 
@@ -311,24 +309,26 @@ def _chain_needs_validator(home: str | None, history: KeyHistory) -> bool:
 # -------------------------------------------------------------------------------------------- operator confirmation
 
 
-def _warn_about_rpc(histories: Collection[KeyHistory]) -> None:
-    """Warn about failing RPC endpoints, because the first vote may have to wait for them, and about a lack of any."""
-    problems = [(history.chain_id, f"rpc: {problem}") for history in histories for problem in history.rpc_problems]
-    problems += [(history.chain_id, str(NoBlockSource())) for history in histories if history.lacks_block_source]
+def _warn(problems: Iterable[tuple[str, str]], label: str = "warning") -> None:
+    """Print each problem once, with the chains that have it."""
     for line in summarize_problems(problems):
-        typer.echo(printable(f"warning: {line}"), err=True)
+        typer.echo(printable(f"{label}: {line}"), err=True)
 
 
 def _print_plan(history: KeyHistory, point: StartingPoint, without: list[str]) -> None:
-    typer.echo(f"chain      {history.key_id}")
+    typer.echo(f"chain      {history.key_id}, validator {address_of(bytes.fromhex(history.pub_key))}")
     for member in history.members:
         typer.echo(f"{member:10} {'excluded' if member in without else _describe_state_file(history, member)}")
     height = history.requested_height
     request = f"requesting height {height}" if height else "no request yet"
     typer.echo(f"node       {request}")
     hrs = point.initial.hrs
-    start = f"after {hrs.words}" if hrs.height else _describe_launch(point)
-    typer.echo(f"starts     {start}")
+    if hrs.height:
+        typer.echo(f"starts     after {hrs.words}")
+    elif point.initial == BEFORE_FIRST_BLOCK:
+        typer.echo("starts     after the first block. For a new key, pass --never-signed instead")
+    else:
+        typer.echo("starts     as a new key that has never signed")
     if 0 < height < hrs.height:
         typer.echo(f"skips      {hrs.height - height + 1:,} blocks")
 
@@ -337,48 +337,6 @@ def _describe_state_file(history: KeyHistory, member: str) -> str:
     if (state := history.states.get(member)) is not None:
         return f"last known: {state.hrs.words}"
     return "state file at height 0" if member in history.unused_states else "no state file"
-
-
-def _describe_launch(point: StartingPoint) -> str:
-    if point.initial != BEFORE_FIRST_BLOCK:
-        return "as a new key that has never signed"
-    return "after the first block. For a new key, pass --never-signed instead"
-
-
-def _print_plan_table(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
-    """Print a table of the chains, starting with those that are skipped, followed by the reasons."""
-    rows = [
-        (
-            chain,
-            short_address(chains.addresses[chain]),
-            _last_known(chains.histories.get(chain), points.get(chain)),
-            "skipped" if chain in chains.problems else _first_height(points[chain]),
-        )
-        for chain in [*chains.problems, *chains.ready]
-    ]
-    if rows:
-        typer.echo("\n".join(aligned(("chain", "validator", "last known", "starts at"), rows)))
-    for line in summarize_problems(chains.problems.items()):
-        typer.echo(printable(line), err=True)
-
-
-def _last_known(history: KeyHistory | None, point: StartingPoint | None) -> str:
-    """Describe the last signature, from a state file or from the chain, whichever sets the starting point."""
-    if point is not None and point.is_from_state_file:
-        return point.initial.hrs.words
-    if history is None:
-        return ""
-    if not (history.requested_height or history.latest_block):
-        return "state file at height 0" if history.unused_states else "no request yet"
-    if history.is_requesting:
-        return f"height {history.requested_height} requested"
-    return f"block {max(history.latest_block, history.requested_height - 1)}"
-
-
-def _first_height(point: StartingPoint) -> str:
-    hrs = point.initial.hrs
-    height = hrs.height + 1 if hrs.step is Step.PRECOMMIT else hrs.height
-    return str(max(1, height))
 
 
 def _confirm_warnings(key_id: KeyId, point: StartingPoint, options: _Options) -> None:
@@ -406,7 +364,6 @@ def _activate(
     require_request: Callable[[KeyHistory], None],
 ) -> None:
     """Activate each chain above anything signed since the prompt."""
-    raised_start_notices: dict[str, str] = {}
 
     def request_activation(history: KeyHistory) -> None:
         """Recompute the starting point, which may have moved since the prompt, and send it to the replica."""
@@ -417,15 +374,12 @@ def _activate(
         if new := [warning.value for warning in point.warnings if warning not in confirmed.warnings]:
             raise OperatorError(f"the situation changed after you confirmed: {', '.join(new)}. Run the command again")
         if point.initial != confirmed.initial:
-            raised_start_notices[chain] = (
-                f"more votes were signed after you confirmed; signing starts after {point.initial.hrs.words}"
-            )
+            start = point.initial.hrs.words
+            typer.echo(printable(f"{chain}: more votes were signed after you confirmed; signing starts after {start}"))
         members = [member for member in history.members if member not in options.without]
         replica.call(Activate(chain=chain, initial=point.initial, members=members))
 
     chains.poll_until(request_activation, "activating")
-    for line in summarize_problems(raised_start_notices.items(), total=len(chains.histories)):
-        typer.echo(printable(line))
 
 
 def _print_activated(chains: PendingChains, unproven: Collection[KeyId]) -> None:
@@ -439,9 +393,7 @@ def _print_activated(chains: PendingChains, unproven: Collection[KeyId]) -> None
     signing = ((", ".join(chains.histories[chain].signers), chain) for chain in ready)
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
-    waiting = ((chain, reason) for chain in ready if (reason := chains.histories[chain].waiting_for))
-    for line in summarize_problems(waiting):
-        typer.echo(printable(f"warning: {line}"), err=True)
+    _warn((chain, reason) for chain in ready if (reason := chains.histories[chain].waiting_for))
 
 
 def _require_active(history: KeyHistory, *, awaits_operator: bool) -> None:

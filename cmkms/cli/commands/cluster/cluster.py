@@ -41,9 +41,7 @@ from cmkms.cli.migration.export import EXPORT_WARNING
 from cmkms.cli.options import HomeDir, MaybeChain, StatusAddr, Timeout, argument, flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient, ask_status, status_after_election
 from cmkms.common.hardening import harden_process
-from cmkms.config.files import is_missing
 from cmkms.config.ids import key_named
-from cmkms.config.key_reference import FILE, parse_key_reference
 from cmkms.config.load import load_config
 from cmkms.config.syntax import parse_recovery_key
 from cmkms.config.value_sources import Flags, split_list
@@ -51,12 +49,12 @@ from cmkms.config.writing import check_flags
 from cmkms.core.errors import ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import read_bounded
 from cmkms.core.guard.roster_id import majority
-from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.core.votes.hrs import HRS, Step
 from cmkms.diagnosis.checks import lost_nodes, obstacles, restart_obstacles, stop_obstacles
 from cmkms.keys.file import generate_key
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
-from cmkms.keys.types import ED25519, KEY_TYPES, KeyType, WholeKey, signed_by
+from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey, signed_by
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control.requests import (
     HandOver,
@@ -119,10 +117,7 @@ def init(
             "ever holds it"
         )
     recovery, new_recovery_key = _recovery_key(recovery, shares=shares, has_key_file=key is not None)
-    state_content = None
-    last_signed = None
-    if state is not None:
-        state_content, last_signed = _read_state(state, flags.chain_id, key=None if new_key else whole_key)
+    state_content = None if state is None else _read_state(state, flags.chain_id, key=None if new_key else whole_key)
 
     chains = (HomeChain(flags.chain_id or "", flags.validator_addr, whole_key),)
     homes = HomeSet(out.absolute(), peers, flags, chains, state_content, threshold, recovery_key=recovery)
@@ -132,13 +127,15 @@ def init(
     for member in members:
         typer.echo(f"  {member}")
     if whole_key is not None:
-        typer.echo(_describe_key(whole_key, in_shares=threshold > 0, is_new=new_key))
+        typer.echo(f"The key belongs to validator {whole_key.address}.")
     if threshold:
-        _print_share_summary(threshold, len(members), key, recovery)
+        typer.echo(f"The key is split into shares: {threshold} of {len(members)} replicas are needed to sign.")
+        if whole_key is None:
+            typer.echo(EXPORT_WARNING, err=True)
+        if not recovery:
+            typer.echo(f"If too many homes are lost, {key} will be the key's only copy, so keep it offline.")
     if new_recovery_key is not None:
         typer.echo(f"Move {homes.recovery_key_file} offline, away from the replicas. It is the key's only backup.")
-    if last_signed is not None:
-        typer.echo(_describe_state(last_signed))
     _print_warnings(homes.path(peers[0]))
     _print_next_steps(homes, new_key=new_key)
 
@@ -162,33 +159,6 @@ def _print_warnings(home: Path) -> None:
             typer.echo(f"Warning: {warning}", err=True)
 
 
-def _describe_key(key: WholeKey, *, in_shares: bool, is_new: bool) -> str:
-    if in_shares:
-        return f"Each contains a share of the key for validator {key.address}."
-    if is_new:
-        return f"Each contains the new key for validator {key.address}."
-    return f"Each contains the key for validator {key.address}."
-
-
-def _describe_state(last: HRS) -> str:
-    if last == NEVER:
-        return "Each contains the state file, but it is at height 0, so it does not show what has been signed."
-    return f"Each contains the last sign state, {last} (height/round/step), which `cmkms cluster activate` will use."
-
-
-def _print_share_summary(threshold: int, count: int, key: Path | None, recovery: str) -> None:
-    typer.echo(f"The key is split into shares: {threshold} of {count} replicas are needed to sign.")
-    typer.echo(_describe_loss_risk(count - threshold, key, recovery))
-    if key is None:
-        typer.echo(EXPORT_WARNING, err=True)
-
-
-def _describe_loss_risk(tolerated: int, key: Path | None, recovery: str) -> str:
-    if recovery:
-        return "The key can be rebuilt from any one home and the recovery key."
-    return f"If more than {tolerated} of the homes are lost, {key} will be the key's only copy, so keep it offline."
-
-
 def _whole_key(path: Path | None, type_name: str | None, rpcs: Sequence[str], *, new_key: bool) -> WholeKey | None:
     """Generate or read the key that the options specify, or return None if they specify none."""
     if path is not None and new_key:
@@ -200,21 +170,10 @@ def _whole_key(path: Path | None, type_name: str | None, rpcs: Sequence[str], *,
         if key_type not in {None, ED25519}:
             raise OperatorError(f"--type {type_name} requires --generate-key or --key")
         return None
-    key = _read_key(path, rpcs, key_type)
+    key = read_key_file(path, rpcs, key_type)
     if type_name not in {None, key.type_name}:
         raise OperatorError(f"--type {type_name}: {path} specifies its own type, which is {key.type_name}")
     return key
-
-
-def _read_key(path: Path, rpcs: Sequence[str], key_type: KeyType | None) -> WholeKey:
-    if is_missing(path):  # The value may be a reference to a key store, which deserves a better error.
-        reference = parse_given("--key", str(path), partial(parse_key_reference, home=Path()))
-        if reference.store != FILE:
-            raise OperatorError(
-                "--key needs a plain key file. To use a key store, omit --key. Then, in each home's config.toml, set "
-                f'key = "{reference.place}" and add the settings for {reference.store} (docs/KEYS.md)'
-            )
-    return read_key_file(path, rpcs, key_type)
 
 
 def _threshold(count: int, given: int | None, flags: Flags, *, shares: bool) -> int:
@@ -233,15 +192,16 @@ def _threshold(count: int, given: int | None, flags: Flags, *, shares: bool) -> 
     return threshold
 
 
-def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> tuple[bytes, HRS]:
-    """Read a state file, verify its chain and key, and return its contents and last signed HRS."""
+def _read_state(path: Path, chain_id: str | None, key: WholeKey | None) -> bytes:
+    """Read a state file, verify its chain and key, and return its contents."""
     if key is None or chain_id is None:
         raise OperatorError("--state requires --key and --chain-id, which are needed to verify the file")
     try:
         content = read_bounded(path, MAX_STATE_FILE_BYTES)
     except FileNotFoundError:
         raise OperatorError(f"{path}: no such file") from None
-    return content, parse_state(content, str(path), key_named(chain_id), partial(signed_by, key.pub_key)).hrs
+    parse_state(content, str(path), key_named(chain_id), partial(signed_by, key.pub_key))
+    return content
 
 
 def _print_next_steps(homes: HomeSet, *, new_key: bool) -> None:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from collections.abc import Callable, Mapping
+from typing import Final, TypeVar
 
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.open_chains import unopened_keys
 from cmkms.cli.replica_client import ReplicaClient, ask_status
-from cmkms.cli.tables import most_common_problem
 from cmkms.cli.terminal import CommandClock
 from cmkms.config.ids import key_named
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.monitoring.summaries import summarize_problems
 from cmkms.replica.control.replies import KeyHistory
 from cmkms.replica.control.requests import GetKeyHistory
 
@@ -26,27 +26,21 @@ def ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> K
     return replica.call(GetKeyHistory(chain=chain, is_exact=exact))
 
 
-class ChainSummary(NamedTuple):
-    """A chain to activate, with its validator address and the reason that it cannot sign, if they are known."""
+def chains_to_activate(home: str | None, named: str | None) -> dict[str, str]:
+    """Return the named chain or else all configured ones, each with the reason that it cannot sign, if known.
 
-    chain_id: str
-    address: str = ""
-    waiting_for: str = ""
-
-
-def chains_to_activate(home: str | None, named: str | None) -> list[ChainSummary]:
-    """Return the named chain or else all configured ones, including any that the replica has not loaded yet."""
+    This includes chains that the replica has not loaded yet.
+    """
     if named is not None:
-        return [ChainSummary(named)]
+        return {named: ""}
     unopened = unopened_keys(home)
-    chains: dict[str, ChainSummary] = {}
-    for chain in ask_status(home).chains:
-        waiting_for = "" if chain.can_sign else chain.verdict.explanation
-        chains[chain.chain_id] = ChainSummary(chain.chain_id, chain.address, waiting_for)
+    chains: dict[str, str] = {
+        chain.chain_id: "" if chain.can_sign else chain.verdict.explanation for chain in ask_status(home).chains
+    }
     for key_id, cause in unopened.items():
         if key_id not in chains:
-            chains.setdefault(chain_of(key_id), ChainSummary(chain_of(key_id), waiting_for=str(cause)))
-    return [*chains.values()]
+            chains.setdefault(chain_of(key_id), str(cause))
+    return chains
 
 
 class PendingChains:
@@ -58,12 +52,12 @@ class PendingChains:
         histories: What the replica knows about each chain.
         problems: Why each skipped chain was skipped.
         active_count: The number of chains that are already active.
-        addresses: The validator address of every chain, including the active and skipped ones.
+        count: The number of chains, including the active and skipped ones.
         is_single: Whether the command concerns just one chain.
     """
 
     def __init__(
-        self, replica: ReplicaClient, configured: Sequence[ChainSummary], deadline: Deadline, stall_seconds: float
+        self, replica: ReplicaClient, configured: Mapping[str, str], deadline: Deadline, stall_seconds: float
     ) -> None:
         """Query the replica about the `configured` chains, raising UnavailableError if it is not running.
 
@@ -72,23 +66,20 @@ class PendingChains:
         self._replica = replica
         self._deadline = deadline
         self._stall_seconds = stall_seconds
-        self.addresses: Final[dict[KeyId, str]] = {}
+        self.count = len(configured)
         self.is_single = len(configured) == 1
         self.histories: dict[KeyId, KeyHistory] = {}
         self.problems: Final[dict[KeyId, str]] = {}
-        for chain in deadline.each_chain(configured, "checking"):
+        for chain in deadline.each_chain([*configured], "checking"):
             try:
-                history = ask_history(self._replica, chain.chain_id)
+                history = ask_history(self._replica, chain)
             except OperatorError as error:
                 # The replica does not serve this chain, perhaps due to a configuration error. Its status has the
                 # reason.
-                key_id = key_named(chain.chain_id)
-                self._skip_or_raise(key_id, OperatorError(chain.waiting_for or str(error)))
-                self.addresses[key_id] = chain.address
+                self._skip_or_raise(key_named(chain), OperatorError(configured[chain] or str(error)))
             else:
                 # The replica responds with the key ID, which may have a suffix that the status omits.
                 self.histories[history.key_id] = history
-                self.addresses[history.key_id] = chain.address
         self.active_count = sum(history.is_active for history in self.histories.values())
         if not self.is_single:
             # Of several chains, only the inactive ones are activated, which may leave just one.
@@ -148,12 +139,10 @@ class PendingChains:
                 reasons.pop(key_id, None)
                 progressed_at = CommandClock.now()
                 has_stalled = False
-            if not waiting:
-                return
-            if len(waiting) == len(self.ready):  # Every chain is waiting, so skipping them would leave none.
-                raise NotYetError(most_common_problem(reasons))
-            if not has_stalled:
-                raise NotYetError(f"{len(waiting)} of {len(self.ready)} chains: {most_common_problem(reasons)}")
+            # If every chain is waiting, skipping them would leave none.
+            can_skip = has_stalled and len(waiting) < len(self.ready)
+            if waiting and not can_skip:
+                raise NotYetError("; ".join(summarize_problems(reasons.items(), total=len(self.ready))))
 
         try:
             self._deadline.wait_for(poll, "" if self.is_single else _RESUME)

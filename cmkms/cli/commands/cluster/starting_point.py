@@ -97,12 +97,10 @@ def _highest_known_state(history: KeyHistory, source: Sequence[str]) -> tuple[In
     candidate = _watermark_from_rpc(history) if from_source is None else initial_watermark(from_source.state)
     highest = max((*history.states.values(), candidate), key=lambda state: state.hrs)
     if highest == UNKNOWN:
-        unused = ", ".join(history.unused_states)
-        note = f". The state file on {unused} is at height 0, so it does not show what has been signed"
         raise OperatorError(
             f"cannot look up what the key for {history.key_id} has signed: {_describe_missing_rpc(history)}. "
             "Alternatively, use --from PATH with the previous signer's state, --above HEIGHT, or --never-signed for "
-            f"a new key{note if unused else ''}"
+            "a new key"
         )
     is_signed = highest.sign_bytes is not None
     is_proven_by_chain = from_source is None and history.rpc_responds

@@ -62,7 +62,7 @@ async def on_chain(replica):
 async def test_state_at_height_zero_has_no_effect(replica, node):
     state = write_state(replica.key_file(CHAIN).with_name("priv_validator_state.json"), NEVER_LED)
     await replica.start()
-    with pytest.raises(SignerProcessError, match=r"cannot look up what the key.* on node-0 is at height 0"):
+    with pytest.raises(SignerProcessError, match=r"cannot look up what the key"):
         await begin(replica)
     with pytest.raises(SignerProcessError, match="does not show what has been signed"):
         await begin(replica, "--from", state)

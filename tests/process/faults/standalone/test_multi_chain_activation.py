@@ -75,10 +75,8 @@ async def test_suspicious_or_misconfigured_chains_are_skipped_and_others_are_act
     assert ran.exit_code == 1
     assert await asyncio.gather(*served) == [True, True]
     assert await states(replica) == {"alpha-1": "armed", "beta-1": "armed", "gamma-1": "unborn", "delta-1": "refused"}
-    names, *rows = (line.split("  ") for line in ran.stdout.splitlines()[:5])
-    assert [names[0].strip(), *(row[0].strip() for row in rows)] == ["chain", "delta-1", "gamma-1", "alpha-1", "beta-1"]
-    assert [row[-1].strip() for row in rows] == ["skipped", "skipped", "1", "1"]
-    assert "delta-1: " in ran.stderr
+    assert re.findall(r"(?m)^chain +([\w-]+), validator", ran.stdout) == ["alpha-1", "beta-1"]
+    assert "skipped: delta-1: " in ran.stderr
     assert "validatr_addr" in ran.stderr
     assert re.search(r"gamma-1: the chain is ahead of .*`cmkms cluster activate gamma-1", ran.stderr)
 

@@ -105,7 +105,7 @@ AMBIGUOUS = {
     "a file and a Ledger": (
         "tmkms.toml",
         chain("a-1", in_file("a-1", "1") + '[[providers.ledgertm]]\nchain_ids = ["a-1"]'),
-        "its key is in a Ledger",
+        "its key is in ledgertm",
     ),
     "an account key in a device": ("tmkms.toml", chain("a-1", in_yubihsm("a-1", kind="account")), "no key is config"),
     "two serial numbers": (
@@ -172,8 +172,7 @@ def test_rpc_is_assigned_per_chain_as_the_error_advises(operator, two_chains, tm
         "a-1": ("http://127.0.0.1:1/?key=x", "http://127.0.0.1:3"),
         "b 1": ("http://127.0.0.1:2",),
     }
-    assert f"key from     b 1: {tmp_path / '2'}, validator {SECOND.address}" in shown
-    assert "extensions   always signed" in shown
+    assert f"validator    {SECOND.address}\nkey from     {tmp_path / '2'}\n" in shown
 
 
 @pytest.mark.parametrize("name", ["kms.yaml", "kms.json"])

@@ -82,7 +82,7 @@ def test_node_home_is_read(tmp_path):
 
 
 def test_key_file_given_as_state_is_refused():
-    with pytest.raises(OperatorError, match="is a key, not a state"):
+    with pytest.raises(OperatorError, match="no state for chain"):
         last(SIGNERS / "priv_validator_key.json")
 
 
