@@ -422,7 +422,7 @@ class Sharing(DealingPolicy):
             raise OperatorError(failure)
 
     def delete_old(self) -> None:
-        """Delete the fallback share that was kept from before the last change. Raises `OperatorError` on failure."""
+        """Delete the shares that were kept from before the last change. Raises `OperatorError` on failure."""
         retained = self._holdings.retained_epoch
         if retained is None and len(self._store.epochs) > 1:
             raise OperatorError(
@@ -431,10 +431,11 @@ class Sharing(DealingPolicy):
             )
         if retained is None:
             raise OperatorError("this replica has no old shares to delete")
-        failure = self._try_write(lambda: self._store.wipe(retained.id))
+        # A share that is still awaiting deletion must go too, or it would become the fallback.
+        failures = [self._try_write(partial(self._store.wipe, epoch.id)) for epoch in self._holdings.replaced_epochs]
         self._choose_epoch()
         self._announce_epochs()
-        if failure:
+        if failure := next(filter(None, failures), None):
             raise OperatorError(failure)
 
     def _send_list(self, members: Iterable[str]) -> None:
@@ -746,12 +747,18 @@ class Sharing(DealingPolicy):
             self._ports.on_key(self.is_new and epoch.id == self._last_staged_id)
 
     def _send_share_backup(self, members: Iterable[str]) -> None:
-        """Send this replica's share, encrypted to the recovery key, for the peers to store."""
-        current = self.current
-        if self.recovery_key and current is not None and not self.is_whole:
-            sealed = SealedBox(PublicKey(self.recovery_key)).encrypt(encode_epoch(current))
-            for member in members:
-                self._send(member, EncryptedShare(current.number, sealed))
+        """Send this replica's shares, encrypted to the recovery key, for the peers to store.
+
+        The current share is not enough. The one for a new membership becomes current only when that takes effect.
+        """
+        if not self.recovery_key:
+            return
+        box = SealedBox(PublicKey(self.recovery_key))
+        shares = (epoch for epoch in self._store.epochs if not epoch.is_whole)
+        backups = [EncryptedShare(epoch.number, box.encrypt(encode_epoch(epoch))) for epoch in shares]
+        for member in members:
+            for backup in backups:
+                self._send(member, backup)
 
     def _wipe_outdated(self, now: float) -> None:
         """Delete outdated epochs after a grace period."""

@@ -142,6 +142,20 @@ def test_old_shares_can_be_deleted_after_raising_threshold(tmp_path):
         cluster.live["a"].delete_old()
 
 
+def test_deleting_old_shares_includes_those_of_a_renewal_just_before(tmp_path):
+    cluster, _ = sharing(tmp_path, "abc", "abc")
+    cluster.live["a"].renew()
+    cluster.run(0.5)
+    for replica in cluster.live.values():
+        replica.set_threshold(3, "a test says so")
+    cluster.run(0.1)
+    cluster.live["a"].renew()
+    cluster.run(1)
+    assert [epoch.threshold for epoch in cluster.stored("a")] == [2, 2, 3]
+    cluster.live["a"].delete_old()
+    assert [epoch.threshold for epoch in cluster.stored("a")] == [3]
+
+
 def test_old_share_is_kept_and_not_denied_while_a_holder_is_offline(tmp_path):
     cluster = raised_to_three_of_three(tmp_path)
     cluster.kill("c")

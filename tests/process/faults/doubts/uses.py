@@ -303,9 +303,11 @@ async def renew_and_combine_shares(site, replica, _run):
 
 
 @use("shares threshold", "shares delete-old", flags=("--shares",))
-async def raise_threshold(site, replica, _run):
+async def raise_threshold(site, replica, run):
     await asyncio.gather(*(member.run("shares", "threshold", 3, "--why", "a test") for member in site.members))
     assert "3 of 3" in (await replica.run("shares", "show")).out
+    if run == 1:
+        return  # The first run has deleted this replica's old share.
     is_deletable = False
     async with asyncio.timeout(60):  # The old share can go only once every peer has reported its new one.
         while not is_deletable:
