@@ -10,24 +10,57 @@ from msgspec.structs import asdict, replace
 from cmkms.diagnosis.case import Case
 from cmkms.diagnosis.concerns import Concern
 from cmkms.diagnosis.findings import Findings
-from cmkms.diagnosis.outages import ISOLATING, node_turned_away
+from cmkms.diagnosis.outages import ISOLATING, NO_NODE, NO_RELAY, node_turned_away
 from cmkms.diagnosis.ranking import rank
 from cmkms.monitoring.chain_status import AWAITED_VOTES, ChainStatus, ReplicaHealth, RpcFailure
-from cmkms.monitoring.miss_causes import MissCause
+from cmkms.monitoring.miss_causes import MissCause, code_of
 from cmkms.monitoring.status import NodeStatus, ProblemStatus
 from cmkms.monitoring.summaries import group_by_text, name_some
 from cmkms.monitoring.verdict import Outcome, Verdict
 from cmkms.problems import Problem, text_of
 from cmkms.problems.inclusion import (
+    AwaitsVote,
+    BlockStuck,
     LeftBehind,
     MissesShared,
+    NodeQuiet,
+    VotesStopped,
 )
 from cmkms.problems.network import OldMembership
-from cmkms.problems.problem import THE_NODE
-from cmkms.problems.signing import ConfirmationNeeded, OthersSign, TooFew
+from cmkms.problems.signing import ConfirmationNeeded, HeightSkipped, NodeGaveUp, NodeVotesNil, OthersSign, TooFew
 
 _STUCK_VOTES: Final = frozenset({LeftBehind.code, *AWAITED_VOTES})
 """The reasons for an absent vote which show that one is due."""
+
+_NODE_MISSES: Final = (
+    MissCause.NODE_LINK,
+    MissCause.NODE_SILENT,
+    MissCause.NODE_LATE,
+    MissCause.NOT_INCLUDED,
+    MissCause.OTHER_CHAIN,
+    MissCause.TOO_HIGH,
+    MissCause.CONFLICT,
+    MissCause.UNKNOWN,
+)
+_ABOUT_EVERY_NODE: Final = frozenset(
+    {
+        *map(code_of, _NODE_MISSES),
+        NO_NODE,
+        NO_RELAY,
+        VotesStopped.code,
+        NodeGaveUp.code,
+        HeightSkipped.code,
+        AwaitsVote.code,
+        BlockStuck.code,
+        LeftBehind.code,
+        NodeQuiet.code,
+        NodeVotesNil.code,
+    }
+)
+"""The codes whose remedy concerns all of a validator's nodes, since any one could have prevented the problem.
+
+Every other problem that concerns a node names it.
+"""
 
 
 def conclude(replica: NodeStatus, host_problems: Sequence[Problem], findings: Sequence[Findings]) -> NodeStatus:
@@ -95,8 +128,7 @@ def _verdict(case: Case) -> Verdict:
 def _advice(main: Concern, chain: ChainStatus) -> str:
     """Return what to do, and name the nodes if that speaks of "the node" although there are several."""
     addresses = [*chain.distinct_nodes.values()]
-    names_a_node = any(address in reason for address in addresses for reason in main.reasons)
-    if len(addresses) > 1 and THE_NODE in main.advice.lower() and not names_a_node:
+    if main.code in _ABOUT_EVERY_NODE and len(addresses) > 1:
         return f"{main.advice} This applies to each of the validator's nodes: {name_some(addresses)}."
     return main.advice
 
