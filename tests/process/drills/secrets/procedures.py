@@ -167,7 +167,7 @@ async def _reload(site):
     """Distribute the configuration, and wait until every key server has read it."""
 
     def count(server):
-        return server.log_file.read_text().count('"event":"the configuration file has changed"')
+        return server.log_file.read_text().count("the configuration file has changed")
 
     async def problem():
         return any(count(server) == seen for server, seen in before.items()) and "the new file is not loaded"
