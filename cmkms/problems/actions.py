@@ -145,11 +145,6 @@ def as_other_user(user: str, command: str) -> str:
     return f"`{user_prefix(user, Platform.HOST)}{command}`"
 
 
-def as_root(command: str) -> str:
-    """Return what follows "run" in advice to run `command`, which is already quoted, as root."""
-    return f"`sudo {command}`" if current_platform() is Platform.HOST else f"`{command}` as root"
-
-
 def is_mounted_read_only(path: PurePath) -> bool:
     """Return True if a file cannot be deleted from here. Such a key calls for `Action.REMOVE_MOUNTED_KEY`."""
     with suppress(OSError):

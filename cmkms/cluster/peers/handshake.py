@@ -13,7 +13,7 @@ from cmkms.core.errors import PeerError
 from cmkms.core.guard.status import GuardPhase
 
 _MAX_GREETING_BYTES: Final = 4 * 1024 * 1024
-"""Upper bound on a greeting. That of a replica with the maximum number of keys takes under 1 MiB."""
+"""Upper bound on the messages that are held, so that a peer that never completes its greeting cannot fill memory."""
 
 
 class SessionDeclinedError(PeerError):

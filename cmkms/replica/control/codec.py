@@ -92,4 +92,6 @@ def decode_reply(line: bytes, reply_type: type[_Reply]) -> _Reply:
             "the running replica is from a different release and does not support this command. Use the release that "
             "started it, or restart it with this one"
         )
-    raise TryAgainError(refusal.reason) if refusal.code == TRY_AGAIN else OperatorError(refusal.reason)
+    if refusal.code == TRY_AGAIN:
+        raise TryAgainError(refusal.reason)
+    raise OperatorError(refusal.reason)

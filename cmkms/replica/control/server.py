@@ -46,19 +46,15 @@ def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
     except UnknownRequestError as error:
         return encode_reply(Refusal(str(error), UNKNOWN_REQUEST))
     except OperatorError as error:
-        return _refuse(error)
+        return encode_reply(Refusal(str(error)))
     try:
         return encode_reply(handle(request))
     except TryAgainError as error:
         return encode_reply(Refusal(str(error), TRY_AGAIN))
     except OperatorError as error:
-        return _refuse(error)
+        return encode_reply(Refusal(str(error)))
     except Exception as error:  # noqa: BLE001 - a command must not crash the process
-        return _refuse(report(request, error))
-
-
-def _refuse(error: Exception) -> bytes:
-    return encode_reply(Refusal(str(error)))
+        return encode_reply(Refusal(str(report(request, error))))
 
 
 class ControlServer:
