@@ -126,8 +126,8 @@ failover: $(DEV) ## measure how long signing pauses when a replica is killed or 
 	$(BIN)/python benchmarks/failover.py $(BENCH_ARGS)
 
 .PHONY: spec
-spec: $(RUNTIME) ## check the formal model with Spin and write docs/spec/results.md (several minutes)
-	$(BIN)/python docs/spec/check.py $(or $(SPEC_ARGS),--results docs/spec/results.md)
+spec: $(RUNTIME) ## check the formal model with Spin and write docs/design/spec/results.md (several minutes)
+	$(BIN)/python docs/design/spec/check.py $(or $(SPEC_ARGS),--results docs/design/spec/results.md)
 
 ##@ Linting
 

@@ -99,7 +99,7 @@ groups:
             The validator on {{ $labels.chain_id }} has the problem {{ $labels.code }}
             {{- with printf "cmkms_node_faulty{job=%q,chain_id=%q,addr=%q}" $labels.job $labels.chain_id $labels.addr | query }}:
             the node at {{ $labels.addr }} counts as {{ . | first | label "reason" }}{{ end }}. `cmkms status` shows what to do.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsDegraded
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsDegraded
       - alert: CmkmsNoNode
         expr: sum by (job, chain_id) (cmkms_privval_connected) == 0 unless cmkms:before_cut_over unless cmkms:another_signer_confirmed
         for: 2m
@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The validator is not in the validator set of {{ $labels.chain_id }}. `cmkms status` shows why.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsNoValidator
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsNoValidator
       - alert: CmkmsJailed
         expr: max by (job, chain_id) (cmkms_jailed) == 1 unless max by (job, chain_id) (cmkms_tombstoned) == 1
         labels: {severity: critical}
@@ -134,13 +134,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: cmkms refused a conflicting vote for {{ $labels.chain_id }}. Check whether two of its nodes disagree.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsDoubleSignPrevented
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsDoubleSignPrevented
       - alert: CmkmsFuseBlown
         expr: cmkms_fuse_tripped == 1
         labels: {severity: warning}
         annotations:
           summary: The guard on {{ $labels.instance }} is disabled. Check the reason in `cmkms status`, and do not delete any files.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsFuseBlown
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsFuseBlown
       - alert: CmkmsNoSpareLeft
         expr: >-
           min by (job, chain_id) (cmkms_spare_replicas) == 0
@@ -188,7 +188,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node on {{ $labels.chain_id }} is voting nil. It is too slow or has lost its peers.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsNodeVotesNil
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsNodeVotesNil
       - alert: CmkmsJailIsNear
         # Fire only while the count is rising, because on some chains it takes a day to fall.
         expr: >-
@@ -220,7 +220,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node on {{ $labels.chain_id }} is requesting old heights. It is behind or was restored from a backup.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsAskedForThePast
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsAskedForThePast
       - alert: CmkmsReplicaMissing
         expr: max by (job, peer) (cmkms_peer_connected) == 0 unless on (job) cmkms:maintenance
         for: 2m
@@ -237,21 +237,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}. Check the process and its log."
-          runbook: docs/TROUBLESHOOTING.md#CmkmsDoesNotAnswer
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsDoesNotAnswer
       - alert: CmkmsGuardOut
         expr: cmkms_guard_armed == 0 unless on (job) cmkms:maintenance
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: The guard on {{ $labels.instance }} is not taking part in the quorum for {{ $labels.chain_id }}. `cmkms status` shows what to do.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsGuardOut
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsGuardOut
       - alert: CmkmsKeyOut
         expr: cmkms_key_sound == 0 unless on (job) cmkms:maintenance
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot sign with the key for {{ $labels.chain_id }}, cannot renew its credentials, or is using the fallback copy. `cmkms status` shows why."
-          runbook: docs/TROUBLESHOOTING.md#CmkmsKeyOut
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsKeyOut
       - alert: CmkmsSentryDown
         # Each replica needs its own view of a sentry after a reboot, so one that has lost it is enough.
         expr: min by (job, chain_id, endpoint) (cmkms_rpc_up) == 0
@@ -266,7 +266,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "`rpc` lists no sentry for {{ $labels.chain_id }}, so a reboot costs more blocks or needs a confirmation. Add one."
-          runbook: docs/TROUBLESHOOTING.md#CmkmsNoSentry
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsNoSentry
       - alert: CmkmsDiskFull
         expr: cmkms_disk_ok == 0
         for: 1m
@@ -280,14 +280,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The median disk write on {{ $labels.instance }} takes over 50 ms, which delays signatures. Check what else is writing to the disk.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsDiskSlow
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsDiskSlow
       - alert: CmkmsSlow
         expr: histogram_quantile(0.99, sum by (le, job) (rate(cmkms_sign_duration_seconds_bucket[10m]))) > 0.25
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The 99th percentile of signing latency is above 0.25 s. Check the replicas' network, disks and CPU.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsSlow
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsSlow
       - alert: CmkmsLeaseMoves
         expr: >-
           quantile by (job) (0.5,
@@ -301,4 +301,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The leader keeps changing. `cmkms history` shows why. Check the network and CPU, or increase default_ttl.
-          runbook: docs/TROUBLESHOOTING.md#CmkmsLeaseMoves
+          runbook: docs/reference/TROUBLESHOOTING.md#CmkmsLeaseMoves

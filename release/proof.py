@@ -17,27 +17,27 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 _PACKAGE: Final = ("cmkms/**/*.py", "requirements/runtime.txt")
 _SIGNER: Final = (*_PACKAGE, "!cmkms/**/secrets/**/*.py")
 _CORE: Final = ("cmkms/core/**/*.py",)
-_MODEL: Final = ("docs/spec/*.pml", "docs/spec/cases.py")
+_MODEL: Final = ("docs/design/spec/*.pml", "docs/design/spec/cases.py")
 
 COVERAGE: Final = {
-    "docs/proof/core.json": _CORE,
-    "docs/proof/failover.json": _SIGNER,
-    "docs/proof/fuzzing.json": _PACKAGE,
-    "docs/proof/kills.json": _SIGNER,
-    "docs/proof/latency.json": _SIGNER,
-    "docs/proof/liveness.json": _SIGNER,
-    "docs/proof/mutations.md": _SIGNER,
-    "docs/proof/outages.json": _SIGNER,
-    "docs/proof/power.json": _SIGNER,
-    "docs/proof/power_comparison.json": _SIGNER,
-    "docs/proof/precommits.json": _SIGNER,
-    "docs/proof/relay.json": _SIGNER,
-    "docs/proof/roster.json": _SIGNER,
-    "docs/proof/siege.json": _SIGNER,
-    "docs/proof/simulation.json": _SIGNER,
-    "docs/proof/soak.json": _SIGNER,
-    "docs/proof/verification.json": _SIGNER,
-    "docs/spec/results.md": _MODEL,
+    "docs/design/proof/core.json": _CORE,
+    "docs/design/proof/failover.json": _SIGNER,
+    "docs/design/proof/fuzzing.json": _PACKAGE,
+    "docs/design/proof/kills.json": _SIGNER,
+    "docs/design/proof/latency.json": _SIGNER,
+    "docs/design/proof/liveness.json": _SIGNER,
+    "docs/design/proof/mutations.md": _SIGNER,
+    "docs/design/proof/outages.json": _SIGNER,
+    "docs/design/proof/power.json": _SIGNER,
+    "docs/design/proof/power_comparison.json": _SIGNER,
+    "docs/design/proof/precommits.json": _SIGNER,
+    "docs/design/proof/relay.json": _SIGNER,
+    "docs/design/proof/roster.json": _SIGNER,
+    "docs/design/proof/siege.json": _SIGNER,
+    "docs/design/proof/simulation.json": _SIGNER,
+    "docs/design/proof/soak.json": _SIGNER,
+    "docs/design/proof/verification.json": _SIGNER,
+    "docs/design/spec/results.md": _MODEL,
 }
 """Each published result, and the files that it makes a claim about."""
 

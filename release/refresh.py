@@ -41,27 +41,27 @@ class Campaign(NamedTuple):
 
 
 CAMPAIGNS: Final = (
-    Campaign("docs/proof/soak.json", "-m pytest -m proof tests/chain/test_soak.py --soak-minutes 60"),
-    Campaign("docs/proof/simulation.json", "-m tests.sim.campaign --seeds 1-400 --seconds 27 --jobs 1 --out {}"),
-    Campaign("docs/proof/mutations.md", "-m tests.sim.mutations --table --hunts 1 --jobs 1"),
-    Campaign("docs/proof/verification.json", "-m tests.sim.verification --out {}"),
-    Campaign("docs/proof/relay.json", "-m pytest -m 'slow and proof' tests/sim/relay"),
-    Campaign("docs/proof/siege.json", "-m tests.sim.siege --seeds 20001 --minutes 19 --out {}"),
-    Campaign("docs/proof/power.json", "-m pytest -m 'slow and proof' tests/process/faults/power"),
-    Campaign("docs/proof/core.json", "-m tests.sim.core --minutes 15 --jobs 1 --first 1000000 --out {}"),
-    Campaign("docs/proof/roster.json", "-m tests.sim.roster --minutes 12 --out {}"),
-    Campaign("docs/proof/fuzzing.json", "-m tests.unit.fuzz --minutes 12 --jobs 1 --seed 40000"),
-    Campaign("docs/proof/power_comparison.json", "-m benchmarks.power_failures --json {}", programs=("tmkms",)),
-    Campaign("docs/spec/results.md", "docs/spec/check.py --results {}"),
-    Campaign("docs/proof/kills.json", "-m tests.process.faults.kills --kills 150 --seed 2000"),
-    Campaign("docs/proof/outages.json", "-m tests.chain.outages --out {}", is_timed=True),
+    Campaign("docs/design/proof/soak.json", "-m pytest -m proof tests/chain/test_soak.py --soak-minutes 60"),
+    Campaign("docs/design/proof/simulation.json", "-m tests.sim.campaign --seeds 1-400 --seconds 27 --jobs 1 --out {}"),
+    Campaign("docs/design/proof/mutations.md", "-m tests.sim.mutations --table --hunts 1 --jobs 1"),
+    Campaign("docs/design/proof/verification.json", "-m tests.sim.verification --out {}"),
+    Campaign("docs/design/proof/relay.json", "-m pytest -m 'slow and proof' tests/sim/relay"),
+    Campaign("docs/design/proof/siege.json", "-m tests.sim.siege --seeds 20001 --minutes 19 --out {}"),
+    Campaign("docs/design/proof/power.json", "-m pytest -m 'slow and proof' tests/process/faults/power"),
+    Campaign("docs/design/proof/core.json", "-m tests.sim.core --minutes 15 --jobs 1 --first 1000000 --out {}"),
+    Campaign("docs/design/proof/roster.json", "-m tests.sim.roster --minutes 12 --out {}"),
+    Campaign("docs/design/proof/fuzzing.json", "-m tests.unit.fuzz --minutes 12 --jobs 1 --seed 40000"),
+    Campaign("docs/design/proof/power_comparison.json", "-m benchmarks.power_failures --json {}", programs=("tmkms",)),
+    Campaign("docs/design/spec/results.md", "docs/design/spec/check.py --results {}"),
+    Campaign("docs/design/proof/kills.json", "-m tests.process.faults.kills --kills 150 --seed 2000"),
+    Campaign("docs/design/proof/outages.json", "-m tests.chain.outages --out {}", is_timed=True),
     Campaign(
-        "docs/proof/liveness.json", "-m tests.process.faults.partitions.liveness --times 3 --json {}", is_timed=True
+        "docs/design/proof/liveness.json", "-m tests.process.faults.partitions.liveness --times 3 --json {}", is_timed=True
     ),
-    Campaign("docs/proof/precommits.json", "-m pytest -m slow tests/chain/test_leader_kills.py", is_timed=True),
-    Campaign("docs/proof/failover.json", "benchmarks/failover.py --case leader --blows 12 --json {}", is_timed=True),
+    Campaign("docs/design/proof/precommits.json", "-m pytest -m slow tests/chain/test_leader_kills.py", is_timed=True),
+    Campaign("docs/design/proof/failover.json", "benchmarks/failover.py --case leader --blows 12 --json {}", is_timed=True),
     Campaign(
-        "docs/proof/latency.json",
+        "docs/design/proof/latency.json",
         "benchmarks/sign_latency.py --transport tcp --tmkms .cache/go-bin/tmkms@0.15.0/bin/tmkms --json {}",
         is_timed=True,
         programs=("tmkms",),
@@ -84,7 +84,7 @@ class _Run:
         self._started = time.monotonic()
         self._log = _LOGS / f"{campaign.name}.log"
         command = [_PYTHON, *shlex.split(campaign.arguments.format(campaign.result))]
-        environment = os.environ | {"CMKMS_TEST_RESULTS": str(clone / "docs/proof")}
+        environment = os.environ | {"CMKMS_TEST_RESULTS": str(clone / "docs/design/proof")}
         print(f"{campaign.name}: started", flush=True)
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(

@@ -49,7 +49,7 @@ make venv
 
 # As in CI, the drills fail if the previous release is missing from the history, and Hypothesis draws fixed examples.
 export CI=true
-# Keep the results out of docs/proof, whose figures the documentation quotes.
+# Keep the results out of docs/design/proof, whose figures the documentation quotes.
 export CMKMS_TEST_RESULTS=$PWD/build/test-all
 mkdir -p "$CMKMS_TEST_RESULTS"
 trap 'exit 130' INT TERM

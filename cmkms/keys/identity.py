@@ -1,7 +1,7 @@
 """The identity key, which authenticates a replica to nodes and peers. It uses the format of `node_key.json`.
 
 It never signs votes and must never be the consensus key. Because a guard is activated with this identity
-(docs/adr/0008), the key should be included in backups.
+(docs/design/adr/0008), the key should be included in backups.
 """
 
 from __future__ import annotations

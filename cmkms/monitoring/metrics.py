@@ -1,4 +1,4 @@
-"""A replica's Prometheus counters and histograms, which are listed in docs/METRICS.md.
+"""A replica's Prometheus counters and histograms, which are listed in docs/reference/METRICS.md.
 
 Label values come only from the configuration and from fixed lists, so a peer cannot create new series.
 """

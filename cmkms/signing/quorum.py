@@ -7,7 +7,7 @@ A new leader first reads the guards' watermarks (a **peek**) and waits for a maj
 anything. If a guard has already accepted the same vote with a different timestamp, the leader proposes that variant.
 After that, it switches variants only if its own can no longer win, meaning that more than n - q guards have other
 variants (with n members and a quorum of q). As a result, no HRS becomes unsignable when a leader crashes (see
-docs/SAFETY_REVIEW.md#liveness).
+docs/design/SAFETY_REVIEW.md#liveness).
 
 A guard that is silent or refuses temporarily is asked again. A vote ends either as `Granted` or with a final refusal
 backed by more than n - q guards. This module performs no I/O.

@@ -36,7 +36,7 @@ for replica in "${REPLICAS[@]}"; do
 done
 
 cat >relay.toml <<EOF
-# The relays' config.toml, which apply.sh publishes. See "Relay settings" in docs/REFERENCE.md.
+# The relays' config.toml, which apply.sh publishes. See "Relay settings" in docs/reference/REFERENCE.md.
 node = "unix:///run/cometbft/privval.sock"
 # The node's usual signer port, so that the Service and the NetworkPolicy are the same with and without the relay.
 listen = ":26659"

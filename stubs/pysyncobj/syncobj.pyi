@@ -1,4 +1,4 @@
-# The parts of pysyncobj that cmkms/cluster/raft.py uses, including private names (see docs/adr/0009).
+# The parts of pysyncobj that cmkms/cluster/raft.py uses, including private names (see docs/design/adr/0009).
 
 from collections.abc import Iterable
 from typing import Any

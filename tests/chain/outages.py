@@ -3,7 +3,7 @@
 Usage: `python -m tests.chain.outages`. Four CometBFT nodes produce a block in just over a second. Three replicas on
 separate hosts (network namespaces) sign for one of them. The other nodes sign locally, so the chain keeps advancing and
 a late precommit shows up as a missed block. Exits with 1 if a fault exceeds its budget (`outage_budgets.py`). The
-results are in docs/proof/README.md.
+results are in docs/design/proof/README.md.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ def test_consecutive_turns_cover_every_row():
 
 
 def test_published_outages_are_within_their_budgets():
-    assert not [*over_budget(json.loads((repository() / "docs/proof/outages.json").read_text())["cases"])]
+    assert not [*over_budget(json.loads((repository() / "docs/design/proof/outages.json").read_text())["cases"])]
 
 
 @pytest.mark.parametrize("event", README_ROWS)

@@ -29,7 +29,7 @@ FULL_SPEED = NO_ROUND_IS_LOST_BY_CHANCE | {"timeout_commit": "0s", "skip_timeout
 SURVIVOR = "node-0"
 WARM_UP_MINUTES = 10
 RECORDED_MINUTES = 60
-"""The shortest run that replaces the result in docs/proof."""
+"""The shortest run that replaces the result in docs/design/proof."""
 READINGS = 10
 """Readings per sample. The lowest one counts: a leak raises it, but the socket and thread of an RPC query do not."""
 TOLERANCES = {"memory_mb": 2.0, "descriptors": 2, "threads": 2, "home_bytes": 1024}

@@ -1,4 +1,4 @@
-"""The command, commit and code digest that each campaign records with its result in docs/proof/."""
+"""The command, commit and code digest that each campaign records with its result in docs/design/proof/."""
 
 import json
 import os
@@ -37,10 +37,10 @@ _DIGESTS = {patterns: digest(patterns) for patterns in set(COVERAGE.values())}
 
 def provenance(name):
     """Return the fields that say how the result `name` was obtained, and on which code."""
-    return {"command": COMMAND, "commit": COMMIT, "digest": _DIGESTS[COVERAGE[f"docs/proof/{name}"]]}
+    return {"command": COMMAND, "commit": COMMIT, "digest": _DIGESTS[COVERAGE[f"docs/design/proof/{name}"]]}
 
 
 def record_result(name, figures):
-    """Write a test's result file to docs/proof/, or to the directory in `CMKMS_TEST_RESULTS`."""
+    """Write a test's result file to docs/design/proof/, or to the directory in `CMKMS_TEST_RESULTS`."""
     directory = Path(os.environ.get("CMKMS_TEST_RESULTS") or _REPOSITORY / "docs" / "proof")
     (directory / name).write_text(json.dumps(provenance(name) | figures, indent=2) + "\n")

@@ -1,4 +1,4 @@
-"""The Prometheus gauges that are derived from a status at each scrape. docs/METRICS.md lists them."""
+"""The Prometheus gauges that are derived from a status at each scrape. docs/reference/METRICS.md lists them."""
 
 from __future__ import annotations
 

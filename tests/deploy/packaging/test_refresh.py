@@ -12,7 +12,7 @@ from release.refresh import CAMPAIGNS
 from tests.support.packaging.small_repository import SmallRepository
 from tests.support.timeouts import wait_until
 
-CORE, FAILOVER, OUTAGES = (f"docs/proof/{name}.json" for name in ("core", "failover", "outages"))
+CORE, FAILOVER, OUTAGES = (f"docs/design/proof/{name}.json" for name in ("core", "failover", "outages"))
 
 # Like some real campaigns, this one writes its result before it has finished. Its last argument is the result's path.
 CAMPAIGN = """#!/bin/sh

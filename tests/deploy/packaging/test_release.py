@@ -68,7 +68,7 @@ class Checkout:
     ("file", "pattern", "new", "committed", "why"),
     [
         ("README.md", r"\Z", "more", False, "has uncommitted changes"),
-        ("cmkms/core/key.py", r"\Z", "pass", True, "docs/proof/soak.json is missing, or older than the code"),
+        ("cmkms/core/key.py", r"\Z", "pass", True, "docs/design/proof/soak.json is missing, or older than the code"),
         ("release/allowed_signers", r"(?m)^release namespaces=.*", "", True, "is not in release/allowed_signers"),
     ],
 )

@@ -108,9 +108,9 @@ def test_tag_is_refused_if_its_changelog_section_is_missing_or_empty(changelog, 
     assert (refused.returncode, "has no section [1.2.3]" in refused.stderr) == (1, True), refused.stderr
 
 
-MODEL = "docs/spec/results.md"
-CORE = "docs/proof/core.json"
-FUZZING = "docs/proof/fuzzing.json"
+MODEL = "docs/design/spec/results.md"
+CORE = "docs/design/proof/core.json"
+FUZZING = "docs/design/proof/fuzzing.json"
 
 
 @pytest.mark.parametrize(
@@ -120,8 +120,8 @@ FUZZING = "docs/proof/fuzzing.json"
         ("cmkms/signing/signer.py", COVERAGE.keys() - {MODEL, CORE}),
         ("requirements/runtime.txt", COVERAGE.keys() - {MODEL, CORE}),
         ("cmkms/secrets/client.py", {FUZZING}),
-        ("docs/spec/quorum.pml", {MODEL}),
-        ("docs/proof/soak.json", {"docs/proof/soak.json"}),
+        ("docs/design/spec/quorum.pml", {MODEL}),
+        ("docs/design/proof/soak.json", {"docs/design/proof/soak.json"}),
         ("docs/SAFETY.md", set()),
     ],
 )

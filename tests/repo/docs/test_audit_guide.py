@@ -1,4 +1,4 @@
-"""Check that the audit guide in docs/ARCHITECTURE.md matches the code in `cmkms/core`."""
+"""Check that the audit guide in docs/design/ARCHITECTURE.md matches the code in `cmkms/core`."""
 
 import re
 
@@ -16,7 +16,7 @@ def test_audit_guide_lists_every_core_module():
 
 
 def test_guard_lifecycle_table_matches_code():
-    page = (repository() / "docs/ARCHITECTURE.md").read_text()
+    page = (repository() / "docs/design/ARCHITECTURE.md").read_text()
     cells = [map(str.capitalize, (one.name, other.name, when)) for (one, other), when in PHASE_TRANSITIONS.items()]
     rows = [f"| {' | '.join(row)} |" for row in cells]
     assert "\n".join(rows) in page

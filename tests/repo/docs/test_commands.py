@@ -16,7 +16,7 @@ OWN_FOLDERS = tuple(f"{name}/" for name in FOLDERS)
 # Paths in the CometBFT repository, which the docs cite as the source of our .proto files.
 UPSTREAM = ("proto/cometbft/", "proto/tendermint/")
 # Historical records, which may mention commands and files that no longer exist.
-RECORDS = re.compile(r"docs/adr/|CHANGELOG\.md")
+RECORDS = re.compile(r"docs/design/adr/|CHANGELOG\.md")
 
 
 def name_of(document):

@@ -1,4 +1,4 @@
-"""Check that the documentation quotes the results in docs/proof, and that the results support its claims.
+"""Check that the documentation quotes the results in docs/design/proof, and that the results support its claims.
 
 Whether they come from the present code is for `release/proof.py` to check, so that a code change does not fail here.
 """
@@ -32,11 +32,11 @@ def test_table_row_without_a_result_is_an_error():
 
 
 def test_release_checks_every_published_result():
-    published = {f"docs/proof/{file.name}" for file in (repository() / "docs/proof").iterdir()}
-    assert published - COVERAGE.keys() == {"docs/proof/README.md"}
+    published = {f"docs/design/proof/{file.name}" for file in (repository() / "docs/design/proof").iterdir()}
+    assert published - COVERAGE.keys() == {"docs/design/proof/README.md"}
 
 
-@pytest.mark.parametrize("name", [name for name in COVERAGE if name.startswith("docs/proof/")])
+@pytest.mark.parametrize("name", [name for name in COVERAGE if name.startswith("docs/design/proof/")])
 def test_result_records_a_commit_without_local_changes(name):
     text = (repository() / name).read_text()
     assert re.search(r'"commit": "[0-9a-f]{12}"|from commit [0-9a-f]{12};', text)
@@ -71,7 +71,7 @@ def readme_claims():
     latency = {row["signer"]: f"{row['p50']:.1f} ms" for row in result("latency")["signers"]}
     gaps = [one["silence_ms"] for one in result("failover")["faults"] if one["case"] == "kill -9, leader with the node"]
     tmkms, cmkms = result("power_comparison")["signers"].values()
-    mutations = (repository() / "docs/proof/mutations.md").read_text()
+    mutations = (repository() / "docs/design/proof/mutations.md").read_text()
     (bugs,) = re.findall(r"\*\*(\d+) of \1 bugs are detected", mutations)
     return [
         f"| {result('kills')['kills']:,} process kills",

@@ -15,7 +15,7 @@ from tests.support.markdown import SHELLS, commented_commands, documents, fences
 
 ROOT = repository()
 STRICT = "( set -eo pipefail"
-FOR_DEVELOPERS = re.compile(r"README\.md|CONTRIBUTING\.md|(benchmarks|tests|docs/proof)/")
+FOR_DEVELOPERS = re.compile(r"README\.md|CONTRIBUTING\.md|(benchmarks|tests|docs/design/proof)/")
 """These pages list independent commands to choose from."""
 WATCHDOG = "while sleep"
 """The one recipe that must outlive a failure."""

@@ -93,7 +93,7 @@ def test_every_quoted_message_exists_in_the_code():
             *(f"peer {state}" for state in LinkState),
         ]
     ).lower()
-    page = (repository() / "docs/TROUBLESHOOTING.md").read_text()
+    page = (repository() / "docs/reference/TROUBLESHOOTING.md").read_text()
     of_others = "".join(part for part in page.split("\n## ") if part.startswith(("Node log messages", "The service")))
     ours = [quote for quote in QUOTES if f"`{quote}`" not in of_others]
     stale = [quote for quote in ours if not re.search(pattern(quote.lower().strip(ANY)), said)]

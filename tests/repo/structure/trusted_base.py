@@ -26,7 +26,7 @@ class Place(NamedTuple):
 
 @cache
 def section():
-    page = (repository() / "docs/ARCHITECTURE.md").read_text()
+    page = (repository() / "docs/design/ARCHITECTURE.md").read_text()
     return page.split("### The trusted base\n")[1].split("\n### ")[0]
 
 

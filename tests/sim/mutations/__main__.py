@@ -1,4 +1,4 @@
-"""`python -m tests.sim.mutations`: search for seeded bugs, trace one, or regenerate docs/proof/mutations.md."""
+"""`python -m tests.sim.mutations`: search for seeded bugs, trace one, or regenerate docs/design/proof/mutations.md."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""Render docs/proof/mutations.md: each seeded bug, the check that detected it and the number of seeds needed."""
+"""Render docs/design/proof/mutations.md: each seeded bug, the check that detected it and the number of seeds needed."""
 
 from statistics import median
 

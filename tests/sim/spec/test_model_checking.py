@@ -1,4 +1,4 @@
-"""Model checking with Spin: docs/spec/check.py verifies the formal model and fails when it should."""
+"""Model checking with Spin: docs/design/spec/check.py verifies the formal model and fails when it should."""
 
 import os
 import re

@@ -16,7 +16,7 @@ from tests.support.gallery import screen
 from tests.support.screens import unwrapped
 from tests.support.states import ALL_STATES, CHAIN, Cluster
 
-REFERENCE = Path(__file__).parents[3] / "docs/REFERENCE.md"
+REFERENCE = Path(__file__).parents[3] / "docs/reference/REFERENCE.md"
 
 
 def json_status(operator, served, *words):

@@ -1,4 +1,4 @@
-"""Check that docs/CONFIGURATION.md and docs/REFERENCE.md match the settings defined in the code."""
+"""Check that docs/reference/CONFIGURATION.md and docs/reference/REFERENCE.md match the settings defined in the code."""
 
 import re
 import tomllib

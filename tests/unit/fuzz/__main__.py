@@ -1,6 +1,6 @@
 """Fuzz every decoder in turn on all CPUs, with a new seed for each round.
 
-Usage: `python -m tests.unit.fuzz --minutes N`. Writes the results to docs/proof/fuzzing.json and exits with 1 if there
+Usage: `python -m tests.unit.fuzz --minutes N`. Writes the results to docs/design/proof/fuzzing.json and exits with 1 if there
 were failures.
 """
 

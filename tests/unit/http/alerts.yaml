@@ -409,11 +409,11 @@ tests:
               summary: >-
                 The validator on c-1 has the problem spare-node: the node at tcp://n:9440 counts as restarting.
                 `cmkms status` shows what to do.
-              runbook: docs/TROUBLESHOOTING.md#CmkmsDegraded
+              runbook: docs/reference/TROUBLESHOOTING.md#CmkmsDegraded
           - exp_labels: {job: cmkms, chain_id: c-1, code: votes-slow, severity: warning}
             exp_annotations:
               summary: The validator on c-1 has the problem votes-slow. `cmkms status` shows what to do.
-              runbook: docs/TROUBLESHOOTING.md#CmkmsDegraded
+              runbook: docs/reference/TROUBLESHOOTING.md#CmkmsDegraded
 
   - name: events from the first to the last moment of a window do not warn after it is ended
     interval: 1m

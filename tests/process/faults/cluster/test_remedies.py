@@ -1,4 +1,4 @@
-"""Check the remedies in docs/TROUBLESHOOTING.md against a real cluster.
+"""Check the remedies in docs/reference/TROUBLESHOOTING.md against a real cluster.
 
 Each test causes a problem, checks that it is reported as documented, and fixes it with the documented command.
 """

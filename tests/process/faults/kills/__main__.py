@@ -1,7 +1,7 @@
 """Run crash campaigns, each on a new cluster, until the requested number of processes have been killed.
 
 Usage: `python -m tests.process.faults.kills --kills 5000`. A violation raises an exception. Only a run without one
-writes its totals to docs/proof/kills.json.
+writes its totals to docs/design/proof/kills.json.
 """
 
 import argparse

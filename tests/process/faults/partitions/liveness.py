@@ -1,7 +1,7 @@
 """Measure how long a sole validator goes without signatures during each kind of fault.
 
 Usage: `python -m tests.process.faults.partitions.liveness`. One node with realistic timeouts uses three replicas on
-separate hosts. `--show` also prints the replicas' logs and status. The results are in docs/proof/README.md.
+separate hosts. `--show` also prints the replicas' logs and status. The results are in docs/design/proof/README.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Check the remedies in docs/TROUBLESHOOTING.md that need only one replica.
+"""Check the remedies in docs/reference/TROUBLESHOOTING.md that need only one replica.
 
 Each test causes a problem, checks that it is reported as documented, and fixes it with the documented command.
 """

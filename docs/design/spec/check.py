@@ -151,7 +151,7 @@ def _page(results: list[Result]) -> str:
     by_kind = {kind: [one for one in results if one.case.expected is kind] for kind in Expected}
     lines = [
         _HEAD,
-        f"Digest of the model: `{digest(COVERAGE['docs/spec/results.md'])}`.",
+        f"Digest of the model: `{digest(COVERAGE['docs/design/spec/results.md'])}`.",
         "",
         "## Invariant checks",
         "",
