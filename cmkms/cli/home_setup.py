@@ -307,8 +307,11 @@ def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activa
 def cutover_step(command: str, *, is_key_in_store: bool = False) -> str:
     """Return the cutover step. A key in a signing store must not be removed, because the replicas use that very key."""
     disarm = "revoke its access to the key" if is_key_in_store else "remove its key"
-    stop = f"Stop the old signer, make sure it cannot restart, and {disarm}."
-    return f"{stop} Then activate the cluster on one replica:\n{command}"
+    # A node that starts without its key resets its state file, which the activation may need.
+    return (
+        f"Stop the old signer, and make sure it cannot restart. Copy its state file, and only then {disarm}.\n"
+        f"Activate the cluster on one replica:\n{command}"
+    )
 
 
 # ------------------------------------------------------------------------------------------------------- relay commands

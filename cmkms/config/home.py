@@ -138,6 +138,14 @@ class Home(Struct, frozen=True):
         """Return the identity key that this replica derived for `noise://` nodes, which the members' may replace."""
         return self.priv_dir / "born" / f"{_file_name(chain_of(key_id))}.noise-derived"
 
+    def old_signer_file(self, key_id: KeyId) -> Path:
+        """Return the file that names the signer from which a chain's cutover is pending."""
+        return self.priv_dir / "cutover" / f"{_file_name(chain_of(key_id))}.json"
+
+    def no_dialing_marker(self, key_id: KeyId) -> Path:
+        """Return the file that keeps the replica from dialing a chain's nodes, which another signer is serving."""
+        return self.priv_dir / "cutover" / f"{_file_name(chain_of(key_id))}.no-dialing"
+
     def rejected_logins_file(self, store: str) -> Path:
         """Return the file that keeps a replica from presenting a rejected credential to a key store again."""
         return self.data_dir / f"@rejected-{store}"

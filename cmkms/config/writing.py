@@ -181,6 +181,12 @@ def with_values(content: str, chain_id: str, values: Mapping[str, str]) -> str:
     return document.as_string()
 
 
+def with_top_level_values(content: str, values: Mapping[str, str]) -> str:
+    document = _document(content)
+    document.update(values)
+    return document.as_string()
+
+
 def with_table_values(content: str, table: str, values: Mapping[str, str]) -> str:
     """Return the file with new values in a table, which is created if needed."""
     document = _document(content)

@@ -17,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
+from cmkms.config.files import is_missing
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.daemon.faults import Faults
@@ -32,7 +33,7 @@ from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
 from cmkms.nodes.replacement import NodeReplacement, can_replace
 from cmkms.nodes.signer_endpoint import ChainKeys, SignerEndpoint, SigningContext
 from cmkms.problems import Problem, all_of, text_of
-from cmkms.problems.host import FormerNodesServed, NewNodeNotVoting, NoiseIdentityMissing
+from cmkms.problems.host import FormerNodesServed, NewNodeNotVoting, NodeLeftToOldSigner, NoiseIdentityMissing
 from cmkms.replica.home.key_loading import noise_identity
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.queries import is_left_out, rpc_problems, waiting_for
@@ -106,15 +107,15 @@ class ChainNodes:
         self._recorders: dict[OpenKey, _RequestRecorder] = {}
         self._job: asyncio.Task[None] | None = None
         self._noise_identity: Identity | None = None
+        self._noise_problem: Problem | None = None
         self._was_left_out = False
+        self._defers_to_old_signer = False
         self._requeued_for = NodeReplacement()
         """The last replacement for which we hung up on the old nodes. That is done only once for each."""
         self._served_links: list[NodeLink] = []
         self.links: tuple[NodeLink, ...] = ()
-        self.noise_problem: Problem | None = None
-        """The reason, if any, why the `noise://` nodes are not being dialed."""
         self.changed: Final = asyncio.Event()
-        """Set when the keys, their settings, the membership or the Noise identity may have changed."""
+        """Set when the keys, their settings, the membership, the Noise identity or the home may have changed."""
 
     def use(self, served: Sequence[OpenKey]) -> None:
         """Replace the keys being served. `served` must be ordered oldest first."""
@@ -160,7 +161,7 @@ class ChainNodes:
         """Leave all nodes, and return the jobs that the caller must pass to `end_jobs`."""
         job = self._job
         self._job = None
-        self.noise_problem = None
+        self._noise_problem = None
         link_jobs = self._leave(self.links)
         return link_jobs if job is None else [*link_jobs, job]
 
@@ -184,14 +185,16 @@ class ChainNodes:
         self._was_left_out = is_left_out
 
         # Choose the nodes to dial: the configured ones, and any that they replace but that are still being served. Dial
-        # none if we could only stall them, or might offer them a retired key.
-        may_dial = not is_left_out and self._chain_id not in self._rotation.unconfirmed_chains
+        # none if we could only stall them, might offer them a retired key, or would displace their signer.
+        self._defers_to_old_signer = not is_missing(oldest_key.files.home.no_dialing_marker(oldest_key.key_id))
+        is_unconfirmed = self._chain_id in self._rotation.unconfirmed_chains
+        may_dial = not (is_left_out or is_unconfirmed or self._defers_to_old_signer)
         addresses = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
         noise = noise_identity(
             replace(oldest_key.config, validator_addrs=addresses), oldest_key.files.home, oldest_key.consensus_key
         )
         needs_noise = may_dial and oldest_key.config.has_noise_node
-        self._update_noise_problem(oldest_key, is_missing=needs_noise and noise is None)
+        self._update_noise_problem(oldest_key, lacks_identity=needs_noise and noise is None)
         self._rename_links(addresses)
 
         # Close the links that are no longer needed. A Noise link can stay open only if our Noise identity is unchanged.
@@ -208,12 +211,12 @@ class ChainNodes:
         self._publish_node_list()
         self._check_serving()
 
-    def _update_noise_problem(self, key: OpenKey, *, is_missing: bool) -> None:
-        if not is_missing:
-            self.noise_problem = None
-        elif self.noise_problem is None:
-            self.noise_problem = NoiseIdentityMissing(self._chain_id, key.files.home.noise_key_file(key.key_id))
-            self._services.log.warning(str(self.noise_problem))
+    def _update_noise_problem(self, key: OpenKey, *, lacks_identity: bool) -> None:
+        if not lacks_identity:
+            self._noise_problem = None
+        elif self._noise_problem is None:
+            self._noise_problem = NoiseIdentityMissing(self._chain_id, key.files.home.noise_key_file(key.key_id))
+            self._services.log.warning(str(self._noise_problem))
 
     def _rename_links(self, addresses: Sequence[ValidatorAddress]) -> None:
         """Keep the links whose nodes are now listed under another address, so that they need not reconnect."""
@@ -257,6 +260,11 @@ class ChainNodes:
             for status in statuses
             if status.state in {"dialling", "refused"} and status.detail
         ]
+
+    @property
+    def not_dialing(self) -> Problem | None:
+        """The reason, if any, why some or all of the nodes are not being dialed."""
+        return NodeLeftToOldSigner(self._chain_id) if self._defers_to_old_signer else self._noise_problem
 
     @property
     def old_membership(self) -> Problem | None:

@@ -235,6 +235,8 @@ class ServedChains:
             # Peers without a fingerprint recognize each other by their consensus keys.
             self._network.set_authorities(authorities_of(self._config.current, self._replica))
         self._errors.update(errors, keys)
+        for nodes in self._nodes.values():
+            nodes.changed.set()  # A cutover asks for a reload when it allows or forbids dialing.
         # If a working key failed to take its new settings, do not retry, because each attempt may close its guard.
         for settings in new_settings:
             if settings.id in errors and settings.id in plan.old.served:

@@ -132,7 +132,7 @@ class StatusReporter:
         if listen_problem := self._network.trouble:
             problems.append(Unreachable(self._config.at_start.id, listen_problem))
         problems += self._machine_problems()
-        problems += [problem for nodes in self._nodes.values() if (problem := nodes.noise_problem)]
+        problems += [problem for nodes in self._nodes.values() if (problem := nodes.not_dialing)]
         problems += [problem for nodes in self._nodes.values() if (problem := nodes.replaced_nodes_warning)]
         settings_errors = self._errors.of_new_settings
         problems += [ChainUnlisted(key_id) for key_id in self._chains.unlisted if key_id not in settings_errors]

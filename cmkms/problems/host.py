@@ -175,6 +175,14 @@ class NewNodeNotVoting(Problem, frozen=True):
     former: tuple[str, ...]
 
 
+class NodeLeftToOldSigner(Problem, frozen=True):
+    code = "node-left-to-old-signer"
+    message = "{chain}: this replica does not dial the node, so that it cannot displace tmkms"
+    advice = "To take over from tmkms, run `cmkms cluster activate`"
+
+    chain: str
+
+
 class NoiseIdentityMissing(Problem, frozen=True):
     code = "noise-id-missing"
     message = (

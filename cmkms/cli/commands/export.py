@@ -9,18 +9,20 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Generator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Annotated, Final
 
 import typer
+from msgspec.structs import replace
 
 from cmkms.cli.chain_keys import load_keys
-from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for
+from cmkms.cli.deadline import Deadline, NotYetError, settled
+from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for, retirement
+from cmkms.cli.migration.hand_back import HandBack
 from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import HomeDir, OnlyChain, flag
 from cmkms.cli.terminal import printable
@@ -36,6 +38,7 @@ from cmkms.core.votes.names import signs_for
 from cmkms.keys.state_file import SignState
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver
+from cmkms.replica.control.client import NotRunningError
 from cmkms.replica.control.replies import ExportDoubt, ExportStatus
 from cmkms.replica.control.requests import ExportKey, GetExportStatus
 from cmkms.replica.home import guard_recovery
@@ -44,6 +47,8 @@ from cmkms.replica.home.offline_export import stopped_replica
 
 _EXPORT_SECONDS: Final = 10.0
 """Timeout for the node to disconnect, and then for the peers to stop signing, which normally takes 0.2 s."""
+_OPERATOR_SECONDS: Final = 3600.0
+"""Timeout for the operator to stop the node, if the command is the one to ask for that."""
 _SETTLE_SECONDS: Final = 1.0
 """How long a doubt may last before the export is refused. Reports that end it may be on their way."""
 
@@ -64,8 +69,9 @@ def export(
     chain: OnlyChain = None,
     home: HomeDir = None,
     to: Annotated[
-        ExportFormat, flag("--to SIGNER", "Output format: tmkms, horcrux, cosmos-kms or cometbft.")
-    ] = ExportFormat.COMETBFT,
+        str,
+        flag("--to SIGNER", "A node's home or a tmkms.toml, or a format: tmkms, horcrux, cosmos-kms or cometbft."),
+    ] = ExportFormat.COMETBFT.value,
     out: Annotated[Path | None, flag("--out FILE", "Write to a new file instead of standard output.")] = None,
     above: Annotated[
         int | None,
@@ -74,10 +80,13 @@ def export(
 ) -> None:
     """Export the last sign state and stop signing, to move to another signer.
 
-    First check that the other signer can use the key; with key shares, run `cmkms shares combine`. Then stop each node,
-    and leave the replicas running. One file covers the whole cluster. After an export, the replicas sign nothing for
-    this chain, but keep signing for any others. Only if the other signer is permanently stopped or was never started,
-    run `cmkms cluster activate` to reclaim the key.
+    If --to names a node's home or a tmkms.toml on this machine, the command says when to stop and start what, and gives
+    that signer its key, its state and its settings back.
+
+    With a format, first check that the other signer can use the key; with key shares, run `cmkms shares combine`. Then
+    stop each node, and leave the replicas running. One file covers the whole cluster. After an export, the replicas
+    sign nothing for this chain, but keep signing for any others. Only if the other signer is permanently stopped or was
+    never started, run `cmkms cluster activate` to reclaim the key.
 
     If the key may have signed more than the guards know, as after a reboot or an earlier export, this command refuses
     and changes nothing. With --above, it exports the end of that height instead. If the height is too low, the
@@ -92,21 +101,63 @@ def export(
     if above is not None:
         _require_not_contradicted(keys, above)
 
-    handover = _Handover(in_use.config.chain_id, to, out, above)
+    if to not in list(ExportFormat):
+        _hand_back(home, keys, _signer_path(to, out), above)
+        return
+    signer = ExportFormat(to)
+    handover = _Handover(in_use.config.chain_id, signer, partial(_write, signer, out), above)
     try:
         state = handover.from_stopped_replica(keys)
     except HomeLockedError:
-        state = handover.from_running_replicas(home)
-    _print_next_steps(keys, state, to)
+        state = handover.from_running_replicas(home, _EXPORT_SECONDS)
+    _print_next_steps(keys, state, signer)
+
+
+def _signer_path(to: str, out: Path | None) -> Path:
+    path = Path(to).expanduser()
+    if not path.exists():
+        raise OperatorError(
+            f"--to {quote(to)}: expected a node's home, a tmkms.toml or one of {', '.join(ExportFormat)}"
+        )
+    if out is not None:
+        raise OperatorError("--out: the state goes into the signer's own file if --to is a path; omit this option")
+    return path
+
+
+def _write(signer: ExportFormat, out: Path | None, state: SignState) -> None:
+    content = render_for(signer, state)
+    if out is None:
+        typer.echo(content.decode(), nl=False)
+    else:
+        create_durably(out, content)
+        typer.echo(f"Wrote {out}", err=True)
+
+
+def _hand_back(home: str | None, keys: Sequence[LoadedKey], path: Path, above: int | None) -> None:
+    """Export into the files of the signer that is configured at `path`."""
+    key = keys[0]
+    back = HandBack(path, key.files.home, key.config.id, key.key.pub_key)
+    handover = _Handover(key.config.chain_id, back.format, back.install, above)
+    with suppress(NotRunningError):
+        handover.require_no_doubt(home)  # Find that out before the validator starts to miss blocks.
+    back.require_stopped()
+    try:
+        handover.from_stopped_replica(keys)
+    except HomeLockedError:
+        with back.releasing_node():
+            handover.from_running_replicas(home, _OPERATOR_SECONDS)
+    back.print_next_steps(load_config(Flags(home=str(key.files.home.path)), os.environ), key.config)
 
 
 class _Handover:
     """One export, from the first check until the file is written. Both ways of running it return the file's state."""
 
-    def __init__(self, chain_id: str, signer: ExportFormat, out: Path | None, above: int | None) -> None:
+    def __init__(
+        self, chain_id: str, signer: ExportFormat, write: Callable[[SignState], None], above: int | None
+    ) -> None:
         self._chain_id = chain_id
         self._signer = signer
-        self._out = out
+        self._write = write
         self._above = above
 
     def from_stopped_replica(self, keys: Sequence[LoadedKey]) -> SignState:
@@ -118,7 +169,15 @@ class _Handover:
                 self._write(state)
         return state
 
-    def from_running_replicas(self, home: str | None) -> SignState:
+    def require_no_doubt(self, home: str | None) -> None:
+        """Raise OperatorError if the export would be refused even after the node has disconnected."""
+        replica = client_for_open_chain(home, self._chain_id)
+        status = settled(lambda: replica.call(GetExportStatus()), lambda now: now.doubt is not None, _SETTLE_SECONDS)
+        if status.doubt is not None:
+            self._state_to_export(replace(status, obstacle=None))
+
+    def from_running_replicas(self, home: str | None, seconds: float) -> SignState:
+        """`seconds` limits the wait for the nodes to disconnect."""
         replica = client_for_open_chain(home, self._chain_id)
         settling = Deadline(_SETTLE_SECONDS)
 
@@ -136,7 +195,7 @@ class _Handover:
                 raise NotYetError(status.obstacle or "too few guards have stopped signing")
             return status.last
 
-        state = Deadline(_EXPORT_SECONDS).wait_for(stop_local_guards, "Nothing was exported")
+        state = Deadline(seconds).wait_for(stop_local_guards, "Nothing was exported")
         with self._explaining_failure(state):
             last = Deadline(_EXPORT_SECONDS).wait_for(require_stopped)
             if last.hrs > state.hrs:  # A peer accepted another vote before it stopped.
@@ -162,14 +221,6 @@ class _Handover:
             )
         render_for(self._signer, status.last)
         return status.last
-
-    def _write(self, state: SignState) -> None:
-        content = render_for(self._signer, state)
-        if self._out is None:
-            typer.echo(content.decode(), nl=False)
-        else:
-            create_durably(self._out, content)
-            typer.echo(f"Wrote {self._out}", err=True)
 
     @contextmanager
     def _explaining_failure(self, state: SignState) -> Generator[None]:
@@ -239,9 +290,6 @@ def _print_next_steps(keys: Sequence[LoadedKey], state: SignState, signer: Expor
         )
     where = STATE_DESTINATIONS[signer].format(chain=quote(chain_id))
     config = load_config(Flags(home=str(in_use.files.home.path)), os.environ)
-    if len(config.chain_ids) > 1:
-        remove = f"cmkms chain remove {quote(chain_id)}"
-        retire = f"run `{remove}` on every replica, and leave them running for the other chains"
-    else:
-        retire = "stop every replica and delete its key"
-    typer.echo(printable(f"Copy the file {where}. Before you start that signer, {retire}."), err=True)
+    typer.echo(
+        printable(f"Copy the file {where}. Before you start that signer, {retirement(config, chain_id)}."), err=True
+    )

@@ -28,15 +28,15 @@ from cmkms.cli.home_setup import (
     print_setup_steps,
 )
 from cmkms.cli.migration.keys import key_files, prefer_named_key, read_key, read_shares, with_key_type
-from cmkms.cli.migration.signers import ForeignChain, ForeignDevice
+from cmkms.cli.migration.signers import ForeignChain, ForeignDevice, dialable
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.migration.states import ambiguous_states, describe_ambiguity, last_signature_of
 from cmkms.cli.options import argument, flag, takes_settings
 from cmkms.cli.terminal import printable
 from cmkms.common.hardening import harden_process
 from cmkms.config.ids import key_named
-from cmkms.config.model import CELESTIA, HostPort, Peer, Scheme
-from cmkms.config.syntax import parse_listen_addr, parse_validator_addr
+from cmkms.config.model import CELESTIA, HostPort, Peer
+from cmkms.config.syntax import parse_listen_addr
 from cmkms.config.value_sources import Flags, split_list
 from cmkms.config.writing import check_flags
 from cmkms.core.errors import OperatorError
@@ -131,12 +131,19 @@ def _print_result(homes: HomeSet, chains: list[_ImportedChain], paths: list[Path
     """Say which homes were created from the files at `paths`, and what to do next."""
     typer.echo(f"\nCreated {', '.join(str(homes.path(replica)) for replica in homes.replicas)}.")
     state_options = FROM_STATE
-    if all(chain.last != NEVER for chain in chains):
+    has_node = any(source.node is not None for chain in chains for source in chain.sources)
+    if has_node:
+        state_options = "--from COPY_OF_STATE_FILE    (the node resets the original when it starts without its key)"
+    elif all(chain.last != NEVER for chain in chains):
         state_options = " ".join(f"--from {shlex.quote(str(path.absolute()))}" for path in paths)
         if not homes.is_local:
             state_options += "    (on another host, use a copy taken after the signer stopped)"
     # Without a chain ID, the command activates every chain.
     chain_argument = f" {shlex.quote(chains[0].id or '')}" if len(chains) == 1 else ""
+    if has_node and len(chains) > 1:
+        chain_argument = " CHAIN"  # A state file alone does not name its chain.
+    if len(chains) > 1 and has_node:
+        chain_argument = " CHAIN"  # A state file alone does not name its chain.
 
     def activation_step(home: str) -> str:
         command = command_for_home(home, f"cluster activate{chain_argument}")
@@ -197,9 +204,7 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _ImportedC
     left_out = [setting for chain in sources for setting in chain.left_out]
     for addr in dict.fromkeys(addr for chain in sources for addr in chain.nodes):
         try:
-            parsed = parse_validator_addr(addr)
-            # Keep only a noise:// ID, because a node that listens on tcp:// generates a new one on every start.
-            nodes.append(str(parsed if parsed.scheme is Scheme.NOISE else replace(parsed, node_id=None)))
+            nodes.append(dialable(addr))
         except ValueError as error:
             left_out.append(f"the node at {addr}: {error}")
 

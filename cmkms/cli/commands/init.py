@@ -10,11 +10,13 @@ import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Annotated
 
 import typer
 from msgspec.structs import replace
 
+from cmkms.cli.commands.init_from import init_from
 from cmkms.cli.home_setup import DISPLACEMENT_WARNING, FROM_STATE, command_for_home, cutover_step, make_home
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient
@@ -39,6 +41,9 @@ from cmkms.signing.shares.store import KeyMarker, read_key_marker, write_key_mar
 @takes_settings()
 def init(
     flags: Flags,
+    source: Annotated[
+        Path | None, flag("--from PATH", "Take over from the running node with this home, or from this tmkms.toml.")
+    ] = None,
     standalone: Annotated[
         bool, flag("--standalone", "Run this replica as the only signer for its key, with no peers.")
     ] = False,
@@ -49,14 +54,20 @@ def init(
 ) -> None:
     """Create the home directory for a single replica.
 
-    Writes config.toml from the given options, and creates the directories and the replica's identity key. It does not
-    generate a consensus key or overwrite anything. If the home already has a config.toml, for example from the Go
-    CometKMS, only the missing files are added.
+    With --from, creates a standalone replica with the key and settings of a signer that is running on this machine, and
+    checks the key against the chain. That signer keeps signing until you run `cmkms cluster activate`.
+
+    Otherwise, writes config.toml from the given options, and creates the directories and the replica's identity key. It
+    does not generate a consensus key or overwrite anything. If the home already has a config.toml, for example from the
+    Go CometKMS, only the missing files are added.
 
     The replica will not start without a peer list, so pass --peer or --standalone, or edit config.toml afterwards. To
     set up a whole cluster at once, use `cmkms cluster init`.
     """
     home, _ = find_home(flags, os.environ)
+    if source is not None:
+        init_from(flags, home, source.expanduser(), wants_shares=shares or bool(public_key))
+        return
     key = parse_given("--public-key", public_key, _parse_public_key) if public_key else b""
     if key and not shares:
         raise OperatorError("--public-key requires --shares")

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from enum import StrEnum
+from shlex import quote
 from typing import Final
 
+from cmkms.config.model import NodeConfig
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import HRS, NEVER, Step, end_of
 from cmkms.core.votes.signbytes import parse_sign_bytes
@@ -47,6 +49,15 @@ EXPORT_WARNING: Final = (
 EXPORT_NOTE: Final = (
     "if this key was generated as shares, only cmkms is sure to accept it; tmkms accepts half of such keys"
 )
+
+
+def retirement(config: NodeConfig, chain_id: str) -> str:
+    """Say how to take an exported chain off the replicas."""
+    if len(config.chain_ids) > 1:
+        return (
+            f"run `cmkms chain remove {quote(chain_id)}` on every replica, and leave them running for the other chains"
+        )
+    return "stop every replica and delete its key"
 
 
 def key_for_tmkms(key: Ed25519ScalarKey) -> bytes | None:

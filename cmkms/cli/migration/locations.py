@@ -55,16 +55,26 @@ def locate_keys(folder: Path, keys: Sequence[str]) -> tuple[Path, ...]:
     return _distinct(path for key in keys for path in _candidates(key, folder))
 
 
+def set_aside_path(key: Path) -> Path:
+    """Return the name that a cutover gives the old signer's key file."""
+    return key.with_name(f"{key.name}.moved-to-cmkms")
+
+
 def _candidates(configured: str, folder: Path) -> list[Path]:
     """Return the files that a configured path may refer to, or the path itself so that errors can name it."""
     named = folder / configured
-    if os.path.isfile(named) and _is_inside(named, folder):  # noqa: PTH113 - unlike Path.is_file, never raises
+    if os.path.isfile(_current(named)) and _is_inside(named, folder):  # noqa: PTH113 - never raises
         return [named]
     parts = [part for part in Path(configured).parts if part not in {"/", ".."}]
     # For `/a/b/c`, try `a/b/c`, `b/c` and `c` in the configuration's directory.
     beside = [folder.joinpath(*parts[start:]) for start in range(len(parts))]
-    readable = [path for path in (named, *beside) if os.access(path, os.R_OK) and path.is_file()]
+    readable = [path for path in (named, *beside) if os.access(_current(path), os.R_OK) and _current(path).is_file()]
     return readable or [named]
+
+
+def _current(path: Path) -> Path:
+    """Return where a file is now, which is elsewhere if it is a key that has been set aside."""
+    return path if os.path.lexists(path) or not path.name else set_aside_path(path)
 
 
 def _is_inside(path: Path, folder: Path) -> bool:
@@ -83,6 +93,6 @@ def _distinct(paths: Iterable[Path]) -> tuple[Path, ...]:
 
 def _are_equal(first: Path, second: Path) -> bool:
     try:
-        return filecmp.cmp(first, second, shallow=False)
+        return filecmp.cmp(_current(first), _current(second), shallow=False)
     except OSError:
         return False

@@ -13,10 +13,12 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cmkms.cli.migration.locations import Files, locate, locate_keys
+from cmkms.config.model import Scheme
 from cmkms.config.redaction import redact_url
-from cmkms.config.syntax import parse_listen_addr, parse_log_format, parse_log_level
+from cmkms.config.syntax import parse_listen_addr, parse_log_format, parse_log_level, parse_validator_addr
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import read_bounded
 from cmkms.core.json_text import read_json
@@ -78,6 +80,20 @@ class ForeignDevice(Struct, frozen=True):
         return f"{self.place} ({', '.join(details)})" if details else self.place
 
 
+class NodeSettings(Struct, frozen=True):
+    """The settings of a CometBFT node that matter for a cutover.
+
+    Attributes:
+        keys: The candidates for its key file, which is only a dummy once the node uses a remote signer.
+        checks_double_sign: Whether it refuses to start while recent blocks have its key's votes.
+    """
+
+    keys: tuple[Path, ...]
+    signer_laddr: str
+    rpc_laddr: str
+    checks_double_sign: bool
+
+
 class ForeignChain(Struct, frozen=True):
     """One chain as configured in one home of another signer.
 
@@ -89,6 +105,7 @@ class ForeignChain(Struct, frozen=True):
         left_out: Settings that have no cmkms equivalent.
         devices: Keys stored in devices. There should be only one key among these and the key files.
         settings: The settings of `replica` that cmkms supports as well.
+        node: The node's settings, if this is a node's home.
     """
 
     signer: str
@@ -103,6 +120,7 @@ class ForeignChain(Struct, frozen=True):
     devices: tuple[ForeignDevice, ...] = ()
     replica: str = ""
     settings: Mapping[str, str] = {}
+    node: NodeSettings | None = None
 
     @property
     def is_key_file(self) -> bool:
@@ -112,6 +130,13 @@ class ForeignChain(Struct, frozen=True):
     @property
     def is_state_file(self) -> bool:
         return self.files.states == (self.home,)
+
+
+def dialable(addr: str) -> str:
+    """Return another signer's node address as cmkms should dial it. Raises ValueError if it is invalid."""
+    parsed = parse_validator_addr(addr)
+    # Keep only a noise:// ID, because a node that listens on tcp:// generates a new one on every start.
+    return str(parsed if parsed.scheme is Scheme.NOISE else replace(parsed, node_id=None))
 
 
 def _pkcs11_key(name: str, table: dict[str, str], pin: str, slot_or_connector: str) -> ForeignDevice:
@@ -346,16 +371,24 @@ def _read_node(path: Path, document: Document) -> list[ForeignChain]:
         chain_id = str(read_json(read_bounded(genesis, _MAX_GENESIS_BYTES))["chain_id"])
     key = document.get("priv_validator_key_file", "config/priv_validator_key.json")
     state = document.get("priv_validator_state_file", "data/priv_validator_state.json")
+    settings = NodeSettings(
+        keys=locate_keys(home, [key]),
+        signer_laddr=str(document["priv_validator_laddr"]),
+        rpc_laddr=str(document.get("rpc", {}).get("laddr", "")),
+        checks_double_sign=int(document.get("consensus", {}).get("double_sign_check_height", 0)) > 0,
+    )
     return [
         ForeignChain(
             "a CometBFT node",
             path,
             chain_id,
-            # A node with a remote signer also has a key file, but it is only a dummy.
-            locate(home, [] if document["priv_validator_laddr"] else [key], state),
+            # A node with a remote signer also has a key file, which may be a dummy, and its state is out of date.
+            locate(home, [] if settings.signer_laddr else [key], state),
             no_key_reason=(
-                "this node uses a remote signer (priv_validator_laddr is set); import that signer's home instead"
+                "this node uses a remote signer (priv_validator_laddr is set); name that signer's configuration "
+                "instead. If the node still signs with its own key, clear that setting until the cutover"
             ),
+            node=settings,
         )
     ]
 

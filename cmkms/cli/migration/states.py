@@ -108,7 +108,7 @@ def last_signature_of(
 ) -> tuple[SignState, str]:
     """Return the highest state in these homes and its file, raising OperatorError if any state is corrupt."""
     files = [path for chain in sources for path in chain.files.states]
-    states = {path: _read(path, key_id, verify) for path in files if not is_missing(path)}
+    states = {path: read_state_file(path, key_id, verify) for path in files if not is_missing(path)}
     if not states:
         return SignState(NEVER), "there is no state file"
     # At the same HRS, prefer a state that records what was signed.
@@ -123,7 +123,8 @@ def last_signature_of(
     return last, str(path)
 
 
-def _read(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState:
+def read_state_file(path: Path, key_id: KeyId, verify: Callable[[bytes, bytes], bool]) -> SignState:
+    """Read one state file of any signer, raising OperatorError if it is corrupt or not this key's."""
     content = read_bounded(path, MAX_STATE_FILE_BYTES)
     document = parse_document(read_text(path)) or {}
     if "last_height" in document:

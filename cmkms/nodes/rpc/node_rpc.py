@@ -16,6 +16,7 @@ from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS, Endpoint, Limits, RpcError
 from cmkms.problems import Problem
 from cmkms.problems.network import EndpointFails
 
+DEFAULT_PORT: Final = 26657
 TIMEOUT_SECONDS: Final = 5.0
 _CONSENSUS_STATE_SECONDS: Final = 20.0
 """The timeout for a consensus state dump, enough to receive three copies of a 21 MiB block at 40 Mbit/s."""

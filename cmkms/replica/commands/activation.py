@@ -70,8 +70,7 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
     may_be_retrying = bool(foreign_node) and not node_served_elsewhere(nodes)
     peer_node_count = sum(other.status.nodes for other in others if other.status is not None)
 
-    local_request_height = open_key.requested_hrs.height
-    peer_request_heights = [other.asked.get(open_key.key_id, NEVER).height for other in others]
+    requested_vote = max([open_key.requested_hrs, *(other.asked.get(open_key.key_id, NEVER) for other in others)])
     # An on-chain signature implies that the node has moved on to the next height.
     height_after_signature = on_chain.signed + 1 if on_chain.signed else 0
     return KeyHistory(
@@ -87,8 +86,8 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         chain_node_count=sum(node.state == "served" for seen in nodes.values() for node in seen),
         foreign_node=foreign_node or "",
         may_be_retrying=may_be_retrying,
-        requested_height=max(open_key.highest_request, local_request_height, height_after_signature),
-        is_requesting=bool(local_request_height) or any(peer_request_heights),
+        requested_height=max(open_key.highest_request, open_key.requested_hrs.height, height_after_signature),
+        is_requesting=requested_vote.height > 0,
         latest_block=on_chain.height,
         rpc_responds=on_chain.has_responded,
         has_rpc=bool(open_key.config.rpc),
@@ -104,4 +103,5 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         node_problems=problems.connections,
         rpc_problems=problems.rpc,
         running_instead=problems.running_instead,
+        requested_vote=requested_vote,
     )

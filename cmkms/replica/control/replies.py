@@ -14,7 +14,7 @@ from msgspec import Struct, field
 
 from cmkms.common.reports import UNUSED_STATE, KeyState
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
-from cmkms.core.votes.hrs import HRS
+from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.state_file import SignState
 from cmkms.signing.shares.status import SharesStatus
@@ -137,6 +137,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         node_problems: Why this replica is not connected, for each of this chain's disconnected nodes.
         rpc_problems: The cause and remedy for each failing RPC endpoint.
         running_instead: The other side of a hard fork, if the chain's nodes are running it.
+        requested_vote: The highest vote for which a node is waiting, or `NEVER`.
     """
 
     key_id: KeyId = field(name="chain")
@@ -168,6 +169,7 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
     node_problems: tuple[str, ...] = field(name="node_troubles")
     rpc_problems: tuple[str, ...]
     running_instead: str = ""
+    requested_vote: HRS = NEVER
 
     @property
     def chain_id(self) -> ChainId:

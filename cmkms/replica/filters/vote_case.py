@@ -16,6 +16,12 @@ from cmkms.replica.filters.inquiry import Inquiry
 from cmkms.replica.filters.node_evidence import NodeEvidence
 from cmkms.replica.filters.watermark_reset import WatermarkReset
 
+_OWN_TIP_SECONDS: Final = 0.25
+"""How long a vote waits for the query that its request has triggered. A node responds within milliseconds."""
+
+_OWN_TIP_SECONDS: Final = 0.25
+"""How long a vote waits for the query that its request has triggered. A node responds within milliseconds."""
+
 
 class LocalKnowledge(Struct, frozen=True):
     """What a replica knows about a key, whether or not its guard is verified.
@@ -149,7 +155,15 @@ class Case:
         """Whether refusing the vote is the only way to a new block, and is not known to risk halting the chain."""
         if not self.has_block_source or self.may_be_halted:
             return False
-        return not self._may_need_key and not self._is_identifying
+        return not self._may_need_key and not self._is_identifying and not self._awaits_own_tip
+
+    @property
+    def _awaits_own_tip(self) -> bool:
+        """Whether the validator's node is about to show the block before this height, which may be the proof."""
+        if self.seconds_waited >= _OWN_TIP_SECONDS:
+            return False
+        polled = (node for name, node in self._nodes.items() if name in self._local.endpoints)
+        return any(node.is_own and node.newest < self.asked.height - 1 for node in polled)
 
     @property
     def _may_need_key(self) -> bool:

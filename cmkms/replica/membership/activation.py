@@ -20,7 +20,7 @@ from cmkms.core.votes.names import KeyId, chain_of, keys_of
 from cmkms.keys.guard_files import last_known_signature, missing_state, read_home_state
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
-from cmkms.problems.membership import PredecessorInactive, Starting
+from cmkms.problems.membership import CutoverPending, NotActivated, PredecessorInactive, Starting
 from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, NextStep, Wait, next_step
 from cmkms.replica.membership.guard_set import GuardSet
 
@@ -167,6 +167,8 @@ class Activation:
 
     def report_waiting(self, reason: Problem, *, is_routine: bool) -> None:
         """Log a new reason for waiting, at debug level if it will resolve without an operator."""
+        if isinstance(reason, NotActivated) and self._guards.files.home.old_signer_file(self._guards.key_id).exists():
+            reason = CutoverPending(reason.chain)
         if reason != self.waiting_for:
             self.waiting_for = reason
             self._on_waiting(reason)

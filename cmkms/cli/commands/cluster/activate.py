@@ -1,8 +1,8 @@
 """`cmkms cluster activate`: start signing above the last height that the key has signed (the cutover).
 
 Activation requires an operator, unless the cluster has just generated the key. State files and nodes can only raise the
-height at which signing starts. On a chain that is already active, the command can reclaim an exported key or raise the
-guards. Scripts repeat it after a timeout, so it never confirms that a height is unsigned.
+height at which signing starts. `cutover.py` takes over if the home remembers its old signer, and `resume.py` if the
+chain is already active.
 """
 
 from __future__ import annotations
@@ -16,77 +16,60 @@ from shlex import quote
 from typing import Annotated, Final
 
 import typer
-from msgspec import Struct
 
-from cmkms.cli.commands.cluster.pending_chains import PendingChains, ask_history, chains_to_activate
+from cmkms.cli.commands.cluster.activation_options import ActivationOptions
+from cmkms.cli.commands.cluster.cutover import Cutover
+from cmkms.cli.commands.cluster.pending_chains import PendingChains, chains_to_activate
+from cmkms.cli.commands.cluster.resume import point_to_confirmation, resume_active_chain
 from cmkms.cli.commands.cluster.starting_point import (
+    ASKING_SECONDS,
     StartingPoint,
+    confirm_warnings,
     find,
-    last_signature,
+    halts_chain,
     missing_request,
     other_signer,
     parse_above,
 )
 from cmkms.cli.deadline import Deadline, NotYetError
+from cmkms.cli.migration.old_signer import OldSigner, recall
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.open_chains import saved_config
-from cmkms.cli.options import HomeDir, Timeout, argument, flag
-from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient
-from cmkms.cli.terminal import EXIT_FAILED, confirm_by_chain_id, printable
+from cmkms.cli.options import HomeDir, argument, flag
+from cmkms.cli.replica_client import ReplicaClient, home_at
+from cmkms.cli.terminal import EXIT_FAILED, printable
 from cmkms.cli.terminal import confirm as ask_operator
 from cmkms.config.model import ChainConfig
 from cmkms.core.errors import OperatorError
-from cmkms.core.files import write_durably
 from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
-from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step
 from cmkms.core.votes.names import KeyId, chain_of
-from cmkms.keys.state_file import SignState, render_state
 from cmkms.keys.types import address_of
 from cmkms.monitoring.summaries import group_by_text, name_some, summarize_problems
 from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
 from cmkms.nodes.rpc.standing import Standing
 from cmkms.problems import Problem
 from cmkms.problems.commands import NoBlockToWaitFor, NoBlockWithoutKey
 from cmkms.problems.host import NoBlockSource
-from cmkms.problems.signing import UNSIGNED
 from cmkms.replica.control.replies import (
     KeyHistory,
 )
 from cmkms.replica.control.requests import (
     Activate,
-    ReclaimKey,
 )
 
+_SECONDS: Final = 60.0
+_CUTOVER_SECONDS: Final = 3600.0
+"""A guided cutover waits for the operator, and for a node that may take many minutes to restart."""
 _ABSENT_HINT: Final = (
     "start it, or run `cmkms chain add` there if it does not serve this chain. To activate without it, add --without "
     "ID together with --above HEIGHT or --from STATE. If the other replicas are already active, run `cmkms cluster add "
     "LINE` there"
 )
-_NODE_RPC_PORT: Final = 26657
-"""CometBFT's default RPC port."""
 _NODE_RPC_SECONDS: Final = 1.0
 _RPC_RETRY_SECONDS: Final = INACTIVE_SECONDS + _NODE_RPC_SECONDS
 """How long the replica takes to notice that an RPC endpoint has recovered."""
-ASKING_SECONDS: Final = 10.0
-"""Upper bound on the time between a node's requests. A node waits 5 s for a response and then retries."""
-
-
-class _Options(Struct, frozen=True):
-    """The command-line options of `cmkms cluster activate`."""
-
-    source: list[str]
-    above: HRS | None
-    never_signed: bool
-    without: list[str]
-    home: str | None
-    yes: bool
-    confirm: str | None
-
-    @property
-    def is_unattended(self) -> bool:
-        """Whether nobody can accept a warning: `--yes` suppresses the prompts, and `--confirm` was not given."""
-        return self.yes and self.confirm is None
 
 
 def activate(
@@ -109,13 +92,21 @@ def activate(
     confirm: Annotated[
         str | None, flag("--confirm CHAIN", "Proceed despite a warning, by repeating the chain ID.")
     ] = None,
-    seconds: Timeout = 60,
+    seconds: Annotated[
+        float | None,
+        flag(
+            "--timeout SECONDS", "Time limit, not counting prompts. Default: 60, or 3600 for a guided cutover.", min=0
+        ),
+    ] = None,
 ) -> None:
     """Activate a new cluster so that it starts signing.
 
-    Run this once, on any replica, when all replicas are running and every previous signer has been stopped. If `rpc` is
-    configured, the replicas look up what the key has signed and no options are needed. Otherwise, specify the last
-    signed height with --from, --above or --never-signed.
+    In a home from `cmkms init --from`, this leads through the cutover while the old signer is still running, and
+    returns when a block has the vote. If it is interrupted, run it again.
+
+    Otherwise, run this once, on any replica, when all replicas are running and every previous signer has been stopped.
+    If `rpc` is configured, the replicas look up what the key has signed and no options are needed. Otherwise, specify
+    the last signed height with --from, --above or --never-signed.
 
     The previous signer may have voted on the current block, so the guards wait for a new one. If the chain cannot
     advance without this validator, or neither `rpc` nor a relay shows its blocks, pass that signer's final state with
@@ -128,10 +119,14 @@ def activate(
     Several chains can be activated together with one confirmation. To activate a chain despite a warning, name it
     explicitly.
     """
-    deadline = Deadline(seconds)
     bound = None if above is None else parse_above(above)
-    options = _Options(source or [], bound, never_signed, without or [], home, yes, confirm)
+    options = ActivationOptions(source or [], bound, never_signed, without or [], home, yes, confirm)
     _reject_conflicting_options(options)
+    if pending := _pending_cutover(home, chain):
+        Cutover(*pending, options, Deadline(_CUTOVER_SECONDS if seconds is None else seconds)).run()
+        return
+
+    deadline = Deadline(_SECONDS if seconds is None else seconds)
     replica = ReplicaClient(home, chain)
     chains = deadline.wait_for(
         lambda: PendingChains(replica, chains_to_activate(home, chain), deadline, ASKING_SECONDS)
@@ -146,7 +141,7 @@ def activate(
     if chains.is_single:
         (history,) = chains.histories.values()
         if history.is_active:
-            _resume_active_chain(ReplicaClient(home, history.key_id), history, options, deadline)
+            resume_active_chain(ReplicaClient(home, history.key_id), history, options, deadline)
             return
 
     # Work out where each chain starts, from `rpc`, the options and the node's request.
@@ -169,7 +164,7 @@ def activate(
         _skip_chains_with_warnings(chains, points)
     for key_id in chains.ready:
         _print_plan(chains.histories[key_id], points[key_id], options.without)
-        _confirm_warnings(key_id, points[key_id], options)
+        confirm_warnings(key_id, points[key_id], options)
     _warn(chains.problems.items(), "skipped")
     already_reported = dict(chains.problems)
     if chains.ready:
@@ -184,7 +179,16 @@ def activate(
         raise typer.Exit(EXIT_FAILED)
 
 
-def _reject_conflicting_options(options: _Options) -> None:
+def _pending_cutover(home: str | None, named: str | None) -> tuple[ChainConfig, OldSigner] | None:
+    """Return the first chain, or the named one, whose old signer this home remembers, and that signer."""
+    config = saved_config(home)
+    for chain in config.chains if config else ():
+        if named in {None, chain.chain_id} and (signer := recall(home_at(home), chain.id)):
+            return chain, signer
+    return None
+
+
+def _reject_conflicting_options(options: ActivationOptions) -> None:
     """Reject conflicting options before any waiting starts."""
     starting_options = [bool(options.source), options.above is not None, options.never_signed]
     if starting_options.count(True) > 1:
@@ -196,7 +200,7 @@ def _reject_conflicting_options(options: _Options) -> None:
         )
 
 
-def _reject_single_chain_options(options: _Options, names: list[KeyId]) -> None:
+def _reject_single_chain_options(options: ActivationOptions, names: list[KeyId]) -> None:
     """Raise OperatorError if an option that applies to a single chain is used with several."""
     advice = f"Specify one chain: {', '.join(names)}"
     if options.source and any(chain.id is None for chain in find_chains(map(Path, options.source))):
@@ -228,9 +232,9 @@ def _require_replicas(history: KeyHistory, without: list[str]) -> None:
         raise NotYetError("; ".join(reasons))
 
 
-def _require_rpc(options: _Options, deadline: float, history: KeyHistory) -> None:
+def _require_rpc(options: ActivationOptions, deadline: float, history: KeyHistory) -> None:
     """Raise NotYetError until `deadline` if `rpc` is failing, because it may have recovered since the last poll."""
-    if options.source or options.above or options.never_signed:
+    if options.names_starting_point:
         return  # The starting point does not depend on `rpc`.
     is_failing = history.has_rpc and not history.rpc_responds
     if is_failing and time.monotonic() < deadline:
@@ -251,26 +255,16 @@ def _require_request(deadline: float, history: KeyHistory) -> None:
 # ------------------------------------------------------------------------------------------------- starting height
 
 
-def _starting_point(options: _Options, history: KeyHistory) -> StartingPoint:
+def _starting_point(options: ActivationOptions, history: KeyHistory) -> StartingPoint:
     """Determine where signing starts. Raises OperatorError if that would block a vote that the chain is waiting for."""
     point = find(history, options.source, options.above, never_signed=options.never_signed)
-    hrs = point.initial.hrs
-    requested = history.requested_height
-    is_blocked = history.is_requesting and (requested, Step.PRECOMMIT) <= (hrs.height, hrs.step)
-    if not is_blocked or not _chain_needs_validator(options.home, history):
-        return point
-    chain_waits = f"The chain cannot make progress without this validator and is waiting for it at height {requested}"
-    if hrs.round == MAX_ROUND:  # The watermark blocks a whole height, rather than recording a vote.
-        raise OperatorError(
-            f"{chain_waits}, so it would halt. If nothing has been signed at that height, use --above {requested - 1}"
-        )
-    raise OperatorError(
-        f"{chain_waits}. The previous signer has already signed at that height, and only it can repeat that signature. "
-        "Stop the replicas, run the previous signer until the next block, stop it, and try again"
-    )
+    error = halts_chain(history, point)
+    if error is not None and _chain_needs_validator(options.home, history):
+        raise error
+    return point
 
 
-def _why_unproven(history: KeyHistory, point: StartingPoint, options: _Options) -> Problem | None:
+def _why_unproven(history: KeyHistory, point: StartingPoint, options: ActivationOptions) -> Problem | None:
     """Return why the guards would wait for a confirmation after this activation, or None."""
     if options.never_signed or point.is_from_state_file:
         return None
@@ -298,7 +292,7 @@ def _chain_needs_validator(home: str | None, history: KeyHistory) -> bool:
     # Without `rpc`, try the default RPC port on each node's host.
     hosts = dict.fromkeys(addr.host or "localhost" for addr in chain.validator_addrs)
     url_hosts = [f"[{host}]" if ":" in host else host for host in hosts]
-    default_urls = [f"http://{host}:{_NODE_RPC_PORT}" for host in url_hosts]
+    default_urls = [f"http://{host}:{DEFAULT_PORT}" for host in url_hosts]
     address = address_of(bytes.fromhex(history.pub_key))
     for url in chain.rpc or default_urls:
         with suppress(RpcError):
@@ -339,16 +333,6 @@ def _describe_state_file(history: KeyHistory, member: str) -> str:
     return "state file at height 0" if member in history.unused_states else "no state file"
 
 
-def _confirm_warnings(key_id: KeyId, point: StartingPoint, options: _Options) -> None:
-    if not point.warnings:
-        return
-    reason = ". ".join(point.warnings.values())
-    if options.is_unattended:
-        raise OperatorError(f"{reason}. To activate anyway, add --confirm {quote(chain_of(key_id))}")
-    typer.echo(printable(reason), err=True)
-    confirm_by_chain_id(key_id, options.confirm, "activate anyway")
-
-
 def _skip_chains_with_warnings(chains: PendingChains, points: Mapping[KeyId, StartingPoint]) -> None:
     for key_id, point in points.items():
         if warnings := ", ".join(warning.value for warning in point.warnings):
@@ -360,7 +344,7 @@ def _activate(
     replica: ReplicaClient,
     chains: PendingChains,
     confirmed_points: Mapping[KeyId, StartingPoint],
-    options: _Options,
+    options: ActivationOptions,
     require_request: Callable[[KeyHistory], None],
 ) -> None:
     """Activate each chain above anything signed since the prompt."""
@@ -388,7 +372,7 @@ def _print_activated(chains: PendingChains, unproven: Collection[KeyId]) -> None
         if chain in unproven:
             typer.echo(printable(f"done: {chain} is active, and needs a confirmation before it signs"))
             history = chains.histories[chain]
-            _point_to_confirmation(history, max(history.requested_height, history.highest_vote.height + 1))
+            point_to_confirmation(history, max(history.requested_height, history.highest_vote.height + 1))
     ready = [chain for chain in chains.ready if chain not in unproven]
     signing = ((", ".join(chains.histories[chain].signers), chain) for chain in ready)
     for members, names in group_by_text(signing).items():
@@ -404,117 +388,3 @@ def _require_active(history: KeyHistory, *, awaits_operator: bool) -> None:
     lacks_only_proof = history.skipped_height > 0 and (has_no_blocks or awaits_operator)
     if history.waiting_for and not lacks_only_proof:
         raise NotYetError(history.waiting_for)
-
-
-# --------------------------------------------------------------------------------------- chains that are already active
-
-
-def _resume_active_chain(replica: ReplicaClient, history: KeyHistory, options: _Options, deadline: Deadline) -> None:
-    """Reclaim an exported key, and raise the guards if another signer has used the key."""
-    is_reclaim = history.is_exported
-    if is_reclaim:
-        history = _reclaim_key(replica, history, deadline, options.confirm)
-    state = None
-    if options.source:
-        history, state = _read_state(replica, history, options.source)
-    chain = history.chain_id
-    last = history.highest_vote
-    if options.above is not None and options.above > last:
-        raise OperatorError(
-            f"chain {chain} is already active, at {last.words}, and --above has no effect on an active chain. If "
-            "another signer has used the key since, pass its state with --from"
-        )
-
-    if state is not None and state.hrs > last:
-        _raise_guards(replica, history, state, options.source[0], deadline)
-    elif is_reclaim:
-        typer.echo(f"done: reclaimed the key for {chain}")
-    else:
-        typer.echo(f"chain {chain} is already active, at {last.words}; nothing was changed")
-        if history.skipped_height:
-            _point_to_confirmation(history, history.skipped_height)
-
-
-def _point_to_confirmation(history: KeyHistory, height: int) -> None:
-    advice = (
-        f"The guards are not signing height {height}, because the key may already have signed it. Only if "
-        f"{UNSIGNED.format(height=height)}, run `cmkms chain allow-height {quote(history.chain_id)} {height}`"
-    )
-    typer.echo(printable(advice), err=True)
-
-
-def _raise_guards(
-    replica: ReplicaClient, history: KeyHistory, state: SignState, source: str, deadline: Deadline
-) -> None:
-    """Raise the guards to another signer's later `state`, which was read from the path `source`."""
-    chain = history.chain_id
-    discrepancy = (
-        f"this cluster last signed {history.highest_vote.words}, but another signer has signed {state.hrs.words}"
-    )
-    if state.signature is None:
-        raise OperatorError(
-            f"{discrepancy}. The file contains no signature to prove this. Do not start a node yet. On each replica in "
-            f"turn, stop it, run `cmkms state import {quote(chain)} {quote(source)}`, and start it again"
-        )
-    if history.requested_height > state.hrs.height + 1:
-        raise OperatorError(
-            f"{discrepancy}. This state is out of date, because the chain has a signature from this key at height "
-            f"{history.requested_height - 1}. Do not start a node yet; copy the state again now that the other signer "
-            "has stopped"
-        )
-    typer.echo(discrepancy)
-    # The replica picks up the file, raises its guard and notifies its peers.
-    file = Path(history.state_file)
-    write_durably(file, render_state(state))
-
-    def require_imported() -> KeyHistory:
-        current = ask_history(replica, history.key_id, exact=True)
-        if file.exists() or current.highest_vote < state.hrs:
-            raise NotYetError(current.waiting_for or "some guards have not been raised yet")
-        return current
-
-    history = deadline.wait_for(require_imported, "Do not start a node until this succeeds")
-    typer.echo(f"done: {', '.join(history.signers)} will continue from there")
-
-
-def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -> tuple[KeyHistory, SignState]:
-    """Read the other signer's state and identify the key that signed it.
-
-    That may not be the key in use here, because the other signer may have completed a rotation.
-    """
-    try:
-        return in_use, last_signature(in_use, source).state
-    except OperatorError:
-        _in_use, *other_keys = replica.served_keys()
-        for key in other_keys:
-            with suppress(OperatorError):
-                history = ask_history(replica, key.id, exact=True)
-                return history, last_signature(history, source).state
-        raise
-
-
-def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline, confirm: str | None) -> KeyHistory:
-    """Resume signing after the state was exported or a conflicting signer was detected."""
-    if history.is_taken:
-        typer.echo("another signer was detected using this key", err=True)
-        hold = "that another signer triggered"
-    else:
-        typer.echo("this key was exported to another signer", err=True)
-        hold = "on the exported key"
-    purpose = f"lift the hold {hold} and resume signing, confirming that every other signer is permanently stopped"
-    confirm_by_chain_id(history.key_id, confirm, purpose)
-    # The replica refuses until a quorum is connected, which takes a moment after a start.
-    needs_second_replica = deadline.wait_for(lambda: replica.call(ReclaimKey())).needs_second_replica
-
-    def require_reclaimed() -> KeyHistory:
-        current = ask_history(replica, history.key_id)
-        if current.is_exported:
-            raise NotYetError(
-                ON_A_SECOND_REPLICA if needs_second_replica else ("some replicas have not been notified yet")
-            )
-        return current
-
-    history = deadline.wait_for(require_reclaimed)
-    proof = "once you run `cmkms chain allow-height`" if history.lacks_block_source else "after the next block"
-    typer.echo(f"{', '.join(history.signers)} will resume signing {proof}")
-    return history

@@ -14,11 +14,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import Enum
 from pathlib import Path
+from shlex import quote
 from typing import Final
 
+import typer
 from msgspec import Struct
 
+from cmkms.cli.commands.cluster.activation_options import ActivationOptions
 from cmkms.cli.migration.states import LastSignature, read_last_signature
+from cmkms.cli.terminal import confirm_by_chain_id, printable
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import (
     BEFORE_FIRST_BLOCK,
@@ -28,6 +32,7 @@ from cmkms.core.guard.initial_watermark import (
     WatermarkKind,
 )
 from cmkms.core.votes.hrs import HRS, MAX_HEIGHT, MAX_ROUND, NEVER, Step, end_of
+from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.state_file import initial_watermark
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.actions import Action
@@ -40,6 +45,8 @@ from cmkms.problems.commands import (
 )
 from cmkms.replica.control.replies import KeyHistory
 
+ASKING_SECONDS: Final = 10.0
+"""Upper bound on the time between a node's requests. A node waits 5 s for a response and then retries."""
 _MANY_HEIGHTS: Final = 1000
 """If `--above HEIGHT` skips more heights than this, it is probably a typo that would stop signing for months."""
 
@@ -154,6 +161,36 @@ def _warnings(history: KeyHistory, height: int, unproven_point: str | None) -> l
     return warnings
 
 
+def confirm_warnings(key_id: KeyId, point: StartingPoint, options: ActivationOptions) -> None:
+    if not point.warnings:
+        return
+    reason = ". ".join(point.warnings.values())
+    if options.is_unattended:
+        raise OperatorError(f"{reason}. To activate anyway, add --confirm {quote(chain_of(key_id))}")
+    typer.echo(printable(reason), err=True)
+    confirm_by_chain_id(key_id, options.confirm, "activate anyway")
+
+
+def halts_chain(history: KeyHistory, point: StartingPoint) -> OperatorError | None:
+    """Return the error, if any, that `point` blocks a requested vote. It applies if the chain needs that vote."""
+    hrs = point.initial.hrs
+    height = history.requested_height
+    # With the sign-bytes, the guards can repeat the last vote, and a node has any earlier one in its own log.
+    if not history.is_requesting or (point.initial.sign_bytes is not None and height == hrs.height):
+        return None
+    if (height, Step.PRECOMMIT) > (hrs.height, hrs.step) and history.requested_vote != hrs:
+        return None
+    chain_waits = f"The chain cannot make progress without this validator and is waiting for it at height {height}"
+    if hrs.round == MAX_ROUND:  # The watermark blocks a whole height, rather than recording a vote.
+        return OperatorError(
+            f"{chain_waits}, so it would halt. If nothing has been signed at that height, use --above {height - 1}"
+        )
+    return OperatorError(
+        f"{chain_waits}. The previous signer has already signed at that height, and only it can repeat that signature. "
+        "Stop the replicas, run the previous signer until the next block, stop it, and try again"
+    )
+
+
 def other_signer(history: KeyHistory) -> Problem | None:
     """Return a problem if a node appears to be connected to another signer."""
     return NodeUsesOtherSigner(history.foreign_node) if history.foreign_node else None
@@ -190,8 +227,8 @@ def _read_source(history: KeyHistory, source: Sequence[str]) -> LastSignature:
     last = last_signature(history, source)
     if last.state.hrs == NEVER:
         raise OperatorError(
-            f"{source[0]} is at height 0, so it does not show what has been signed. Nodes that use a remote signer "
-            "write such files, as do replicas that have never been the leader. Pass the state of the signer that "
-            "signed last, or use --above HEIGHT"
+            f"{source[0]} is at height 0, so it does not show what has been signed. A node resets its state when it "
+            "starts without its key, and a replica that has never been the leader has none. Pass the state of the "
+            "signer that signed last, or a copy from before the reset, or use --above HEIGHT"
         )
     return last

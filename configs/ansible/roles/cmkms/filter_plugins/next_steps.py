@@ -16,6 +16,7 @@ Facts = Mapping[str, Any]
 Step = list[str]
 
 _CMKMS = "sudo -u cmkms cmkms"
+_STATE_COPY = "/run/old-state.json"
 
 
 def cutover_steps(
@@ -39,21 +40,28 @@ def cutover_steps(
         )
         steps = [["While the old signer is still signing, back up the key offline."]]
     names = " and ".join(node["name"] for node in nodes)
-    stop = "Stop the node and the old signer. Disable that signer, and remove the key from its host."
+    stop = "Stop the node and the old signer, and disable that signer."
+    key_places = "its host"
     if len(nodes) > 1:
         steps.append([f"Check that the nodes on {names} are in sync, and that each has its own node_key.json."])
-        stop = (
-            f"Stop the nodes on {names}, and the old signer. Disable that signer, and remove the key from its host "
-            "and from every node's home."
-        )
+        stop = f"Stop the nodes on {names}, and the old signer, and disable that signer."
+        key_places = "its host and from every node's home"
     steps += _manual_edits(changes, chain_id, results)
     steps += [_point_at_relay(node) for node in nodes] or [["Set priv_validator_laddr in the node's config.toml."]]
     if not is_new_key:
-        steps.append([stop])
+        copy = [
+            f"Copy the old signer's state file to /run/old-state.json on {replica}, readable by the cmkms user.",
+            "A node that starts without its key resets its own, data/priv_validator_state.json.",
+        ]
+        steps += [[stop], copy, [f"Only then remove the old signer's key from {key_places}."]]
     steps += [[f"Start the node on {node['name']}."] for node in nodes] or [["Start the node."]]
     if not is_new_key:
-        source = "" if has_sentry else " --from STATE_FILE"
+        source = "" if has_sentry else " --from /run/old-state.json"
         steps.append([f"Activate the cluster on {replica}:", f"  {_CMKMS} cluster activate{source}"])
+        if has_sentry:
+            steps[-1].append(f"If the chain cannot advance without this validator, add --from {_STATE_COPY}.")
+        if has_sentry:
+            steps[-1].append("If the chain cannot advance without this validator, add --from /run/old-state.json.")
     return [*lines, *_numbered(steps)]
 
 

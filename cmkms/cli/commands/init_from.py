@@ -1,0 +1,189 @@
+"""`cmkms init --from`: create a standalone home that is ready to take over from a running node or tmkms.
+
+The old signer is only read. Whatever could make the cutover fail is checked here, while that signer is still signing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import socket
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+import typer
+from msgspec.structs import replace
+
+from cmkms.cli.home_setup import make_home
+from cmkms.cli.migration.blocks import require_current_state
+from cmkms.cli.migration.dialing import stop_dialing
+from cmkms.cli.migration.keys import read_key
+from cmkms.cli.migration.old_signer import OldSigner, SignerKind, old_signer_of, only_chain, remember
+from cmkms.cli.migration.signers import ForeignChain, dialable
+from cmkms.cli.migration.sources import find_chains
+from cmkms.cli.terminal import CommandPrefix, print_steps, printable
+from cmkms.common.hardening import harden_process
+from cmkms.common.tcp import listen
+from cmkms.config.files import is_missing
+from cmkms.config.home import Home
+from cmkms.config.ids import key_named
+from cmkms.config.load import standalone_entry
+from cmkms.config.model import HostPort
+from cmkms.config.redaction import redact_url
+from cmkms.config.settings import HTTP_ADDR
+from cmkms.config.syntax import parse_listen_addr, parse_validator_addr
+from cmkms.config.value_sources import Flags, split_list
+from cmkms.config.writing import check_flags, render_sample, with_standalone_peer
+from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.files import create_durably
+from cmkms.keys.file import load_key_file, write_key_file
+from cmkms.keys.types import WholeKey
+from cmkms.nodes.rpc.endpoint import RpcError
+from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
+from cmkms.nodes.rpc.standing import Standing
+
+_SIGNER_PORT_OFFSET: Final = 2
+"""By convention, a node with RPC on port 26657 listens for its signer on 26659. This keeps a host's nodes apart."""
+_PORTS_TO_TRY: Final = 20
+
+
+def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> None:
+    """Create `home` for the validator whose signer is configured at `path`. `flags` override what is found there."""
+    harden_process()
+    if wants_shares or len(split_list(flags.peer)) > 1:
+        raise OperatorError("--from creates a standalone replica; for a cluster, use `cmkms import`")
+    if not is_missing(home.config_file):
+        raise OperatorError(
+            f"{home.path} is already a home directory. Nothing was changed. Continue with `cmkms start`, or choose a "
+            "different --home"
+        )
+    chain = only_chain(path, find_chains([path]))
+    signer = old_signer_of(chain)
+    key = read_key([chain])
+    signer.require_writable(signer.key)
+
+    flags = replace(flags, id=flags.id or socket.gethostname().partition(".")[0])
+    check_flags(flags)
+    flags = replace(flags, rpc=split_list(flags.rpc) or (_own_rpc(chain),))
+    standing = _verified_standing(flags, chain, signer, key)
+    require_current_state(standing, signer, key_named(standing.network), key.pub_key)
+
+    validator_addr = flags.validator_addr or _validator_addr(chain)
+    flags = replace(flags, chain_id=standing.network, validator_addr=validator_addr, http_addr=_http_addr(flags))
+    if not flags.peer and not flags.raft_addr:
+        # No peer connects yet, but the replica listens all the same.
+        entry = standalone_entry(flags.id or "", None)
+        flags = replace(flags, peer=(str(replace(entry, addr=_first_free(entry.addr))),))
+    flags = with_standalone_peer(flags)
+    check_flags(flags)
+    _write_home(home, flags, signer, key)
+    _print_result(home, flags, signer, key, standing)
+
+
+def _own_rpc(chain: ForeignChain) -> str:
+    """Return the address of the node's RPC. tmkms does not know it, so assume the default port on the node's host."""
+    if chain.node is None:
+        host = parse_validator_addr(_validator_addr(chain)[0]).host
+        return f"http://{HostPort(host or '127.0.0.1', DEFAULT_PORT)}"
+    with suppress(ValueError):
+        # The setting may list several addresses.
+        listening = parse_listen_addr(chain.node.rpc_laddr.partition(",")[0].removeprefix("tcp://"))
+        return f"http://{HostPort('127.0.0.1', listening.port) if listening.is_every_interface else listening}"
+    raise OperatorError(f"{chain.home}: the node serves no RPC over TCP; pass --rpc with a sentry's URL")
+
+
+def _verified_standing(flags: Flags, chain: ForeignChain, signer: OldSigner, key: WholeKey) -> Standing:
+    """Return the chain's view from the first endpoint, once it has shown that `key` is the validator's."""
+    try:
+        standing = Standing(flags.rpc[0])
+        is_validator = standing.validator_address == key.address or key.address in standing.powers
+    except RpcError as error:
+        raise OperatorError(
+            f"cannot check the key against the running node: {error}. Nothing was written. Start the node, or pass "
+            "--rpc with the URL of its RPC or of a sentry's"
+        ) from None
+    # A node's genesis file may be out of date, whereas tmkms signs only for the chain that it names.
+    expected = flags.chain_id or (chain.id if signer.kind is SignerKind.TMKMS else None)
+    if expected not in {None, standing.network}:
+        raise OperatorError(
+            f"{standing.node.name} is on chain {standing.network}, not {expected}. Nothing was written. Pass --rpc "
+            "with a node of that chain"
+        )
+    if not is_validator:
+        raise OperatorError(
+            f"{signer.key} is the key of {key.address}, which {standing.node.name} neither uses nor lists as a "
+            f"validator of {standing.network}. Nothing was written. Name the signer that is running now"
+        )
+    return standing
+
+
+def _validator_addr(chain: ForeignChain) -> tuple[str, ...]:
+    """Return the addresses that tmkms dials, or choose one for a node that has no remote signer yet."""
+    if chain.node is None:
+        try:
+            addresses = tuple(map(dialable, chain.nodes))
+        except ValueError as error:
+            raise OperatorError(f"{chain.home}: the node's address is unusable: {error}") from None
+        if not addresses:
+            raise OperatorError(f"{chain.home} has no [[validator]] for {chain.id}")
+        return addresses
+    rpc_port = DEFAULT_PORT
+    with suppress(OperatorError):
+        rpc_port = urlsplit(_own_rpc(chain)).port or DEFAULT_PORT
+    return (f"tcp://{_first_free(HostPort('127.0.0.1', rpc_port + _SIGNER_PORT_OFFSET))}",)
+
+
+def _http_addr(flags: Flags) -> str:
+    """Return a free address for the status page. Nodes often use the default port themselves."""
+    if flags.http_addr is None:
+        return str(_first_free(parse_listen_addr(HTTP_ADDR.default or "")))
+    try:
+        asyncio.run(listen(parse_listen_addr(flags.http_addr))).close()
+    except UnavailableError as error:
+        raise OperatorError(f"--http-addr: {error}. Nothing was written") from None
+    return flags.http_addr
+
+
+def _first_free(preferred: HostPort) -> HostPort:
+    for port in range(preferred.port, preferred.port + _PORTS_TO_TRY):
+        with suppress(OSError, OverflowError), socket.create_server((preferred.host, port)):
+            return HostPort(preferred.host, port)
+    raise OperatorError(f"{preferred} and the ports after it are in use; free one, or pass another address")
+
+
+def _write_home(home: Home, flags: Flags, signer: OldSigner, key: WholeKey) -> None:
+    """Write config.toml last, so that an interrupted command leaves no home that could start, and can be repeated."""
+    key_id = key_named(flags.chain_id or "")
+    make_home(home)
+    if is_missing(home.default_key_file):
+        write_key_file(home.default_key_file, key)
+    elif load_key_file(home.default_key_file).pub_key != key.pub_key:
+        raise OperatorError(f"{home.default_key_file} is another validator's key; choose a different --home")
+    remember(home, key_id, signer)
+    if signer.kind is SignerKind.TMKMS:
+        stop_dialing(home, key_id)
+    create_durably(home.config_file, render_sample(flags).encode())
+
+
+def _print_result(home: Home, flags: Flags, signer: OldSigner, key: WholeKey, standing: Standing) -> None:
+    facts = {
+        "replica": f"{flags.id}, standalone",
+        "chain": f"{standing.network}, at height {standing.latest_block}",
+        "validator": f"{key.address}, from {signer.key}",
+        "node": ", ".join(flags.validator_addr),
+        "rpc": ", ".join(map(redact_url, flags.rpc)),
+        "status page": f"http://{flags.http_addr}/",
+    }
+    typer.echo(
+        printable(f"Created {shlex.quote(str(home.path))}. Nothing else was changed, so {signer.name} still signs.")
+    )
+    for label, text in facts.items():
+        typer.echo(printable(f"  {label:12} {text}"))
+    print_steps(
+        [
+            f"Start the replica, which leaves {signer.name} alone for now:\ncmkms start{CommandPrefix.after}",
+            f"In another terminal, cut over:\ncmkms cluster activate{CommandPrefix.after}",
+        ]
+    )

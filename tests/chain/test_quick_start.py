@@ -1,0 +1,162 @@
+"""The README's commands take a real validator to cmkms and back, from a node's local key and from tmkms."""
+
+import json
+import re
+import signal
+
+import pytest
+
+from tests.chain.first_machine import CHAIN, SECONDS, SOLE, TENTH, Machine, in_readme
+from tests.support.binaries import COMETBFT_0_38, TMKMS
+from tests.support.timeouts import wait_until
+
+pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
+
+PROGRAMS = (COMETBFT_0_38, TMKMS)
+
+_ALLOWED_MISSES = 3
+
+either_signer = pytest.mark.parametrize("with_tmkms", [False, True], ids=["node", "tmkms"])
+either_power = pytest.mark.parametrize("powers", [SOLE, TENTH], ids=["sole", "tenth"])
+
+
+@pytest.fixture
+def make_machine(tmp_path, make_node, ended):
+    return lambda powers, with_tmkms=False: Machine(tmp_path, make_node, ended, powers, with_tmkms=with_tmkms)
+
+
+def cost_of_restart(machine):
+    """Return how many blocks the node misses when it restarts with its local key, which tmkms's node need not do."""
+    if machine.tmkms:
+        return 0
+    first = machine.wait_for_vote()
+    machine.restart_node()
+    return len(machine.missed(first, machine.wait_for_vote()))
+
+
+def assert_signing(machine):
+    machine.wait_for_vote()
+    assert machine.status().startswith("CAN SIGN")
+
+
+@either_power
+@either_signer
+def test_validator_moves_to_cmkms_and_back(make_machine, powers, with_tmkms, figure):
+    machine = make_machine(powers, with_tmkms)
+    allowed = 0 if powers == SOLE else _ALLOWED_MISSES + cost_of_restart(machine)
+    key = machine.key_file.read_bytes()
+    before = machine.wait_for_vote()
+
+    machine.set_up()
+    wait_until(lambda: "has not taken over" in machine.status(), SECONDS)
+    activation = machine.activate()
+    machine.follow(activation)
+    said = activation.finish()
+    first_vote, reported = map(int, re.search(r"done: block (\d+) .* Missed blocks: (\d+)", said).groups())
+    assert not machine.missed(first_vote, first_vote)
+    assert not machine.key_file.exists()
+    assert_signing(machine)
+    assert "nothing was changed" in machine.activate().finish()
+    between = machine.wait_for_vote()
+    there = machine.missed(before, between)
+    assert len(there) == reported <= allowed
+
+    machine.go_back()
+    back = machine.missed(between, machine.wait_for_vote())
+    assert len(back) <= allowed
+    assert machine.key_file.read_bytes() == key
+    assert "exported to another signer" in machine.status()
+    assert "already been exported" in machine.type(in_readme("cmkms state export")).finish(2)
+    figure(f"missed {len(there)} blocks on the way there and {len(back)} on the way back, of {allowed} allowed")
+
+
+@either_power
+@either_signer
+def test_second_cutover_follows_the_way_back(make_machine, powers, with_tmkms):
+    machine = make_machine(powers, with_tmkms)
+    machine.set_up()
+    activation = machine.activate()
+    machine.follow(activation)
+    activation.finish()
+    machine.go_back()
+    machine.wait_for_vote()
+
+    activation = machine.activate(answer=f"{CHAIN}\n")
+    machine.follow(activation)
+    assert "done: block" in activation.finish()
+    assert not machine.key_file.exists()
+    assert_signing(machine)
+
+
+def test_waiting_replica_does_not_displace_tmkms(make_machine):
+    machine = make_machine(SOLE, with_tmkms=True)
+    machine.set_up()
+    for _ in range(2):
+        machine.tmkms.stop()
+        wait_until(lambda: "does not dial the node" in machine.status(), SECONDS)
+        machine.tmkms.start()
+        machine.wait_for_vote()
+    assert "nothing was changed" in machine.activate(answer="n\n").finish(1)
+    assert machine.key_file.exists()
+
+
+@either_signer
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["ctrl-c", "kill"])
+def test_interrupted_cutover_continues(make_machine, with_tmkms, number):
+    machine = make_machine(TENTH, with_tmkms)
+    machine.set_up()
+    activation = machine.activate()
+    machine.follow(activation)
+    activation.end(number)
+
+    activation = machine.activate()
+    activation.expect("The old key is now")
+    activation.end(number)
+    if not with_tmkms:
+        machine.restart_node()  # Without its key, the node resets its state.
+
+    assert "done: block" in machine.activate().finish()
+    assert_signing(machine)
+
+
+@pytest.mark.parametrize("order", ["switched-first", "stopped-first", "replica-last", "reset-after-key-moved"])
+def test_sole_validator_resumes_in_any_order(make_machine, order):
+    machine = make_machine(SOLE)
+    laddr = re.search(r"node +(tcp://\S+)", machine.type(in_readme("cmkms init")).finish())[1]
+    machine.node.stop()
+    machine.point_node_at(laddr)
+    if order == "replica-last":
+        activation = machine.activate()
+        activation.expect("no replica is running")
+        machine.start_replica()
+    else:
+        machine.start_replica()
+    if order == "stopped-first":
+        activation = machine.activate()
+        activation.expect("restart the node")
+        assert machine.status().startswith("CANNOT SIGN")
+    machine.node.start()
+    if order in {"switched-first", "reset-after-key-moved"}:
+        wait_until(machine.node.height, SECONDS)
+        activation = machine.activate()
+    if order == "reset-after-key-moved":
+        activation.expect("The old key is now")
+        activation.end()
+        machine.node.kill_9()
+        machine.node.start()
+        wait_until(lambda: json.loads(machine.state_file.read_text())["height"] == "0", SECONDS)
+        activation = machine.activate()
+    assert "done: block" in activation.finish()
+    assert_signing(machine)
+
+
+def test_accidental_start_without_the_signer_address_cannot_sign(make_machine):
+    machine = make_machine(TENTH)
+    machine.set_up()
+    activation = machine.activate()
+    machine.follow(activation)
+    activation.finish()
+    machine.point_node_at("")
+    machine.restart_node()
+    wait_until(machine.node.height, SECONDS)
+    assert machine.node.ask("status")["validator_info"]["address"] != machine.address
