@@ -10,7 +10,7 @@ import typer.main
 
 from cmkms.cli import app
 
-PAGE = Path(__file__).with_name("COMMANDS.md")
+PAGE = Path(__file__).parent / "reference/COMMANDS.md"
 INTRO = """# Command reference
 
 This page lists every command and its options. [REFERENCE](REFERENCE.md) covers the settings and exit codes."""

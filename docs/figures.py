@@ -12,7 +12,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-DOCS = Path(__file__).resolve().parent
+ROOT = Path(__file__).resolve().parents[1]
+DESIGN = ROOT / "docs/design"
 Rows = Iterator[tuple[str, list[str]]]
 """The text that identifies each row, and the cells that follow its first."""
 
@@ -38,6 +39,9 @@ SUMMARIES = {
 _COUNTED = frozenset({"failed", "violations", "missed", "cases", "decoders"})
 """Fields that may hold a collection, of which the summary shows the length."""
 
+_OUTPUT_OPTION = re.compile(r" (?:--out |--json |OUT=)\S+")
+"""Left out of the commands shown, so that a reader who runs one does not overwrite the published result."""
+
 _INVARIANT_ROW = re.compile(r"\| (?P<states>[\d,]+) \|[^|]+\|[^|]+\| holds \|$", re.MULTILINE)
 """The last cells of a case whose invariant holds: states, depth, seconds and result."""
 _MUTATION_COMMAND = re.compile(r"by (`.+?`)")
@@ -46,20 +50,20 @@ _MUTATION_SCORE = re.compile(r"\*\*(\d+ of \d+) bugs")
 
 def result(name: str) -> dict[str, Any]:
     """Return the contents of a result file."""
-    return json.loads((DOCS / "proof" / f"{name}.json").read_text(encoding="utf-8"))
+    return json.loads((DESIGN / "proof" / f"{name}.json").read_text(encoding="utf-8"))
 
 
 def pages() -> dict[Path, str]:
     """Return the content of each page, with current figures."""
     tables = {
-        DOCS / "proof/README.md": {
+        DESIGN / "proof/README.md": {
             "Campaigns": _campaigns(),
             "Soak test": _soak(),
             "Signing gaps by fault": _gaps(),
             "Missed blocks with and without the relay": _outages(),
             "Routine work": _outages(),
         },
-        DOCS.parent / "benchmarks/README.md": {
+        ROOT / "benchmarks/README.md": {
             "Signing latency": _latency(),
             "Failover": _failover(),
             "Power failures": _power_comparison(),
@@ -89,14 +93,15 @@ def _campaigns() -> Rows:
     for name, summary in SUMMARIES.items():
         fields = result(name)
         counts = {key: len(fields[key]) for key in _COUNTED & fields.keys() if not isinstance(fields[key], int)}
-        yield f"({name}.json)", [f"`{fields['command']}`", summary.format_map(fields | counts)]
+        command = _OUTPUT_OPTION.sub("", fields["command"])
+        yield f"({name}.json)", [f"`{command}`", summary.format_map(fields | counts)]
     yield "results.md", _model_checking()
     yield "mutations.md", _mutations()
 
 
 def _model_checking() -> list[str]:
     """Summarize the page that `make spec` generates, which is the only record of its results."""
-    page = (DOCS / "spec/results.md").read_text(encoding="utf-8")
+    page = (DESIGN / "spec/results.md").read_text(encoding="utf-8")
     states = [int(row["states"].replace(",", "")) for row in _INVARIANT_ROW.finditer(page)]
     violations = page.count("| VIOLATED |")
     summary = f"{len(states)} configurations, {sum(states):,} states; {violations} variants without one rule fail"
@@ -105,7 +110,7 @@ def _model_checking() -> list[str]:
 
 def _mutations() -> list[str]:
     """Return the command and the score from the page that the mutation campaign generates."""
-    page = (DOCS / "proof/mutations.md").read_text(encoding="utf-8")
+    page = (DESIGN / "proof/mutations.md").read_text(encoding="utf-8")
     return [_MUTATION_COMMAND.findall(page)[0], _MUTATION_SCORE.findall(page)[0]]
 
 

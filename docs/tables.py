@@ -19,7 +19,7 @@ from tests.support.statuses import CHAIN, MISSING, STATUS, peer
 
 def pages() -> dict[Path, str]:
     """Return the content of each page."""
-    directory = Path(__file__).parent
+    directory = Path(__file__).parent / "reference"
     return {
         directory / "CONFIGURATION.md": _page(_configuration(), "cmkms/config/settings.py"),
         directory / "METRICS.md": _page(_metrics(), "the output of /metrics"),

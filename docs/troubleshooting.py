@@ -1,5 +1,7 @@
 """Generate the troubleshooting pages from `cmkms/problems/manual.toml`. Run it with `make docs`."""
 
+import posixpath
+import re
 from pathlib import Path
 
 from cmkms.problems.actions import Platform
@@ -12,8 +14,13 @@ def pages() -> dict[Path, str]:
     """Return the content of each page."""
     parts: dict[Path, list[str]] = {}
     for section in sections(Platform.HOST):
-        parts.setdefault(Path(__file__).parent / section.page, []).append(_section(section))
+        parts.setdefault(Path(__file__).parent / section.page, []).append(_rebase(_section(section), section.page))
     return {path: "\n\n".join([*texts, NOTICE]) + "\n" for path, texts in parts.items()}
+
+
+def _rebase(text: str, page: str) -> str:
+    """Make the links, which the catalog writes relative to docs/, relative to `page`."""
+    return re.sub(r"(?<=\]\()[^)#]+", lambda link: posixpath.relpath(link[0], posixpath.dirname(page)), text)
 
 
 def _section(section: Section) -> str:

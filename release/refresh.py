@@ -56,10 +56,14 @@ CAMPAIGNS: Final = (
     Campaign("docs/design/proof/kills.json", "-m tests.process.faults.kills --kills 150 --seed 2000"),
     Campaign("docs/design/proof/outages.json", "-m tests.chain.outages --out {}", is_timed=True),
     Campaign(
-        "docs/design/proof/liveness.json", "-m tests.process.faults.partitions.liveness --times 3 --json {}", is_timed=True
+        "docs/design/proof/liveness.json",
+        "-m tests.process.faults.partitions.liveness --times 3 --json {}",
+        is_timed=True,
     ),
     Campaign("docs/design/proof/precommits.json", "-m pytest -m slow tests/chain/test_leader_kills.py", is_timed=True),
-    Campaign("docs/design/proof/failover.json", "benchmarks/failover.py --case leader --blows 12 --json {}", is_timed=True),
+    Campaign(
+        "docs/design/proof/failover.json", "benchmarks/failover.py --case leader --blows 12 --json {}", is_timed=True
+    ),
     Campaign(
         "docs/design/proof/latency.json",
         "benchmarks/sign_latency.py --transport tcp --tmkms .cache/go-bin/tmkms@0.15.0/bin/tmkms --json {}",

@@ -5,7 +5,7 @@ body:
     attributes:
       value: >-
         If this could make a validator double-sign or expose a key, do not file it here. Report it privately as described in SECURITY.md.
-        [Troubleshooting](../blob/HEAD/docs/TROUBLESHOOTING.md) explains most messages.
+        [Troubleshooting](../blob/HEAD/docs/reference/TROUBLESHOOTING.md) explains most messages.
   - type: textarea
     id: what
     attributes:

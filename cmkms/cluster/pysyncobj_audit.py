@@ -11,7 +11,7 @@ from cmkms.core.errors import OperatorError
 
 AUDITED_VERSION: Final = "0.3.17"
 AUDITED_SHA256: Final = "db2a77da4e2ac7e51143a5b97c230f46014ebf314fcbeabe6012723962438a5a"
-"""The `source_digest` of the audited version. Change it only after reviewing the diff, and update docs/design/adr/0009."""
+"""The `source_digest` of the audited version. Review the diff before changing it, and update docs/design/adr/0009."""
 
 
 _INSTALL: Final = f"install exactly pysyncobj=={AUDITED_VERSION} (pip install --force-reinstall from the lock file)"

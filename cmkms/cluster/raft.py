@@ -1,8 +1,8 @@
 """The Raft adapter around pysyncobj, which tallies votes, sends heartbeats and replicates changes to the view.
 
-This is the only module that uses pysyncobj's private names; docs/design/adr/0009 explains why the library's known defects are
-harmless here. As wrapped, it uses no threads, sockets or files, pickles nothing and makes no decisions based on its own
-clock. Calls are not re-entrant, and any exception terminates the process.
+This is the only module that uses pysyncobj's private names; docs/design/adr/0009 explains why the library's known
+defects are harmless here. As wrapped, it uses no threads, sockets or files, pickles nothing and makes no decisions
+based on its own clock. Calls are not re-entrant, and any exception terminates the process.
 """
 
 from __future__ import annotations

@@ -42,5 +42,5 @@ def provenance(name):
 
 def record_result(name, figures):
     """Write a test's result file to docs/design/proof/, or to the directory in `CMKMS_TEST_RESULTS`."""
-    directory = Path(os.environ.get("CMKMS_TEST_RESULTS") or _REPOSITORY / "docs" / "proof")
+    directory = Path(os.environ.get("CMKMS_TEST_RESULTS") or _REPOSITORY / "docs/design/proof")
     (directory / name).write_text(json.dumps(provenance(name) | figures, indent=2) + "\n")

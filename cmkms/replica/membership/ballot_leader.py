@@ -3,9 +3,9 @@
 It queries the members and counts their responses. Each guard validates every request against
 `core/membership/rules.py`, so this module is responsible only for liveness, not for safety.
 
-A ballot has the four steps that docs/design/SAFETY_REVIEW.md describes: close, agree, vote and install. The leader collects
-responses in the first three, and each guard takes the last one by itself. Before step 1, the leader also checks that
-enough members are ready, so that a ballot that cannot succeed does not pause signing.
+A ballot has the four steps that docs/design/SAFETY_REVIEW.md describes: close, agree, vote and install. The leader
+collects responses in the first three, and each guard takes the last one by itself. Before step 1, the leader also
+checks that enough members are ready, so that a ballot that cannot succeed does not pause signing.
 
 The ballot number determines the leader, and each member advances to the next ballot on a growing monotonic timeout.
 `docs/design/adr/0014-members-choose-the-next-roster.md` explains why the members converge.

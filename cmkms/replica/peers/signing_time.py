@@ -1,4 +1,4 @@
-"""Estimate and publish how long a signature would take if this replica led (docs/design/adr/0012-leader-election.md)."""
+"""Estimate and publish how long a signature would take if this replica led (docs/design/adr/0012)."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from typing import Final
 
 __all__ = ["MissingError", "compiler", "spin"]
 
-_CACHE: Final = Path(os.environ.get("CMKMS_TEST_CACHE") or Path(__file__).resolve().parents[2] / ".cache") / "spin"
+_CACHE: Final = Path(os.environ.get("CMKMS_TEST_CACHE") or Path(__file__).resolve().parents[3] / ".cache") / "spin"
 _SECONDS: Final = 300
 """Timeout for one apt command. A host with no package lists first has to download about 10 MB."""
 _APT: Final = """\

@@ -9,7 +9,7 @@ from tests.support.markdown import repository, section
 def test_audit_guide_lists_every_core_module():
     core = repository() / "cmkms" / "core"
     files = {str(file.relative_to(core)) for file in core.rglob("*.py") if file.name != "__init__.py"}
-    page = section((repository() / "docs" / "ARCHITECTURE.md").read_text(), "Auditing the core")
+    page = section((repository() / "docs/design/ARCHITECTURE.md").read_text(), "Auditing the core")
     reading_order = page.split("### Reading order")[1]
     rows = [line for line in reading_order.splitlines() if line.startswith("| ")]
     assert {file for row in rows for file in re.findall(r"`([\w/]+\.py)`", row.split("|")[1])} == files

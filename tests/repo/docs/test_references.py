@@ -25,8 +25,9 @@ def stale(text: str) -> list[str]:
 
 @pytest.mark.parametrize("pattern", ["*", *(f"{name}/**/*" for name in (".ci", ".github", *DIRECTORIES))])
 def test_mentioned_paths_exist(pattern):
-    # Other tests cover Markdown, and JSON files hold recorded data.
+    # Other tests cover Markdown and the released links, and JSON files hold recorded data.
     files = [file for file in repository().glob(pattern) if file.suffix not in {".md", ".json", ".pyc"}]
+    files = [file for file in files if file.name != "released_links.txt"]
     texts = {file: file.read_text(errors="replace") for file in files if file.is_file() and not file.samefile(__file__)}
     if pattern.startswith("tests/"):  # A path that is a whole string may refer to a scratch or historical checkout.
         texts = {file: re.sub(r'"[\w./]+"', "", text) for file, text in texts.items()}

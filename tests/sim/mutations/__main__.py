@@ -12,7 +12,7 @@ from tests.sim.mutations.bug import BUGS
 from tests.sim.mutations.hunt import hunt_by_name
 from tests.sim.mutations.table import document, summary
 
-TABLE = Path(__file__).parents[3] / "docs" / "proof" / "mutations.md"
+TABLE = Path(__file__).parents[3] / "docs/design/proof/mutations.md"
 
 
 def main(arguments=None):

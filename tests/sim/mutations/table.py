@@ -12,7 +12,8 @@ Digest of the code: `{digest}`.
 
 A simulation is only as good as the bugs it can detect. To measure that, we inject bugs into cmkms one at a time, only
 within the test process. Each bug violates one rule and must be detected by a simulation, such as the
-[fault campaign](../../tests/sim/campaign/README.md); unit tests do not count. **{caught} of {all} bugs are detected.**
+[fault campaign](../../../tests/sim/campaign/README.md); unit tests do not count.
+**{caught} of {all} bugs are detected.**
 
 `--hunts {hunts}` is the number of searches per bug, each over its own range of seeds. A seed counts only if it passes
 without the bug. The last column gives the median number of seeds needed, and notes any searches that failed.

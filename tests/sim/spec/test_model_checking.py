@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.markdown import section
 
-SPEC = Path(__file__).resolve().parents[3] / "docs" / "spec"
+SPEC = Path(__file__).resolve().parents[3] / "docs/design/spec"
 CHECK = SPEC / "check.py"
 QUICK_SECONDS = 280  # for a busy machine; an idle one needs a few seconds
 
@@ -90,7 +90,7 @@ def test_unexpected_violation_fails_the_run(tmp_path):
             shutil.copy(file, tmp_path)
     model = tmp_path / "quorum.pml"
     model.write_text("#define BREAK_STRICT\n" + model.read_text())
-    cache = os.environ.get("CMKMS_TEST_CACHE") or str(SPEC.parents[1] / ".cache")
+    cache = os.environ.get("CMKMS_TEST_CACHE") or str(SPEC.parents[2] / ".cache")
     done = check("--only", "3 to 1", script=tmp_path / "check.py", CMKMS_TEST_CACHE=cache)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "expected: holds" in done.stdout

@@ -34,7 +34,7 @@ def test_repeated_confirmation_states_the_condition_for_the_confirmed_height():
     assert CONDITION in str(NodeGaveUpBeforeConfirmation("c-1", 12, 9))
 
 
-@pytest.mark.parametrize("page", ["INCIDENTS", "OPERATING", "SAFETY", "TROUBLESHOOTING"])
+@pytest.mark.parametrize("page", ["INCIDENTS", "OPERATING", "SAFETY", "reference/TROUBLESHOOTING"])
 def test_manual_states_the_condition(page):
     words = (repository() / "docs" / f"{page}.md").read_text().split()
     assert CONDITION.replace("height 9", "that height") in " ".join(words).replace("height HEIGHT", "that height")

@@ -1,4 +1,4 @@
-"""Check that the installed pysyncobj is the audited version. If this fails, review the diff and docs/design/adr/0009."""
+"""Check that the installed pysyncobj is the audited version. If not, review the diff and docs/design/adr/0009."""
 
 import shutil
 import sys

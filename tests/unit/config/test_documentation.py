@@ -10,7 +10,7 @@ from cmkms.config import settings
 from cmkms.config.load import load_config
 from cmkms.config.value_sources import Flags
 
-DOCS = Path(__file__).parents[3] / "docs"
+DOCS = Path(__file__).parents[3] / "docs/reference"
 REFERENCE = (DOCS / "REFERENCE.md").read_text()
 
 TABLES = {

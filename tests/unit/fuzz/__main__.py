@@ -1,7 +1,7 @@
 """Fuzz every decoder in turn on all CPUs, with a new seed for each round.
 
-Usage: `python -m tests.unit.fuzz --minutes N`. Writes the results to docs/design/proof/fuzzing.json and exits with 1 if there
-were failures.
+Usage: `python -m tests.unit.fuzz --minutes N`. Writes the results to docs/design/proof/fuzzing.json and exits with 1
+if there were failures.
 """
 
 import argparse

@@ -19,7 +19,7 @@ from tests.support.statuses import CHAIN, MISSING, peer
 from tests.support.statuses import STATUS as HEALTHY
 
 ADDRESS = "tcp://10.0.0.1:26659"
-DOCUMENT = Path(__file__).parents[3] / "docs" / "METRICS.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/reference/METRICS.md"
 CONFIGS = Path(__file__).parents[3] / "configs"
 
 ON_CHAIN = OnChain(height=100, signed=99, missed=12, window=10_000, may_miss=9_500)
