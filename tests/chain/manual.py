@@ -1,7 +1,6 @@
 """Take commands and settings from the manual, so that a test follows a procedure as it is printed."""
 
 import re
-from copy import copy
 
 from tests.support.markdown import fences, inline_code, repository, section
 
@@ -17,12 +16,6 @@ class Section:
     def __getitem__(self, prefix):
         [code] = (code for code in self._code if code.startswith(prefix))
         return code
-
-    def __or__(self, other):
-        """Join two sections that make up one procedure."""
-        joined = copy(self)
-        joined._code = self._code | other._code
-        return joined
 
 
 def with_validator_addr(config, line):

@@ -15,8 +15,7 @@ from tests.support.recovery_key import set_recovery_key
 from tests.support.relay_process import Relay
 from tests.support.timeouts import wait_until
 
-PAGE = Section("WITHOUT_ANSIBLE.md", "Connecting another node") | Section("OPERATING.md", "Moving the node")
-"""The whole procedure, with the first step done by hand."""
+PAGE = Section("OPERATING.md", "Moving the node")
 
 
 class Move:

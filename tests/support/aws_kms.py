@@ -18,7 +18,7 @@ REGION = "eu-west-1"
 ACCESS_KEY_ID = "DUMMYACCESSKEY"
 SECRET_ACCESS_KEY = "dummy-s3cret-access-key"
 SIGNING_ONLY = frozenset({"GetPublicKey", "Sign"})
-"""The operations that docs/KEYS.md allows a replica."""
+"""The operations that docs/reference/KEY_STORES.md allows a replica."""
 
 _MAX_MESSAGE_BYTES = 4096
 _ACCOUNTS = count(111122223333)

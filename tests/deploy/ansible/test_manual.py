@@ -133,7 +133,7 @@ def point_at_relay(site, name, page):
 
 @pytest.mark.parametrize("shares", [False, True], ids=["whole key", "shares"])
 def test_node_moves_without_missing_a_block_and_is_replaced_once_lost(site, sdk_chain, archive, shares, figure):
-    page = Section("WITHOUT_ANSIBLE.md", "Connecting another node") | Section("OPERATING.md", "Moving the node")
+    page = Section("OPERATING.md", "Moving the node")
     both, only_new = (page[f'validator_addr = ["tcp://{first}'] for first in ("OLD_ID", "NEW_ID"))
     site.variables["cmkms_shares"] = shares
     deploy_and_sign(site, sdk_chain)

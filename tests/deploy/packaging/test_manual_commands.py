@@ -116,7 +116,7 @@ async def test_one_of_two_chains_moves_to_tmkms_and_back(site):
                 await stack.enter_async_context(node)
             yield node
 
-    await everywhere(without_sentries(printed("reference/REFERENCE", "chain add testnet-2")))
+    await everywhere(without_sentries(printed("CHAINS", "chain add testnet-2")))
     await everywhere(f"{CMKMS} cluster wait --skip-inactive")
     await run(f"{CMKMS} cluster activate testnet-2 --never-signed --yes")
 

@@ -47,7 +47,7 @@ def test_no_unit_or_recipe_mounts_a_runtime_directory():
     files = [*CONFIGS.rglob("*.service"), *CONFIGS.rglob("*.md"), *DOCS.rglob("*.md")]
     mounts = re.compile(r"(?:ReadWrite|ReadOnly|Bind|BindReadOnly)Paths=([^`\n]*)")
     mounted = {file: " ".join(mounts.findall(file.read_text())) for file in files}
-    assert mounted[DOCS / "CHAINS.md"] == mounted[RELAY] == "/run"
+    assert mounted[DOCS / "reference/CONNECTIONS.md"] == mounted[RELAY] == "/run"
     assert not [file for file, paths in mounted.items() if "/run/" in paths]
 
 

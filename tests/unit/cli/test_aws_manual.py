@@ -15,7 +15,7 @@ from cmkms.keys.file import load_key_file
 from tests.support.aws_kms import REGION, SIGNING_ONLY
 
 ROOT = Path(__file__).parents[3]
-MANUAL = (ROOT / "docs/KEYS.md").read_text()
+MANUAL = (ROOT / "docs/reference/KEY_STORES.md").read_text()
 ALIAS = "alias/validator"
 ACCOUNT = "111122223333"
 KEY_ARN = f"arn:aws:kms:{REGION}:{ACCOUNT}:key/1234abcd-12ab-34cd-56ef-1234567890ab"
@@ -53,7 +53,7 @@ def run(model, kms, command):
 
 def policies(key_arn=KEY_ARN):
     """Return the manual's key policy and IAM policy."""
-    blocks = re.findall(r"```json\n(.*?)```", MANUAL[MANUAL.index("### AWS KMS") :], re.DOTALL)
+    blocks = re.findall(r"```json\n(.*?)```", MANUAL[MANUAL.index("## AWS KMS") :], re.DOTALL)
     return [json.loads(block.replace("KEY_ARN", key_arn)) for block in blocks[:2]]
 
 

@@ -66,7 +66,7 @@ def server():
 
 @pytest.fixture
 def bao(server):
-    """An empty OpenBao, set up as in docs/KEYS.md."""
+    """An empty OpenBao, set up as in docs/reference/KEY_STORES.md."""
     server.ask("DELETE", "sys/mounts/secret")
     server.do("POST", "sys/mounts/secret", {"type": "kv", "options": {"version": "2"}})
     server.allow({"secret/data/validator": ["create", "read"], "secret/data/passphrase": ["read"]})
