@@ -126,8 +126,8 @@ failover: $(DEV) ## measure how long signing pauses when a replica is killed or 
 	$(BIN)/python benchmarks/failover.py $(BENCH_ARGS)
 
 .PHONY: spec
-spec: $(RUNTIME) ## check the formal model with Spin and write docs/design/spec/results.md (several minutes)
-	$(BIN)/python docs/design/spec/check.py $(or $(SPEC_ARGS),--results docs/design/spec/results.md)
+spec: $(RUNTIME) ## check the formal model with Spin and write docs/design/spec/results.json (several minutes)
+	$(BIN)/python docs/design/spec/check.py $(or $(SPEC_ARGS),--results docs/design/spec/results.json)
 
 ##@ Linting
 
@@ -193,9 +193,12 @@ format: $(DEV) ## format the code and apply ruff's automatic fixes
 docs: $(RUNTIME) ## generate the reference pages, and copy the published results into their tables
 	$(BIN)/python docs/commands.py
 	$(BIN)/python docs/troubleshooting.py
-	$(BIN)/python -m tests.support.gallery
 	$(BIN)/python -m docs.tables
 	$(BIN)/python docs/figures.py
+
+.PHONY: snapshot
+snapshot: $(RUNTIME) ## record the output of `cmkms status` in every state, in tests/data/status-screens.md
+	$(BIN)/python -m tests.support.gallery
 
 # One lock covers every supported Python on Linux. `make lock LOCK_ARGS=--upgrade` updates the versions.
 # The development lock is resolved first and constrains the others, so that a release ships the versions that were tested.

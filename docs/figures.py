@@ -23,6 +23,7 @@ SUMMARIES = {
     "core": "{lives:,} key lifetimes, {signatures:,} votes, {changes:,} membership changes, "
     "{signed_twice} double-signs",
     "verification": "{states:,} states, {walks:,} walks, no double-sign outside the exceptions",
+    "mutations": "{detected} of {bugs}",
     "roster": "{states:,} states, {lives:,} random runs, {failed} failures",
     "siege": "{lives:,} runs, {seen[things said]:,} messages from the attacker, {failed} failures",
     "kills": "{kills:,} kills, {signatures:,} signatures, {refused:,} requests refused, no double-sign",
@@ -36,16 +37,11 @@ SUMMARIES = {
     "soak": "{blocks:,} blocks, {leaders_killed} leaders killed, no precommit missed, [no leak](#soak-test)",
 }
 """What each campaign's row says. Where a claim has no figure, a failure ends the run before it writes a result."""
-_COUNTED = frozenset({"failed", "violations", "missed", "cases", "decoders"})
+_COUNTED = frozenset({"failed", "violations", "missed", "cases", "decoders", "bugs"})
 """Fields that may hold a collection, of which the summary shows the length."""
 
 _OUTPUT_OPTION = re.compile(r" (?:--out |--json |OUT=)\S+")
 """Left out of the commands shown, so that a reader who runs one does not overwrite the published result."""
-
-_INVARIANT_ROW = re.compile(r"\| (?P<states>[\d,]+) \|[^|]+\|[^|]+\| holds \|$", re.MULTILINE)
-"""The last cells of a case whose invariant holds: states, depth, seconds and result."""
-_MUTATION_COMMAND = re.compile(r"by (`.+?`)")
-_MUTATION_SCORE = re.compile(r"\*\*(\d+ of \d+) bugs")
 
 
 def result(name: str) -> dict[str, Any]:
@@ -95,23 +91,15 @@ def _campaigns() -> Rows:
         counts = {key: len(fields[key]) for key in _COUNTED & fields.keys() if not isinstance(fields[key], int)}
         command = _OUTPUT_OPTION.sub("", fields["command"])
         yield f"({name}.json)", [f"`{command}`", summary.format_map(fields | counts)]
-    yield "results.md", _model_checking()
-    yield "mutations.md", _mutations()
+    yield "results.json", _model_checking()
 
 
 def _model_checking() -> list[str]:
-    """Summarize the page that `make spec` generates, which is the only record of its results."""
-    page = (DESIGN / "spec/results.md").read_text(encoding="utf-8")
-    states = [int(row["states"].replace(",", "")) for row in _INVARIANT_ROW.finditer(page)]
-    violations = page.count("| VIOLATED |")
+    cases = json.loads((DESIGN / "spec/results.json").read_text(encoding="utf-8"))["cases"]
+    states = [case["states"] for case in cases if case["verdict"] == "holds"]
+    violations = sum(case["verdict"] == "VIOLATED" for case in cases)
     summary = f"{len(states)} configurations, {sum(states):,} states; {violations} variants without one rule fail"
     return ["`make spec`", summary]
-
-
-def _mutations() -> list[str]:
-    """Return the command and the score from the page that the mutation campaign generates."""
-    page = (DESIGN / "proof/mutations.md").read_text(encoding="utf-8")
-    return [_MUTATION_COMMAND.findall(page)[0], _MUTATION_SCORE.findall(page)[0]]
 
 
 def _soak() -> Rows:

@@ -26,7 +26,7 @@ COVERAGE: Final = {
     "docs/design/proof/kills.json": _SIGNER,
     "docs/design/proof/latency.json": _SIGNER,
     "docs/design/proof/liveness.json": _SIGNER,
-    "docs/design/proof/mutations.md": _SIGNER,
+    "docs/design/proof/mutations.json": _SIGNER,
     "docs/design/proof/outages.json": _SIGNER,
     "docs/design/proof/power.json": _SIGNER,
     "docs/design/proof/power_comparison.json": _SIGNER,
@@ -37,7 +37,7 @@ COVERAGE: Final = {
     "docs/design/proof/simulation.json": _SIGNER,
     "docs/design/proof/soak.json": _SIGNER,
     "docs/design/proof/verification.json": _SIGNER,
-    "docs/design/spec/results.md": _MODEL,
+    "docs/design/spec/results.json": _MODEL,
 }
 """Each published result, and the files that it makes a claim about."""
 

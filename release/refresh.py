@@ -43,7 +43,7 @@ class Campaign(NamedTuple):
 CAMPAIGNS: Final = (
     Campaign("docs/design/proof/soak.json", "-m pytest -m proof tests/chain/test_soak.py --soak-minutes 60"),
     Campaign("docs/design/proof/simulation.json", "-m tests.sim.campaign --seeds 1-400 --seconds 27 --jobs 1 --out {}"),
-    Campaign("docs/design/proof/mutations.md", "-m tests.sim.mutations --table --hunts 1 --jobs 1"),
+    Campaign("docs/design/proof/mutations.json", "-m tests.sim.mutations --table --hunts 1 --jobs 1"),
     Campaign("docs/design/proof/verification.json", "-m tests.sim.verification --out {}"),
     Campaign("docs/design/proof/relay.json", "-m pytest -m 'slow and proof' tests/sim/relay"),
     Campaign("docs/design/proof/siege.json", "-m tests.sim.siege --seeds 20001 --minutes 19 --out {}"),
@@ -52,7 +52,7 @@ CAMPAIGNS: Final = (
     Campaign("docs/design/proof/roster.json", "-m tests.sim.roster --minutes 12 --out {}"),
     Campaign("docs/design/proof/fuzzing.json", "-m tests.unit.fuzz --minutes 12 --jobs 1 --seed 40000"),
     Campaign("docs/design/proof/power_comparison.json", "-m benchmarks.power_failures --json {}", programs=("tmkms",)),
-    Campaign("docs/design/spec/results.md", "docs/design/spec/check.py --results {}"),
+    Campaign("docs/design/spec/results.json", "docs/design/spec/check.py --results {}"),
     Campaign("docs/design/proof/kills.json", "-m tests.process.faults.kills --kills 150 --seed 2000"),
     Campaign("docs/design/proof/outages.json", "-m tests.chain.outages --out {}", is_timed=True),
     Campaign(

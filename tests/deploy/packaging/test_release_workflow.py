@@ -108,7 +108,7 @@ def test_tag_is_refused_if_its_changelog_section_is_missing_or_empty(changelog, 
     assert (refused.returncode, "has no section [1.2.3]" in refused.stderr) == (1, True), refused.stderr
 
 
-MODEL = "docs/design/spec/results.md"
+MODEL = "docs/design/spec/results.json"
 CORE = "docs/design/proof/core.json"
 FUZZING = "docs/design/proof/fuzzing.json"
 

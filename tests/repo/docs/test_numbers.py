@@ -39,7 +39,7 @@ def test_release_checks_every_published_result():
 @pytest.mark.parametrize("name", [name for name in COVERAGE if name.startswith("docs/design/proof/")])
 def test_result_records_a_commit_without_local_changes(name):
     text = (repository() / name).read_text()
-    assert re.search(r'"commit": "[0-9a-f]{12}"|from commit [0-9a-f]{12};', text)
+    assert re.search(r'"commit": "[0-9a-f]{12}"', text)
 
 
 def test_recorded_commit_exists_in_git():
@@ -66,17 +66,19 @@ def test_published_campaign_found_no_failure(name, field):
     assert not result(name)[field]
 
 
+def test_every_seeded_bug_was_detected():
+    assert result("mutations")["detected"] == len(result("mutations")["bugs"])
+
+
 def readme_claims():
     """Return the passages that the README must contain, given the results."""
     latency = {row["signer"]: f"{row['p50']:.1f} ms" for row in result("latency")["signers"]}
     gaps = [one["silence_ms"] for one in result("failover")["faults"] if one["case"] == "kill -9, leader with the node"]
     tmkms, cmkms = result("power_comparison")["signers"].values()
-    mutations = (repository() / "docs/design/proof/mutations.md").read_text()
-    (bugs,) = re.findall(r"\*\*(\d+) of \1 bugs are detected", mutations)
     return [
         f"| {result('kills')['kills']:,} process kills",
         f"| {result('power')['cuts']:,} simulated power failures",
-        f"| {bugs} bugs deliberately injected",
+        f"| {len(result('mutations')['bugs'])} bugs deliberately injected",
         f"in about {round(median(gaps), -1):.0f} ms",
         f"[{cmkms['power failures']} worst-case power failures]",
         f"tmkms double-signed {tmkms['double-signs']} times, and cmkms {cmkms['double-signs']} times",

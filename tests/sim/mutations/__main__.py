@@ -1,4 +1,4 @@
-"""`python -m tests.sim.mutations`: search for seeded bugs, trace one, or regenerate docs/design/proof/mutations.md."""
+"""`python -m tests.sim.mutations`: search for seeded bugs, trace one, or write docs/design/proof/mutations.json."""
 
 import os
 import sys
@@ -6,20 +6,20 @@ from argparse import ArgumentParser
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
-from pathlib import Path
 
 from tests.sim.mutations.bug import BUGS
 from tests.sim.mutations.hunt import hunt_by_name
-from tests.sim.mutations.table import document, summary
+from tests.sim.mutations.table import figures, summary
+from tests.support.provenance import record_result
 
-TABLE = Path(__file__).parents[3] / "docs/design/proof/mutations.md"
+RESULT = "mutations.json"
 
 
 def main(arguments=None):
     """Return 1 if any bug went undetected, otherwise 0."""
     parser = ArgumentParser(prog="python -m tests.sim.mutations", description=__doc__)
     parser.add_argument("name", nargs="*", help="part of the name of each bug to search for (default: all)")
-    parser.add_argument("--table", action="store_true", help=f"write {TABLE.name}")
+    parser.add_argument("--table", action="store_true", help=f"write {RESULT}")
     parser.add_argument("--hunts", type=int, default=5, help="independent searches per bug")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="number of parallel jobs")
     parser.add_argument("--seed", type=int, help="run only this seed and print its trace")
@@ -34,7 +34,7 @@ def main(arguments=None):
             found.append((bug, catches))
             _say(f"{bug.name}: {', after seeds: '.join(summary(catches))}")
     if given.table:
-        TABLE.write_text(document(found, given.hunts), encoding="utf-8")
+        record_result(RESULT, figures(found))
     return int(any(None in catches for _, catches in found))
 
 

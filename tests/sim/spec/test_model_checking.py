@@ -1,5 +1,6 @@
 """Model checking with Spin: docs/design/spec/check.py verifies the formal model and fails when it should."""
 
+import json
 import os
 import re
 import shutil
@@ -8,8 +9,6 @@ import sys
 from pathlib import Path
 
 import pytest
-
-from tests.support.markdown import section
 
 SPEC = Path(__file__).resolve().parents[3] / "docs/design/spec"
 CHECK = SPEC / "check.py"
@@ -33,10 +32,8 @@ def check(*arguments, seconds=QUICK_SECONDS, script=CHECK, **variables):
     )
 
 
-def names(heading, page):
-    """Return the first column of the table in a section."""
-    text = section(page, heading)
-    return [row.split(" | ")[0].removeprefix("| ") for row in text.splitlines() if re.match(r"\| (?!Case )\w", row)]
+def cases_in(results):
+    return json.loads(results.read_text())["cases"]
 
 
 def test_check_fails_without_a_compiler(tmp_path):
@@ -52,12 +49,11 @@ def test_check_fails_without_spin_or_apt(tmp_path):
     assert "the model was not checked: there is no `spin`" in done.stderr
 
 
-def test_results_page_lists_every_case_as_expected():
-    page = (SPEC / "results.md").read_text()
+def test_results_list_every_case_as_expected():
+    cases = cases_in(SPEC / "results.json")
     listed = re.findall(r'^    _(?:quorum|takeover)\("([^"]+)"', (SPEC / "cases.py").read_text(), re.MULTILINE)
-    shown = names("Invariant checks", page) + names("Reachability checks", page) + names("Counterexamples", page)
-    assert shown == listed
-    assert "not as expected" not in page
+    assert [case["name"] for case in cases] == listed
+    assert [case["name"] for case in cases if case["verdict"].lower() != case["expected"].lower()] == []
 
 
 def test_every_model_switch_is_used_by_a_case():
@@ -72,12 +68,11 @@ def test_every_model_switch_is_used_by_a_case():
 @pytest.mark.timeout(300)
 @needs_spin
 def test_quick_cases_hold_and_broken_variants_yield_counterexamples(tmp_path):
-    done = check("--quick", "--results", tmp_path / "results.md")
+    done = check("--quick", "--results", tmp_path / "results.json")
     assert done.returncode == 0, done.stdout + done.stderr
-    page = (tmp_path / "results.md").read_text()
-    assert names("Invariant checks", page)
-    assert names("Counterexamples", page)
-    assert "is signed at HRS 1" in page
+    cases = cases_in(tmp_path / "results.json")
+    assert {"holds", "VIOLATED"} <= {case["verdict"] for case in cases}
+    assert any("is signed at HRS 1" in step for case in cases for step in case.get("counterexample", ()))
 
 
 @pytest.mark.slow

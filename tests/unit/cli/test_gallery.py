@@ -1,4 +1,4 @@
-"""In every state, `cmkms status` fits a standard terminal and gives one instruction. docs/STATUS.md shows them all."""
+"""In every state, `cmkms status` fits a standard terminal and gives one instruction. A snapshot records them all."""
 
 import ast
 import re
@@ -46,7 +46,7 @@ def assert_fits(status):
 
 
 def test_gallery_is_up_to_date():
-    assert PATH.read_text() == gallery(), "run `make docs`"
+    assert PATH.read_text() == gallery(), "run `make snapshot`"
 
 
 def test_gallery_has_every_outcome_and_every_cause_of_a_miss():
