@@ -1,10 +1,14 @@
-"""Generate the command reference from the CLI's own help texts. Run it with `make docs`."""
+"""Generate the command reference from the CLI's own help texts. Run it with `make docs`.
+
+The page is an index: it has each command's summary and parameters, and leaves the rest of the text to `--help`.
+"""
 
 import inspect
 import re
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import typer.main
 
@@ -13,27 +17,71 @@ from cmkms.cli import app
 PAGE = Path(__file__).parent / "reference/COMMANDS.md"
 INTRO = """# Command reference
 
-This page lists every command and its options. [REFERENCE](REFERENCE.md) covers the settings and exit codes."""
+This page lists every command and its options. **Read a command's `--help` before you first run it**, because that also
+gives its preconditions and effects. [REFERENCE](REFERENCE.md) covers the settings and exit codes."""
 NOTICE = "<!-- Generated from the command line's help by `make docs`. -->"
+
+
+class Parameter(NamedTuple):
+    """An option or argument, as `--help` shows it."""
+
+    usage: str
+    description: str
+
+    @property
+    def name(self) -> str:
+        return self.usage.split()[0].rstrip(",")
+
+
+class Command(NamedTuple):
+    """A command or a group of commands."""
+
+    name: str
+    summary: str
+    parameters: list[Parameter]
 
 
 def page() -> str:
     """Return the content of the page."""
-    return "\n\n".join([INTRO, *_sections(typer.main.get_command(app), "cmkms"), NOTICE]) + "\n"
+    commands = list(_commands(typer.main.get_command(app), "cmkms"))
+    common = _common_options(commands)
+    sections = [text for command in commands for text in _section(command, common)]
+    return "\n\n".join([INTRO, "## Common options", _bullets(common), *sections, NOTICE]) + "\n"
 
 
-def _sections(command: Any, name: str) -> Iterator[str]:
-    yield f"## `{name}`"
-    yield from map(_one_line, filter(None, inspect.cleandoc(command.help or "").split("\n\n")))
+def _commands(command: Any, name: str) -> Iterator[Command]:
     context = typer.Context(command)
     shown = [parameter for parameter in command.params if not getattr(parameter, "hidden", False)]
-    if rows := [record for parameter in shown if (record := parameter.get_help_record(context))]:
-        cells = ((usage.replace("|", "\\|"), _one_line(text).replace("|", "\\|")) for usage, text in rows)
-        yield "\n".join(["| Parameter | Description |", "|---|---|", *(f"| `{a}` | {b} |" for a, b in cells)])
+    records = filter(None, (parameter.get_help_record(context) for parameter in shown))
+    summary = inspect.cleandoc(command.help or "").partition("\n\n")[0]
+    yield Command(name, _one_line(summary), [Parameter(usage, _one_line(text)) for usage, text in records])
     for word in command.list_commands(context) if hasattr(command, "list_commands") else ():
         _, subcommand, _ = command.resolve_command(context, [word])
         if not subcommand.hidden:
-            yield from _sections(subcommand, f"{name} {word}")
+            yield from _commands(subcommand, f"{name} {word}")
+
+
+def _common_options(commands: Sequence[Command]) -> list[Parameter]:
+    """Return the options that several commands share. If one has different meanings, only the most frequent counts."""
+    uses = Counter(parameter for command in commands for parameter in command.parameters)
+    common: dict[str, Parameter] = {}
+    for parameter, count in uses.most_common():
+        if count > 1 and parameter.name.startswith("-"):
+            common.setdefault(parameter.name, parameter)
+    return sorted(common.values(), key=lambda option: option.name.lstrip("-"))
+
+
+def _section(command: Command, common: Sequence[Parameter]) -> Iterator[str]:
+    yield f"## `{command.name}`"
+    yield command.summary
+    if own := [parameter for parameter in command.parameters if parameter not in common]:
+        yield _bullets(own)
+    if shared := [f"`{parameter.name}`" for parameter in command.parameters if parameter in common]:
+        yield f"[Common options](#common-options): {', '.join(shared)}."
+
+
+def _bullets(parameters: Sequence[Parameter]) -> str:
+    return "\n".join(f"- `{parameter.usage}`: {parameter.description}" for parameter in parameters)
 
 
 def _one_line(text: str) -> str:

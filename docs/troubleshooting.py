@@ -1,4 +1,7 @@
-"""Generate the troubleshooting pages from `cmkms/problems/manual.toml`. Run it with `make docs`."""
+"""Generate the troubleshooting pages from `cmkms/problems/manual.toml`. Run it with `make docs`.
+
+The pages are an index from messages to codes, and leave most causes and remedies to `cmkms explain`.
+"""
 
 import posixpath
 import re
@@ -24,15 +27,30 @@ def _rebase(text: str, page: str) -> str:
 
 
 def _section(section: Section) -> str:
-    rows = ["| Symptom | Code | Cause | Remedy |", "|---|---|---|---|", *map(_row, section.entries)]
+    if section.has_remedies:
+        rows = ["| Symptom | Cause | Remedy |", "|---|---|---|", *map(_full_row, section.entries)]
+    else:
+        rows = ["| Symptom | Code |", "|---|---|", *map(_index_row, section.entries)]
     table = "\n".join(rows) if section.entries else ""
     return "\n\n".join(filter(None, (section.heading, section.intro, table)))
 
 
-def _row(entry: Entry) -> str:
-    anchors = "".join(f'<a id="{name}"></a>' for name in entry.names)
-    incident = f" See [INCIDENTS](INCIDENTS.md#{entry.incident})." if entry.incident else ""
-    return f"| {anchors}{entry.symptoms} | {entry.code} | {entry.explanation} | {entry.remedy}{incident} |"
+def _full_row(entry: Entry) -> str:
+    return f"| {_symptoms(entry)} | {entry.explanation} | {entry.remedy}{_incident(entry)} |"
+
+
+def _index_row(entry: Entry) -> str:
+    warning = "".join(f" {text}" for text in re.findall(r"^\*\*.+?\*\*", entry.explanation))
+    return f"| {_symptoms(entry)} | `{entry.code}`{warning}{_incident(entry)} |"
+
+
+def _symptoms(entry: Entry) -> str:
+    """Return the symptoms with an anchor for each of the entry's names, to which alerts link."""
+    return "".join(f'<a id="{name}"></a>' for name in entry.names) + entry.symptoms
+
+
+def _incident(entry: Entry) -> str:
+    return f" ([runbook](INCIDENTS.md#{entry.incident}))" if entry.incident else ""
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ from cmkms.problems.problem import Problem
 ANY_TEXT: Final = "\N{HORIZONTAL ELLIPSIS}"
 _MIN_PATTERN_LETTERS: Final = 12
 """Minimum length of a message used as a search pattern. Shorter messages only join others and match anything."""
+_LINK: Final = re.compile(r"\[(?P<text>[^][]+)\]\((?P<target>[^)]+)\)")
 
 
 class Entry(Struct, frozen=True, forbid_unknown_fields=True):
@@ -54,11 +55,16 @@ class Entry(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Section(Struct, frozen=True, forbid_unknown_fields=True):
-    """One section of a troubleshooting page in `docs/`: a heading, an introduction and a table."""
+    """One section of a troubleshooting page in `docs/`: a heading, an introduction and a table.
+
+    The table normally lists only symptoms and codes. With `has_remedies`, it has the causes and remedies instead, for
+    readers who follow an alert's link or are on a host without cmkms.
+    """
 
     page: str
     heading: str
     intro: str = ""
+    has_remedies: bool = False
     entries: tuple[Entry, ...] = field(default=(), name="entry")
 
 
@@ -107,12 +113,17 @@ def remedy_for(code: str) -> str:
 @cache
 def _plain_remedies(platform: Platform) -> dict[str, str]:
     rows = (entry for section in sections(platform) for entry in section.entries)
-    return {name: plain(entry.remedy) for entry in rows for name in entry.names}
+    return {name: plain(_LINK.sub(r"\g<text>", entry.remedy)) for entry in rows for name in entry.names}
 
 
 def plain(markdown: str) -> str:
-    """Remove bold markers and link syntax, keeping each link's text."""
-    return re.sub(r"\*\*|(?<=\])\([^)]*\)|[\[\]]", "", markdown)
+    """Remove bold markers, and spell out each link as its text and its path in the manual."""
+    return _LINK.sub(_spell_out, markdown).replace("**", "")
+
+
+def _spell_out(link: re.Match[str]) -> str:
+    path = f"docs/{link['target']}"
+    return path if link["target"].startswith(link["text"]) else f"{link['text']} ({path})"
 
 
 @cache

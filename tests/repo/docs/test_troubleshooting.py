@@ -11,8 +11,8 @@ import yaml
 from cmkms.cluster.peers.journal import LinkState
 from cmkms.monitoring.verdict import Outcome
 from cmkms.nodes.connection_errors import ConnectionProblemKind
-from cmkms.problems.manual import entries, outline, pattern, problem_types, search
-from tests.support.markdown import repository
+from cmkms.problems.manual import entries, outline, pattern, plain, problem_types, remedy_for, search
+from tests.support.markdown import anchors, links, repository
 from tests.support.sources import ANY, messages, sources, text_of, texts
 from tests.support.states import ALL_STATES, Cluster
 
@@ -58,6 +58,30 @@ def test_alerts_and_entries_link_to_sections_that_exist():
     linked |= {row.incident for row in ROWS if row.incident}
     assert len(linked) == 11
     assert linked <= {heading.lower().replace(":", "").replace(" ", "-") for heading in headings}
+
+
+def test_links_in_the_catalog_resolve():
+    """Most of them appear on no page, only in the output of `cmkms explain`."""
+    targets = {link for row in ROWS for link in links(f"{row.explanation} {row.remedy}")}
+    assert targets
+    for page, _, anchor in (target.partition("#") for target in targets):
+        assert anchor in {"", *anchors((repository() / "docs" / page).read_text())}, page
+
+
+@pytest.mark.parametrize(
+    ("markdown", "text"),
+    [
+        ("**Stop.** [Restart it](OPERATING.md#the-relay).", "Stop. Restart it (docs/OPERATING.md#the-relay)."),
+        ("See [INCIDENTS](INCIDENTS.md#jailed).", "See docs/INCIDENTS.md#jailed."),
+        ("Add credentials to `[vault]`.", "Add credentials to `[vault]`."),
+    ],
+)
+def test_plain_text_spells_out_links(markdown, text):
+    assert plain(markdown) == text
+
+
+def test_status_remedy_has_only_the_text_of_a_link():
+    assert remedy_for("relay-restart-needed") == "Restart the relay."
 
 
 def test_every_connection_error_has_an_entry():

@@ -5,6 +5,7 @@ import pytest
 from cmkms.cli.height_confirmation import condition
 from cmkms.common.reports import ProofReason
 from cmkms.monitoring.chain_status import GuardEvidence, ProofEvidence
+from cmkms.problems.manual import remedy_for
 from cmkms.problems.signing import ConfirmationNeeded, HeightSkipped, NodeGaveUpBeforeConfirmation, QuorumAwaitsProof
 from tests.support.markdown import repository
 
@@ -34,7 +35,11 @@ def test_repeated_confirmation_states_the_condition_for_the_confirmed_height():
     assert CONDITION in str(NodeGaveUpBeforeConfirmation("c-1", 12, 9))
 
 
-@pytest.mark.parametrize("page", ["INCIDENTS", "OPERATING", "SAFETY", "reference/TROUBLESHOOTING"])
+@pytest.mark.parametrize("page", ["INCIDENTS", "OPERATING", "SAFETY"])
 def test_manual_states_the_condition(page):
     words = (repository() / "docs" / f"{page}.md").read_text().split()
     assert CONDITION.replace("height 9", "that height") in " ".join(words).replace("height HEIGHT", "that height")
+
+
+def test_explain_states_the_condition():
+    assert CONDITION.replace("height 9", "height HEIGHT") in remedy_for(ConfirmationNeeded.code)
