@@ -58,7 +58,7 @@ def _settings_table(table: Iterable[settings.Setting]) -> str:
 
 def _metrics() -> Iterator[str]:
     yield "# Metrics"
-    yield "[REFERENCE](REFERENCE.md#metrics) covers scraping, label values and interpretation."
+    yield "See also [how to scrape them](../MONITORING.md#metrics) and [label values](REFERENCE.md#metric-labels)."
     yield "## Replica"
     yield _metrics_table(_scrape_replica())
     yield "## Relay"

@@ -64,10 +64,10 @@ def test_reference_explains_every_setting_without_a_default(heading, tables):
     assert [key for key in keys if code(key) not in section(REFERENCE, heading)] == []
 
 
-@pytest.mark.parametrize("number", range(3))
+@pytest.mark.parametrize("number", range(2))
 def test_examples_are_valid(tmp_path, number):
     blocks = re.findall(r"(?ms)^```toml\n(.*?)^```", REFERENCE)
-    assert len(blocks) == 3
+    assert len(blocks) == 2
     assert tomllib.loads(blocks[number])
     (tmp_path / "config.toml").write_text(blocks[number])
     assert load_config(Flags(home=str(tmp_path)), {}).id == "kms-0"
