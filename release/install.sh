@@ -7,7 +7,7 @@
 #                         wait until the cluster is healthy again.
 #   install.sh --relay USER OPTIONS...
 #                         As root, on the host of a node that runs as USER: install the cmkms-relay service with the given
-#                         `cmkms relay` options (docs/WITHOUT_ANSIBLE.md). Without USER, upgrade and restart the existing relay.
+#                         `cmkms relay` options (docs/INSTALL.md). Without USER, upgrade and restart the existing relay.
 #   install.sh --kms-server NUMBER URL
 #                         As root: install the kms-server service, a key server for application secrets (docs/secrets),
 #                         and print its entry for the shared configuration file.
@@ -80,7 +80,7 @@ displacement_warning() {
     [ -z "$nodes" ] || printf '%s\n' "Warning: do not run this replica while another signer serves the node at $nodes." \
         "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss blocks." \
         "Stop the other signer first, or point validator_addr at a relay on port 9440" \
-        "(see docs/WITHOUT_ANSIBLE.md#running-beside-the-old-signer)."
+        "(see docs/INSTALL.md#running-beside-the-old-signer)."
 }
 
 # This uses the installed release, which is the one that the replica runs, both before the upgrade and after it.

@@ -9,16 +9,14 @@ from tests.support.packaging import kubernetes_readme as readme
 
 TEXT = (readme.RECIPE / "README.md").read_text()
 BACKGROUND = {
-    "OPERATING": """
-        operating-a-cluster how-a-membership-change-works the-peer-list-after-a-change failure-behavior
-    """,
+    "OPERATING": "operating-a-cluster failure-behavior",
     "INCIDENTS": "incidents recovery-procedures",
-    "KEYS": """
-        key-management how-each-store-was-tested who-can-still-bypass-the-guards other-situations-with-aws-kms
-        cost-of-aws-kms permissions-for-secret-files lagging-standbys message-size-limits key-states
-        checks-before-a-key-is-deleted what-key-shares-protect what-happens-to-the-shares chain-specific-settings
+    "KEYS": "key-management aws-kms message-size-limits key-states what-key-shares-protect what-happens-to-the-shares",
+    "CHAINS": "chains supported-chains unsupported-chains",
+    "reference/KEY_STORES": """
+        key-stores how-each-store-was-tested credentials who-can-still-bypass-the-guards other-situations-with-aws-kms
+        cost-of-aws-kms lagging-standbys message-size-limits
     """,
-    "CHAINS": "chains supported-chains unsupported-chains chains-that-cannot-use-aws-kms",
 }
 """The headings that describe no procedure."""
 
