@@ -19,7 +19,7 @@ from tests.support.statuses import CHAIN, MISSING, STATUS, peer
 
 def pages() -> dict[Path, str]:
     """Return the content of each page."""
-    directory = Path(__file__).parent
+    directory = Path(__file__).parent / "reference"
     return {
         directory / "CONFIGURATION.md": _page(_configuration(), "cmkms/config/settings.py"),
         directory / "METRICS.md": _page(_metrics(), "the output of /metrics"),
@@ -58,7 +58,7 @@ def _settings_table(table: Iterable[settings.Setting]) -> str:
 
 def _metrics() -> Iterator[str]:
     yield "# Metrics"
-    yield "[REFERENCE](REFERENCE.md#metrics) covers scraping, label values and interpretation."
+    yield "See also [how to scrape them](../MONITORING.md#metrics) and [label values](REFERENCE.md#metric-labels)."
     yield "## Replica"
     yield _metrics_table(_scrape_replica())
     yield "## Relay"
