@@ -52,7 +52,7 @@ DISPLACEMENT_WARNING: Final = (
     "Warning: do not let the replicas dial an address at which another signer serves the node.\n"
     "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss "
     "blocks.\nStop the other signer first, or point validator_addr at a relay (see "
-    "docs/WITHOUT_ANSIBLE.md#running-beside-the-old-signer)."
+    "docs/INSTALL.md#running-beside-the-old-signer)."
 )
 """Connecting to find out whether a node is in use would itself disturb it, so the operator has to decide."""
 
@@ -298,7 +298,7 @@ def print_setup_steps(plan: HomeSet, first_steps: Sequence[str], describe_activa
     )
     relay = (
         "Install the relay on the validator host, so that the node misses no blocks when a replica's host fails (see "
-        "docs/WITHOUT_ANSIBLE.md#installing-the-relay)."
+        "docs/INSTALL.md#installing-the-relay)."
     )
     steps = [DISPLACEMENT_WARNING, "\n".join(copy), f"Start the replica on each host:\n{run}", relay]
     print_steps([*first_steps, *steps, describe_activation(SERVICE_HOME), destroy])

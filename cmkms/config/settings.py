@@ -146,7 +146,7 @@ VALIDATOR_ADDR: Final = Setting(
     "validator_addr",
     "The address of each node's relay or, without a relay, the node's `priv_validator_laddr`: "
     "`tcp://host:port`, `tcp://ID@host:port` to verify the node's ID, `noise://ID@host:port` "
-    "(docs/WITHOUT_RELAY.md) or `unix:///path`. A string or an array.",
+    "(docs/reference/CONNECTIONS.md#connecting-without-the-relay) or `unix:///path`. A string or an array.",
     "tcp://10.0.0.20:9440",
     kind=Kind.LIST,
     metavar="ADDR",

@@ -51,6 +51,12 @@ class LiveConfig:
 
     def save_peer_lines(self, lines: Sequence[str]) -> bool:
         """Save a peer list, and return True if it differs from the one in use. May raise `CmkmsError`."""
+        if len(self.current.peers) == 1:
+            # Gaining peers restarts a standalone replica in process, which is the moment to move to its real address.
+            edited = self.read()
+            self.current = dataclasses.replace(
+                self.current, raft_addr=edited.raft_addr, peer_setting=edited.peer_setting
+            )
         self.current = save_peer_list(self.current, lines)
         return self.current.peers != self.at_start.peers
 

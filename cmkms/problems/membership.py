@@ -44,12 +44,6 @@ class CutoverPending(NotActivated, frozen=True):
     first = ""
 
 
-class CutoverPending(NotActivated, frozen=True):
-    message = "this replica has not taken over from the old signer yet"
-    advice = "Run {run}, which says what to restart or stop, and when"
-    first = ""
-
-
 class GuardNotActivated(NotActivated, frozen=True):
     message = "not activated yet"
     advice = "{first}, then run {run} on one replica while all of them are running"

@@ -76,6 +76,8 @@ class Machine:
         self.directory = directory
         self._ended = ended
         self._commands = 0
+        self._stopped_at = 0
+        self.cost_of_restart = 0
         self.node, *others = validators(make_node, CHAIN, powers, AT_THE_USUAL_PACE, keeps_its_key=not with_tmkms)
         self.witness = others[0] if others else self.node
         self.address = self.node.validator_address()
@@ -136,14 +138,28 @@ class Machine:
             return
         self.point_node_at(activation.expect(r'priv_validator_laddr = "(.+)"')[1])
         activation.expect("restart the node")
-        self.restart_node()
+        self.stop_node()
+        self.start_node()
 
     def point_node_at(self, laddr):
         set_value(self.node.home / "config" / "config.toml", "", "priv_validator_laddr", laddr)
 
-    def restart_node(self):
+    def stop_node(self):
         self.node.stop()
+        self._stopped_at = self.witness.height()
+
+    def start_node(self):
+        """Start the node, and note how many blocks the chain made before the node could have voted again."""
         self.node.start()
+
+        def is_back():
+            return self.node.height() >= self.witness.height() > 0 and not self._is_catching_up()
+
+        wait_until(is_back, SECONDS, "the node has caught up", self.node.logs)
+        self.cost_of_restart = 0 if self.witness is self.node else self.node.height() - self._stopped_at
+
+    def _is_catching_up(self):
+        return self.node.ask("status")["sync_info"]["catching_up"]
 
     def go_back(self):
         export = self.type(in_readme("cmkms state export"))
@@ -152,9 +168,9 @@ class Machine:
             self.tmkms.start()
         else:
             export.expect("stop the node")
-            self.node.stop()
+            self.stop_node()
             assert "Start the node" in export.finish()
-            self.node.start()
+            self.start_node()
 
     def status(self):
         command = self.type("cmkms status")

@@ -25,13 +25,8 @@ def make_machine(tmp_path, make_node, ended):
     return lambda powers, with_tmkms=False: Machine(tmp_path, make_node, ended, powers, with_tmkms=with_tmkms)
 
 
-def cost_of_restart(machine):
-    """Return how many blocks the node misses when it restarts with its local key, which tmkms's node need not do."""
-    if machine.tmkms:
-        return 0
-    first = machine.wait_for_vote()
-    machine.restart_node()
-    return len(machine.missed(first, machine.wait_for_vote()))
+def allowed_misses(machine):
+    return 0 if machine.witness is machine.node else _ALLOWED_MISSES + machine.cost_of_restart
 
 
 def assert_signing(machine):
@@ -43,7 +38,6 @@ def assert_signing(machine):
 @either_signer
 def test_validator_moves_to_cmkms_and_back(make_machine, powers, with_tmkms, figure):
     machine = make_machine(powers, with_tmkms)
-    allowed = 0 if powers == SOLE else _ALLOWED_MISSES + cost_of_restart(machine)
     key = machine.key_file.read_bytes()
     before = machine.wait_for_vote()
 
@@ -59,15 +53,16 @@ def test_validator_moves_to_cmkms_and_back(make_machine, powers, with_tmkms, fig
     assert "nothing was changed" in machine.activate().finish()
     between = machine.wait_for_vote()
     there = machine.missed(before, between)
-    assert len(there) == reported <= allowed
+    assert len(there) == reported <= allowed_misses(machine)
+    figure(f"there: {len(there)} missed blocks, of which the node's restart cost {machine.cost_of_restart}")
 
     machine.go_back()
     back = machine.missed(between, machine.wait_for_vote())
-    assert len(back) <= allowed
+    assert len(back) <= allowed_misses(machine)
     assert machine.key_file.read_bytes() == key
     assert "exported to another signer" in machine.status()
     assert "already been exported" in machine.type(in_readme("cmkms state export")).finish(2)
-    figure(f"missed {len(there)} blocks on the way there and {len(back)} on the way back, of {allowed} allowed")
+    figure(f"back: {len(back)} missed blocks, of which the node's restart cost {machine.cost_of_restart}")
 
 
 @either_power
@@ -113,7 +108,8 @@ def test_interrupted_cutover_continues(make_machine, with_tmkms, number):
     activation.expect("The old key is now")
     activation.end(number)
     if not with_tmkms:
-        machine.restart_node()  # Without its key, the node resets its state.
+        machine.stop_node()
+        machine.start_node()  # Without its key, the node resets its state.
 
     assert "done: block" in machine.activate().finish()
     assert_signing(machine)
@@ -157,6 +153,6 @@ def test_accidental_start_without_the_signer_address_cannot_sign(make_machine):
     machine.follow(activation)
     activation.finish()
     machine.point_node_at("")
-    machine.restart_node()
-    wait_until(machine.node.height, SECONDS)
+    machine.stop_node()
+    machine.start_node()
     assert machine.node.ask("status")["validator_info"]["address"] != machine.address

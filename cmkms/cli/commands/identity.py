@@ -56,7 +56,9 @@ def show(
     if output is OutputFormat.TEXT:
         with suppress(ConfigError):
             for command in relay_commands_of(load_unfinished(Flags(home=home, id=replica_id), os.environ), pin):
-                typer.echo("To set up the relay on the validator host (see docs/WITHOUT_ANSIBLE.md):", err=True)
+                typer.echo(
+                    "To set up the relay on the validator host (see docs/INSTALL.md#installing-by-hand):", err=True
+                )
                 typer.echo(command, err=True)
 
 

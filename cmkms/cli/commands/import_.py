@@ -142,8 +142,6 @@ def _print_result(homes: HomeSet, chains: list[_ImportedChain], paths: list[Path
     chain_argument = f" {shlex.quote(chains[0].id or '')}" if len(chains) == 1 else ""
     if has_node and len(chains) > 1:
         chain_argument = " CHAIN"  # A state file alone does not name its chain.
-    if len(chains) > 1 and has_node:
-        chain_argument = " CHAIN"  # A state file alone does not name its chain.
 
     def activation_step(home: str) -> str:
         command = command_for_home(home, f"cluster activate{chain_argument}")

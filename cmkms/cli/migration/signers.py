@@ -238,7 +238,9 @@ def _tmkms_left_out(chain: Document, nodes: list[Document], devices: tuple[Forei
     """Describe the settings of a tmkms chain, its nodes and its devices that are not imported."""
     left_out = [f"max_height {node['max_height']} of {node['addr']}" for node in nodes if "max_height" in node]
     left_out += _unimported_settings(chain, "id state_file sign_extensions")
-    module_config = "set `connector` in the file that YUBIHSM_PKCS11_CONF names (docs/KEYS.md#yubihsm-2)"
+    module_config = (
+        "set `connector` in the file that YUBIHSM_PKCS11_CONF names (docs/reference/KEY_STORES.md#yubihsm-2)"
+    )
     left_out += [f"{device.slot_or_connector or 'the USB adapter'}: {module_config}" for device in devices]
     for node in nodes:
         left_out += _unimported_settings(node, "addr chain_id max_height", f" of {node['addr']}")

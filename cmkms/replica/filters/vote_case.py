@@ -19,9 +19,6 @@ from cmkms.replica.filters.watermark_reset import WatermarkReset
 _OWN_TIP_SECONDS: Final = 0.25
 """How long a vote waits for the query that its request has triggered. A node responds within milliseconds."""
 
-_OWN_TIP_SECONDS: Final = 0.25
-"""How long a vote waits for the query that its request has triggered. A node responds within milliseconds."""
-
 
 class LocalKnowledge(Struct, frozen=True):
     """What a replica knows about a key, whether or not its guard is verified.

@@ -410,6 +410,7 @@ class OpenKey:
         self._apply_roster(roster_of(self.files, expected, proven=()))
         # The guard may have been activated above a new state file that the peers do not have, so tell them.
         self._catch_up.raise_guard()
+        self._is_step_due = True  # The next step starts to watch for a new block, without which no vote is signed.
 
     def _restore_roster(self, marker: ExpectedGuard | None) -> None:
         """Determine from the files in the home directory which guards to query.

@@ -19,7 +19,7 @@ from cmkms.cli.commands.cluster.approval import approve
 from cmkms.cli.commands.cluster.relay_step import print_relay_step
 from cmkms.cli.deadline import Deadline, NotYetError, settled
 from cmkms.cli.home_setup import command_for_home
-from cmkms.cli.open_chains import require_active, require_open
+from cmkms.cli.open_chains import require_active, require_open, saved_config
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, printable
@@ -72,9 +72,10 @@ def add(
     joining = [peer.id for peer in new.values() if not _is_member(peer, cluster)]
     if joining:
         require_active(home, {*map(chain_of, cluster.members)}, distrusted=joining)
+    own_entry = _entry_for_first_peers(home, cluster, new.values())
     confirm("Continue?", yes=yes)
 
-    _save_peers(replica, cluster, new=new, removed=(), deadline=deadline)
+    _save_peers(replica, cluster, new=new | own_entry, removed=(), deadline=deadline)
     if _was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {_describe_removed(cluster)}")
     if joining:
@@ -85,6 +86,23 @@ def add(
     approve(chain_clients, lambda _: request, deadline)
     # If all were already members, an earlier run may have been interrupted before this step, so list them all.
     print_relay_step({name: new[name].pin for name in joining or new})
+
+
+def _entry_for_first_peers(home: str | None, cluster: MachinesReply, new: Iterable[Peer]) -> dict[str, Peer]:
+    """Return a standalone replica's entry by its ID, with the address that config.toml has now. Others need none.
+
+    Its first address is only a placeholder. A restart to apply the real one would stop the validator's only signer.
+    """
+    config = saved_config(home)
+    if config is None or len(cluster.peers) > 1:
+        return {}
+    own = replace(parse_peer(cluster.lines[cluster.me]), addr=config.own_peer.addr)
+    if own.addr.is_loopback and not all(peer.addr.is_loopback for peer in new):
+        raise OperatorError(
+            f"the new replicas cannot reach {own.id} at {own.addr}. Nothing was changed. Put this host's network "
+            f"address in `peer` in {config.home.config_file}, and run this command again without a restart"
+        )
+    return {own.id: own}
 
 
 def _show_share_command(replica: ReplicaClient, new_replicas: Collection[str], deadline: Deadline) -> None:

@@ -50,18 +50,16 @@ def cutover_steps(
     steps += [_point_at_relay(node) for node in nodes] or [["Set priv_validator_laddr in the node's config.toml."]]
     if not is_new_key:
         copy = [
-            f"Copy the old signer's state file to /run/old-state.json on {replica}, readable by the cmkms user.",
+            f"Copy the old signer's state file to {_STATE_COPY} on {replica}, readable by the cmkms user.",
             "A node that starts without its key resets its own, data/priv_validator_state.json.",
         ]
         steps += [[stop], copy, [f"Only then remove the old signer's key from {key_places}."]]
     steps += [[f"Start the node on {node['name']}."] for node in nodes] or [["Start the node."]]
     if not is_new_key:
-        source = "" if has_sentry else " --from /run/old-state.json"
+        source = "" if has_sentry else f" --from {_STATE_COPY}"
         steps.append([f"Activate the cluster on {replica}:", f"  {_CMKMS} cluster activate{source}"])
         if has_sentry:
             steps[-1].append(f"If the chain cannot advance without this validator, add --from {_STATE_COPY}.")
-        if has_sentry:
-            steps[-1].append("If the chain cannot advance without this validator, add --from /run/old-state.json.")
     return [*lines, *_numbered(steps)]
 
 
