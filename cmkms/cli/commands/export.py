@@ -117,7 +117,8 @@ def _signer_path(to: str, out: Path | None) -> Path:
     path = Path(to).expanduser()
     if not path.exists():
         raise OperatorError(
-            f"--to {quote(to)}: expected a node's home, a tmkms.toml or one of {', '.join(ExportFormat)}"
+            f"--to {quote(to)}: expected a node's home, a tmkms.toml or one of {', '.join(ExportFormat)}. To name "
+            "an output file, use --out"
         )
     if out is not None:
         raise OperatorError("--out: the state goes into the signer's own file if --to is a path; omit this option")
