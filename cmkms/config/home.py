@@ -142,6 +142,10 @@ class Home(Struct, frozen=True):
         """Return the file that names the signer from which a chain's cutover is pending."""
         return self.priv_dir / "cutover" / f"{_file_name(chain_of(key_id))}.json"
 
+    def old_state_file(self, key_id: KeyId) -> Path:
+        """Return the copy of that signer's final state. A node resets the original when it starts without its key."""
+        return self.priv_dir / "cutover" / f"{_file_name(chain_of(key_id))}.state"
+
     def no_dialing_marker(self, key_id: KeyId) -> Path:
         """Return the file that keeps the replica from dialing a chain's nodes, which another signer is serving."""
         return self.priv_dir / "cutover" / f"{_file_name(chain_of(key_id))}.no-dialing"

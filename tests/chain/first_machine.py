@@ -130,7 +130,7 @@ class Machine:
     def activate(self, answer="y\n"):
         return self.type(in_readme("cmkms cluster activate"), answer)
 
-    def follow(self, activation):
+    def follow(self, activation, *, until_caught_up=True):
         """Do what the cutover asks for."""
         if self.tmkms:
             activation.expect("stop tmkms")
@@ -139,7 +139,7 @@ class Machine:
         self.point_node_at(activation.expect(r'priv_validator_laddr = "(.+)"')[1])
         activation.expect("restart the node")
         self.stop_node()
-        self.start_node()
+        (self.start_node if until_caught_up else self.node.start)()
 
     def point_node_at(self, laddr):
         set_value(self.node.home / "config" / "config.toml", "", "priv_validator_laddr", laddr)

@@ -2,11 +2,12 @@
 
 import json
 import re
+import shutil
 import signal
 
 import pytest
 
-from tests.chain.first_machine import CHAIN, SECONDS, SOLE, TENTH, Machine, in_readme
+from tests.chain.first_machine import SECONDS, SOLE, TENTH, Machine, in_readme
 from tests.support.binaries import COMETBFT_0_38, TMKMS
 from tests.support.timeouts import wait_until
 
@@ -69,14 +70,17 @@ def test_validator_moves_to_cmkms_and_back(make_machine, powers, with_tmkms, fig
 @either_signer
 def test_second_cutover_follows_the_way_back(make_machine, powers, with_tmkms):
     machine = make_machine(powers, with_tmkms)
-    machine.set_up()
+    replica = machine.set_up()
     activation = machine.activate()
     machine.follow(activation)
     activation.finish()
     machine.go_back()
     machine.wait_for_vote()
 
-    activation = machine.activate(answer=f"{CHAIN}\n")
+    replica.end(signal.SIGTERM)
+    shutil.rmtree(machine.home)
+    machine.set_up()
+    activation = machine.activate()
     machine.follow(activation)
     assert "done: block" in activation.finish()
     assert not machine.key_file.exists()
@@ -101,15 +105,16 @@ def test_interrupted_cutover_continues(make_machine, with_tmkms, number):
     machine = make_machine(TENTH, with_tmkms)
     machine.set_up()
     activation = machine.activate()
-    machine.follow(activation)
+    activation.expect("stop tmkms|priv_validator_laddr")
     activation.end(number)
 
     activation = machine.activate()
+    machine.follow(activation, until_caught_up=False)
     activation.expect("The old key is now")
     activation.end(number)
     if not with_tmkms:
-        machine.stop_node()
-        machine.start_node()  # Without its key, the node resets its state.
+        machine.node.kill_9()
+        machine.node.start()  # Without its key, the node resets its state.
 
     assert "done: block" in machine.activate().finish()
     assert_signing(machine)

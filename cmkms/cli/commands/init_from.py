@@ -20,7 +20,7 @@ from cmkms.cli.home_setup import make_home
 from cmkms.cli.migration.blocks import require_current_state
 from cmkms.cli.migration.dialing import stop_dialing
 from cmkms.cli.migration.keys import read_key
-from cmkms.cli.migration.old_signer import OldSigner, SignerKind, old_signer_of, only_chain, remember
+from cmkms.cli.migration.old_signer import OldSigner, SignerKind, old_signer_of, only_chain, read_state, remember
 from cmkms.cli.migration.signers import ForeignChain, dialable
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.terminal import CommandPrefix, print_steps, printable
@@ -68,7 +68,8 @@ def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> No
     check_flags(flags)
     flags = replace(flags, rpc=split_list(flags.rpc) or (_own_rpc(chain),))
     standing = _verified_standing(flags, chain, signer, key)
-    require_current_state(standing, signer, key_named(standing.network), key.pub_key)
+    last = read_state(Path(signer.state), key_named(standing.network), key.pub_key)
+    require_current_state(standing, signer, last.hrs, key.pub_key)
 
     validator_addr = flags.validator_addr or _validator_addr(chain)
     flags = replace(flags, chain_id=standing.network, validator_addr=validator_addr, http_addr=_http_addr(flags))

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from cmkms.cli.migration.old_signer import OldSigner
 from cmkms.core.errors import OperatorError
+from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc.endpoint import RpcError
@@ -34,13 +35,12 @@ def has_vote(result: CommitResult, pub_key: bytes) -> bool:
     return any(not vote.is_absent and (vote.validator_address or "").upper() == address for vote in signatures)
 
 
-def require_current_state(standing: Standing, signer: OldSigner, key_id: KeyId, pub_key: bytes) -> None:
-    """Raise OperatorError if the chain has a vote that the signer's state file lacks, so that it is not the signer's.
+def require_current_state(standing: Standing, signer: OldSigner, last: HRS, pub_key: bytes) -> None:
+    """Raise OperatorError if the chain has a vote after `last`, so that the signer's state file is not the real one.
 
-    The latest commit may not be complete yet, so the one before it is examined too.
+    A signer writes its state before it responds, so `last` must have been read after `standing`.
     """
-    # The signer writes its state before it responds, so a file that is read after the standing covers its blocks.
-    last = signer.read_state(key_id, pub_key).hrs
+    # The latest commit may not be complete yet, so examine the one before it too.
     for height in (standing.latest_block, standing.latest_block - 1):
         if height > last.height and has_vote(standing.node.commit(height), pub_key):
             raise OperatorError(

@@ -17,8 +17,9 @@ from cmkms.replica.control.requests import Reload
 
 def stop_dialing(home: Home, key_id: KeyId) -> None:
     marker = home.no_dialing_marker(key_id)
-    make_private_dir(marker.parent)
-    write_durably(marker, b"")
+    if is_missing(marker):
+        make_private_dir(marker.parent)
+        write_durably(marker, b"")
     _notify(home)
 
 

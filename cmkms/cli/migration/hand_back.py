@@ -15,7 +15,7 @@ import typer
 
 from cmkms.cli.migration.dialing import start_dialing, stop_dialing
 from cmkms.cli.migration.export import ExportFormat, render_for, retirement
-from cmkms.cli.migration.old_signer import OldSigner, SignerKind, old_signer_of, only_chain, remember
+from cmkms.cli.migration.old_signer import OldSigner, SignerKind, old_signer_of, only_chain, read_state
 from cmkms.cli.migration.signers import dialable
 from cmkms.cli.migration.sources import find_chains, read_text
 from cmkms.cli.migration.tmkms_process import running_tmkms
@@ -81,8 +81,7 @@ class HandBack:
             raise
 
     def install(self, state: SignState) -> None:
-        """Let the signer continue after `state`, and remember it so that another cutover is guided too."""
-        remember(self._home, self._key_id, self.signer)
+        """Let the signer continue after `state`."""
         if not self.is_node:
             stop_dialing(self._home, self._key_id)
         self._raise_state(state)
@@ -119,7 +118,7 @@ class HandBack:
         )
 
     def _old_state(self) -> SignState:
-        return self.signer.read_state(self._key_id, self._pub_key)
+        return read_state(Path(self.signer.state), self._key_id, self._pub_key)
 
     def _raise_state(self, state: SignState) -> None:
         """Write `state`, unless the signer has got that far by itself."""

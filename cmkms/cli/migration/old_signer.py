@@ -1,7 +1,7 @@
 """The signer on this machine from which cmkms takes a key, or to which it returns one: a node, or tmkms.
 
 Only these two can be cut over under guidance, because each keeps one key and its whole state in two files. A home
-remembers its old signer for as long as a cutover is pending, which is from `init --from` or an export until a block has
+remembers its old signer for as long as a cutover is pending, which is from `init --from` until a block has
 a vote by cmkms.
 """
 
@@ -47,7 +47,7 @@ class OldSigner(Struct, frozen=True):
 
     Attributes:
         activated_at: The chain's latest block when cmkms took over, or 0 if it has not yet.
-        last_vote: The old signer's last vote at that time. A node resets its own record once its key has gone.
+        last_vote: The old signer's last vote at that time.
     """
 
     kind: SignerKind
@@ -71,11 +71,6 @@ class OldSigner(Struct, frozen=True):
         if settings is None:
             raise OperatorError(f"{self.config} is no longer a node's configuration")
         return settings
-
-    def read_state(self, key_id: KeyId, pub_key: bytes) -> SignState:
-        """Return the signer's last vote, which is `NEVER` if its state file is missing or has been reset."""
-        file = Path(self.state)
-        return SignState(NEVER) if is_missing(file) else read_state_file(file, key_id, partial(signed_by, pub_key))
 
     def require_writable(self, *files: str) -> None:
         """Raise OperatorError unless this user can replace these files, so that no command fails halfway."""
@@ -107,6 +102,11 @@ class OldSigner(Struct, frozen=True):
                 f"{self.name} does not have the key of validator {address_of(pub_key)}. Nothing was changed. Put that "
                 f"key at {self.key_aside}, where it cannot sign yet, and run this command again"
             )
+
+
+def read_state(file: Path, key_id: KeyId, pub_key: bytes) -> SignState:
+    """Return a signer's last vote, which is `NEVER` if its state file is missing or has been reset."""
+    return SignState(NEVER) if is_missing(file) else read_state_file(file, key_id, partial(signed_by, pub_key))
 
 
 def _rename_keeping_target(old: Path, new: Path, *, same_key: bool) -> None:
@@ -165,3 +165,4 @@ def recall(home: Home, key_id: KeyId) -> OldSigner | None:
 
 def forget(home: Home, key_id: KeyId) -> None:
     remove_durably(home.old_signer_file(key_id))
+    home.old_state_file(key_id).unlink(missing_ok=True)

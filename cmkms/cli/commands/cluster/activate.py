@@ -18,7 +18,7 @@ from typing import Annotated, Final
 import typer
 
 from cmkms.cli.commands.cluster.activation_options import ActivationOptions
-from cmkms.cli.commands.cluster.cutover import Cutover
+from cmkms.cli.commands.cluster.cutover import pending_cutover
 from cmkms.cli.commands.cluster.pending_chains import PendingChains, chains_to_activate
 from cmkms.cli.commands.cluster.resume import point_to_confirmation, resume_active_chain
 from cmkms.cli.commands.cluster.starting_point import (
@@ -32,11 +32,10 @@ from cmkms.cli.commands.cluster.starting_point import (
     parse_above,
 )
 from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.migration.old_signer import OldSigner, recall
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.open_chains import saved_config
 from cmkms.cli.options import HomeDir, argument, flag
-from cmkms.cli.replica_client import ReplicaClient, home_at
+from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import EXIT_FAILED, printable
 from cmkms.cli.terminal import confirm as ask_operator
 from cmkms.config.model import ChainConfig
@@ -122,8 +121,8 @@ def activate(
     bound = None if above is None else parse_above(above)
     options = ActivationOptions(source or [], bound, never_signed, without or [], home, yes, confirm)
     _reject_conflicting_options(options)
-    if pending := _pending_cutover(home, chain):
-        Cutover(*pending, options, Deadline(_CUTOVER_SECONDS if seconds is None else seconds)).run()
+    if cutover := pending_cutover(chain, options, Deadline(_CUTOVER_SECONDS if seconds is None else seconds)):
+        cutover.run()
         return
 
     deadline = Deadline(_SECONDS if seconds is None else seconds)
@@ -177,15 +176,6 @@ def activate(
     _warn(((name, reason) for name, reason in chains.problems.items() if name not in already_reported), "failed")
     if chains.problems:
         raise typer.Exit(EXIT_FAILED)
-
-
-def _pending_cutover(home: str | None, named: str | None) -> tuple[ChainConfig, OldSigner] | None:
-    """Return the first chain, or the named one, whose old signer this home remembers, and that signer."""
-    config = saved_config(home)
-    for chain in config.chains if config else ():
-        if named in {None, chain.chain_id} and (signer := recall(home_at(home), chain.id)):
-            return chain, signer
-    return None
 
 
 def _reject_conflicting_options(options: ActivationOptions) -> None:

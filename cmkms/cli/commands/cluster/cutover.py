@@ -1,7 +1,7 @@
 """Lead an operator through the cutover from a node's local key or from tmkms, on the machine that they share with us.
 
 The order keeps the evidence intact. The old state is final only once the old signer has stopped, and a node that starts
-without its key resets that state. So we wait until the node talks to this replica, read the state, and only then move
+without its key resets that state. So we wait until the node talks to this replica, copy the state, and only then move
 the key aside. Each step looks at what is true now, which is why an interrupted cutover continues when it is run again.
 
 None of this is proof for the guards, which apply the proof rule as after any other activation.
@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 import typer
@@ -18,9 +20,9 @@ from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.activation_options import ActivationOptions
 from cmkms.cli.commands.cluster.pending_chains import ask_history
-from cmkms.cli.commands.cluster.resume import confirm_reclaim, raise_to_other_signer, reclaim_key
 from cmkms.cli.commands.cluster.starting_point import (
     ASKING_SECONDS,
+    StartWarning,
     confirm_warnings,
     find,
     halts_chain,
@@ -29,15 +31,18 @@ from cmkms.cli.commands.cluster.starting_point import (
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.migration.blocks import has_vote, latest_standing, require_current_state
 from cmkms.cli.migration.dialing import start_dialing, stop_dialing
-from cmkms.cli.migration.old_signer import OldSigner, SignerKind, forget, remember
+from cmkms.cli.migration.old_signer import OldSigner, SignerKind, forget, read_state, recall, remember
 from cmkms.cli.migration.tmkms_process import running_tmkms
+from cmkms.cli.open_chains import saved_config
 from cmkms.cli.replica_client import ReplicaClient, home_at
 from cmkms.cli.terminal import confirm, printable
 from cmkms.config.model import ChainConfig
 from cmkms.config.value_sources import toml_string
 from cmkms.core.errors import OperatorError
+from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.votes.hrs import HRS, NEVER, Step
+from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, SignState
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc.standing import Standing
 from cmkms.replica.control.replies import KeyHistory
@@ -48,24 +53,39 @@ _MAX_BLOCKS_BACK: Final = 100
 """How far back to look for the first vote. A cutover that is resumed much later may find those blocks pruned."""
 
 
+def pending_cutover(chain: str | None, options: ActivationOptions, deadline: Deadline) -> Cutover | None:
+    """Return the cutover of the named chain, or else of the first one, whose old signer the home remembers."""
+    config = saved_config(options.home)
+    for key in config.chains if config else ():
+        signer = recall(home_at(options.home), key.id) if chain in {None, key.chain_id} else None
+        if signer is None:
+            continue
+        replica = ReplicaClient(options.home, key.chain_id)
+        history = deadline.wait_for(partial(ask_history, replica, key.chain_id))  # The replica may still be starting.
+        if not history.is_exported:
+            return Cutover(key, signer, bytes.fromhex(history.pub_key), options, deadline)
+        forget(home_at(options.home), key.id)  # The key has moved on since, and has to be reclaimed instead.
+    return None
+
+
 class Cutover:
     """One run of the cutover for a chain whose home remembers its old signer."""
 
-    def __init__(self, chain: ChainConfig, signer: OldSigner, options: ActivationOptions, deadline: Deadline) -> None:
+    def __init__(
+        self, chain: ChainConfig, signer: OldSigner, pub_key: bytes, options: ActivationOptions, deadline: Deadline
+    ) -> None:
         self._chain = chain
         self._signer = signer
         self._options = options
         self._deadline = deadline
         self._home = home_at(options.home)
         self._replica = ReplicaClient(options.home, chain.chain_id)
-        self._pub_key = bytes.fromhex(deadline.wait_for(self._history).pub_key)  # The replica may still be starting.
+        self._pub_key = pub_key
+        self._accepted_warnings: set[StartWarning] = set()
 
     def run(self) -> None:
-        history = self._history()
-        if history.is_exported or not history.is_active:
-            self._take_over(history)
-        else:
-            start_dialing(self._home, self._chain.id)  # An interrupted export may have stopped it.
+        if not self._history().is_active:
+            self._take_over()
         self._wait_for_vote()
         forget(self._home, self._chain.id)
 
@@ -80,44 +100,37 @@ class Cutover:
 
     # ------------------------------------------------------------------------------------------------------ taking over
 
-    def _take_over(self, history: KeyHistory) -> None:
+    def _take_over(self) -> None:
         signer = self._signer
         signer.require_writable(signer.key)
-        self._confirm(history)
+        self._confirm()
         with self._serving_node():
             standing = self._deadline.wait_for(self._standing, _RESUME)
-            is_needed = standing.needs(address_of(self._pub_key))
+            is_needed = self._deadline.wait_for(lambda: self._standing().needs(address_of(self._pub_key)), _RESUME)
             if is_needed:
                 self._wait_for_request()
             # Find every reason to stop while the old signer still has its key, and could simply carry on.
             self._initial_watermark(standing, is_needed=is_needed)
+            self._save_state()
             signer.set_key_aside(self._pub_key)
             typer.echo(printable(f"The old key is now {signer.key_aside}, so {signer.name} cannot sign with it."))
 
-        # tmkms may have restarted just before it lost its key, so its state is final only if it is still stopped now.
-        self._wait(self._require_tmkms_stopped)
-        initial = self._initial_watermark(standing, is_needed=is_needed)
+            # tmkms may have restarted just before it lost its key, so its state is final only if it is still stopped.
+            self._wait(self._require_tmkms_stopped)
+            initial = self._initial_watermark(standing, is_needed=is_needed)
         self._signer = replace(signer, activated_at=standing.latest_block, last_vote=initial.hrs)
         remember(self._home, self._chain.id, self._signer)
-        if not history.is_active:
-            self._replica.call(Activate(initial=initial, members=list(history.members)))
-            return
-        history = reclaim_key(self._replica, history, self._deadline)
-        if is_needed:  # No new block can come, so the guards need the old signer's last vote instead.
-            raise_to_other_signer(self._replica, history, self._options.source or [signer.state], self._deadline)
+        self._replica.call(Activate(initial=initial, members=list(self._history().members)))
 
-    def _confirm(self, history: KeyHistory) -> None:
+    def _confirm(self) -> None:
         """Ask the one thing that cannot be observed from here, before any downtime."""
         signer = self._signer
         typer.echo(printable(f"chain       {self._chain.chain_id}, validator {address_of(self._pub_key)}"))
         typer.echo(printable(f"old signer  {signer.name}, configured in {signer.config}"))
-        if history.is_exported:
-            confirm_reclaim(history, self._options.confirm)
-        elif signer.kind is SignerKind.TMKMS and not running_tmkms(signer, self._chain.chain_id):
+        question = "Is that the only signer that runs with this key, on any machine?"
+        if signer.kind is SignerKind.TMKMS and not running_tmkms(signer, self._chain.chain_id):
             question = "No tmkms is visible here. Have you permanently stopped it, and every other signer for this key?"
-            confirm(question, yes=self._options.yes)
-        else:
-            confirm("Is that the only signer that runs with this key, on any machine?", yes=self._options.yes)
+        confirm(question, yes=self._options.yes)
 
     @contextmanager
     def _serving_node(self) -> Generator[None]:
@@ -185,15 +198,28 @@ class Cutover:
         history = self._history()
         if options.names_starting_point:
             point = find(history, options.source, options.above, never_signed=options.never_signed)
-            confirm_warnings(history.key_id, point, options)
+            if point.warnings.keys() - self._accepted_warnings:
+                confirm_warnings(history.key_id, point, options)
+                self._accepted_warnings.update(point.warnings)
         else:
-            require_current_state(standing, self._signer, self._chain.id, self._pub_key)
+            file, state = self._last_state()
+            require_current_state(standing, self._signer, state.hrs, self._pub_key)
             # The chain has moved on during the switch, which is all that the warnings could be about.
-            has_state = self._signer.read_state(self._chain.id, self._pub_key).hrs != NEVER
-            point = find(history, [self._signer.state] if has_state else [], None)
+            point = find(history, [] if state.hrs == NEVER else [str(file)], None)
         if is_needed and (error := halts_chain(history, point)):
             raise error
         return point.initial
+
+    def _last_state(self) -> tuple[Path, SignState]:
+        """Return the old signer's state file and its contents, or our copy if the node has reset the original."""
+        files = (Path(self._signer.state), self._home.old_state_file(self._chain.id))
+        states = [(file, read_state(file, self._chain.id, self._pub_key)) for file in files]
+        return max(states, key=lambda found: found[1].hrs)
+
+    def _save_state(self) -> None:
+        file, state = self._last_state()
+        if state.hrs != NEVER:
+            write_durably(self._home.old_state_file(self._chain.id), read_bounded(file, MAX_STATE_FILE_BYTES))
 
     # --------------------------------------------------------------------------------------------------- the first vote
 

@@ -17,7 +17,8 @@ from cmkms.cli.commands.cluster.starting_point import (
     last_signature,
 )
 from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient
+from cmkms.cli.migration.dialing import start_dialing
+from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, home_at
 from cmkms.cli.terminal import confirm_by_chain_id, printable
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
@@ -37,8 +38,10 @@ def resume_active_chain(
     """Reclaim an exported key, and raise the guards if another signer has used the key."""
     is_reclaim = history.is_exported
     if is_reclaim:
-        confirm_reclaim(history, options.confirm)
-        history = reclaim_key(replica, history, deadline)
+        history = _reclaim_key(replica, history, deadline, options.confirm)
+    home = home_at(options.home)
+    if home.no_dialing_marker(history.key_id).exists():  # An export to tmkms has left the node to it.
+        start_dialing(home, history.key_id)
     state = None
     if options.source:
         history, state = _read_state(replica, history, options.source)
@@ -66,13 +69,6 @@ def point_to_confirmation(history: KeyHistory, height: int) -> None:
         f"{UNSIGNED.format(height=height)}, run `cmkms chain allow-height {quote(history.chain_id)} {height}`"
     )
     typer.echo(printable(advice), err=True)
-
-
-def raise_to_other_signer(replica: ReplicaClient, history: KeyHistory, source: list[str], deadline: Deadline) -> None:
-    """Raise the guards to the state at `source`, if that is ahead of them."""
-    history, state = _read_state(replica, history, source)
-    if state.hrs > history.highest_vote:
-        _raise_guards(replica, history, state, source[0], deadline)
 
 
 def _raise_guards(
@@ -125,8 +121,8 @@ def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -
         raise
 
 
-def confirm_reclaim(history: KeyHistory, confirm: str | None) -> None:
-    """Say which hold is about to be lifted, and have the operator confirm that."""
+def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline, confirm: str | None) -> KeyHistory:
+    """Resume signing after the state was exported or a conflicting signer was detected."""
     if history.is_taken:
         typer.echo("another signer was detected using this key", err=True)
         hold = "that another signer triggered"
@@ -135,10 +131,6 @@ def confirm_reclaim(history: KeyHistory, confirm: str | None) -> None:
         hold = "on the exported key"
     purpose = f"lift the hold {hold} and resume signing, confirming that every other signer is permanently stopped"
     confirm_by_chain_id(history.key_id, confirm, purpose)
-
-
-def reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline) -> KeyHistory:
-    """Resume signing after the state was exported or a conflicting signer was detected."""
     # The replica refuses until a quorum is connected, which takes a moment after a start.
     needs_second_replica = deadline.wait_for(lambda: replica.call(ReclaimKey())).needs_second_replica
 
