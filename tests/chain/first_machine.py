@@ -15,10 +15,10 @@ import pytest
 from tests.chain.commits import Flag
 from tests.chain.networks import AT_THE_USUAL_PACE, validators
 from tests.chain.node import set_value
-from tests.chain.other_signers import tmkms_config
 from tests.support.binaries import TMKMS, Unavailable, binary
 from tests.support.logged_process import Child
 from tests.support.markdown import fences, repository
+from tests.support.old_signers import tmkms_config
 from tests.support.timeouts import wait_until, within
 
 CHAIN = "testnet-1"

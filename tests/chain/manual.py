@@ -1,6 +1,7 @@
 """Take commands and settings from the manual, so that a test follows a procedure as it is printed."""
 
 import re
+import textwrap
 
 from tests.support.markdown import fences, inline_code, repository, section
 
@@ -16,6 +17,38 @@ class Section:
     def __getitem__(self, prefix):
         [code] = (code for code in self._code if code.startswith(prefix))
         return code
+
+
+def blocks(page, heading):
+    """Return every code block under one heading, in order. A console session is reduced to its commands.
+
+    A test that unpacks the result fails when the page gains or loses a block.
+    """
+    text = section((repository() / "docs" / page).read_text(), heading)
+    return [_typed(fence) for fence in fences(text)]
+
+
+def _typed(fence):
+    text = textwrap.dedent(fence.text)
+    if fence.language == "console":
+        return "\n".join(re.findall(r"(?m)^\$ ((?:.*\\\n)*.*)", text))
+    return text.strip()
+
+
+def filled(block, values):
+    """Return `block` with a value in place of each placeholder. Every placeholder must occur as a whole word."""
+    pattern = re.compile(rf"\b({'|'.join(map(re.escape, values))})\b")
+    assert set(pattern.findall(block)) == set(values), block
+    return pattern.sub(lambda found: values[found[1]], block)
+
+
+def with_settings(config, lines):
+    """Return a TOML file in which each of `lines` replaces the first setting of the same name."""
+    for line in lines.splitlines():
+        name = line.partition(" = ")[0]
+        config, count = re.subn(rf"(?m)^#? ?{name} = (\[[^]]*\]|.*)", line, config, count=1)
+        assert count == 1, name
+    return config
 
 
 def with_validator_addr(config, line):

@@ -10,6 +10,7 @@ from judge.signer_process import run_cmkms
 from tests.chain.node import Node, Transport
 from tests.support.binaries import COMETBFT_0_38, REFERENCE_SIGNER, TMKMS, Unavailable, binary
 from tests.support.logged_process import Child
+from tests.support.old_signers import tmkms_config
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until
 
@@ -41,26 +42,6 @@ class PrivValServer:
 
     def stop(self):
         self._child.stop()
-
-
-def tmkms_config(chain_id, addr, *, state, identity, key):
-    """Return a `tmkms.toml` that signs for one node with a key file."""
-    return f"""
-        [[chain]]
-        id = "{chain_id}"
-        key_format = {{ type = "hex" }}
-        state_file = "{state}"
-        [[validator]]
-        chain_id = "{chain_id}"
-        addr = "{addr}"
-        secret_key = "{identity}"
-        protocol_version = "v0.38"
-        reconnect = true
-        [[providers.softsign]]
-        chain_ids = ["{chain_id}"]
-        key_type = "consensus"
-        path = "{key}"
-    """
 
 
 class Tmkms:

@@ -7,8 +7,9 @@ import signal
 
 import pytest
 
-from tests.chain.first_machine import SECONDS, SOLE, TENTH, Machine, in_readme
+from tests.chain.first_machine import CHAIN, SECONDS, SOLE, TENTH, Machine, in_readme
 from tests.support.binaries import COMETBFT_0_38, TMKMS
+from tests.support.ports import free_port
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
@@ -32,7 +33,8 @@ def allowed_misses(machine):
 
 def assert_signing(machine):
     machine.wait_for_vote()
-    assert machine.status().startswith("CAN SIGN")
+    # The blocks that a cutover has cost count as recent misses for a while.
+    wait_until(lambda: machine.status().startswith("CAN SIGN"), SECONDS, "the status is green", machine.status)
 
 
 @either_power
@@ -161,3 +163,33 @@ def test_accidental_start_without_the_signer_address_cannot_sign(make_machine):
     machine.stop_node()
     machine.start_node()
     assert machine.node.ask("status")["validator_info"]["address"] != machine.address
+
+
+@pytest.mark.parametrize("has_rpc", [True, False], ids=["own-rpc", "no-rpc"])
+@pytest.mark.parametrize("option", ["--from", "--above"])
+def test_manual_activation_before_the_node_starts_signs_or_says_why_not(make_machine, has_rpc, option):
+    machine = make_machine(SOLE)
+    laddr = f"tcp://127.0.0.1:{free_port()}"
+    settings = f"--validator-addr {laddr} --http-addr 127.0.0.1:{free_port()}"
+    rpc = f"--rpc {machine.node.rpc}" if has_rpc else ""
+    machine.type(f"cmkms import ~/.gaia --out homes --replica a=127.0.0.1:{free_port()} {settings} {rpc}").finish()
+    (machine.directory / "homes" / "a").rename(machine.home)
+    machine.start_replica()
+    machine.node.stop()
+    shutil.copy(machine.state_file, machine.directory / "copy.json")
+    last = int(json.loads(machine.state_file.read_text())["height"])
+    machine.key_file.unlink()
+    machine.point_node_at(laddr)
+
+    start = "copy.json" if option == "--from" else last
+    said = machine.type(f"cmkms cluster activate {option} {start} --yes --confirm {CHAIN}").finish()
+    assert "no node is connected" in said or "needs a confirmation" in said
+    assert not machine.status().startswith("CAN SIGN")
+    assert "allow-height" not in machine.status() or not has_rpc
+    machine.node.start()
+    if option == "--above":
+        assert "needs a confirmation" in said or has_rpc
+        wait_until(lambda: "chain allow-height" in machine.status(), SECONDS, "it asks", machine.status)
+        assert not machine.status().startswith("CAN SIGN")
+        machine.type(f"cmkms chain allow-height {CHAIN} {last + 1} --confirm {CHAIN}").finish()
+    assert_signing(machine)

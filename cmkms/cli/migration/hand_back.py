@@ -95,7 +95,7 @@ class HandBack:
 
     def print_next_steps(self, config: NodeConfig, chain: ChainConfig) -> None:
         signer = self.signer
-        typer.echo(printable(f"cmkms has stopped signing for {chain.chain_id}, and {signer.name} can continue:"))
+        typer.echo(printable(f"Stopped signing for {chain.chain_id}, so that {signer.name} can continue:"))
         typer.echo(printable(f"  key     {signer.key}\n  state   {signer.state}"))
         if self.is_node:
             typer.echo(printable(f'  config  {signer.config}, with priv_validator_laddr = ""'))
@@ -104,7 +104,7 @@ class HandBack:
             # Another replica or a relay would take the node's connection from tmkms.
             is_direct = {*map(dialable, self._chain.nodes)} == {*map(str, chain.validator_addrs)}
             steps = [] if is_direct and len(config.peers) == 1 else [self._free_node_step()]
-            steps.append("Enable and start tmkms, as with `sudo systemctl enable --now tmkms`.")
+            steps.append("Enable its service again, and start tmkms.")
         if len(chain.validator_addrs) > 1:
             steps.insert(0, "Disable every other node of this validator, because two signers can double-sign.")
         steps.append(f"Once a block has the validator's vote, {retirement(config, chain.chain_id)}.")

@@ -366,7 +366,8 @@ def _reject_horcrux_2(path: Path, _document: Document) -> NoReturn:
 
 def _read_node(path: Path, document: Document) -> list[ForeignChain]:
     """Read a CometBFT node's `config/config.toml`."""
-    home = path.parent.parent if path.parent.name == "config" else path.parent
+    folder = Path(os.path.abspath(path.parent))  # noqa: PTH100 - `config` itself may be a link to another directory
+    home = folder.parent if folder.name == "config" else folder
     genesis = home / document.get("genesis_file", "config/genesis.json")
     chain_id = None
     with suppress(OperatorError, OSError, ValueError, LookupError, TypeError):

@@ -24,6 +24,8 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     """Return what keeps ready replicas from signing the next vote, if anything. `now` is a monotonic time."""
     if exclusion(view.standing):
         return None  # No vote is due outside the validator set.
+    if key.rpc.are_all_own and not view.served:
+        return None  # Until the node is back, nothing shows whether the guards will need an operator.
     available = [member.replica for member in view.participants if not member.guard]
     if confirmation_needed := key.skipped_heights.forecast(available, view.needed):
         return confirmation_needed

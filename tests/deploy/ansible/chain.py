@@ -6,16 +6,18 @@ It has four equal validators, so it moves on whenever ours is late. One of the o
 import json
 import re
 import shutil
+from contextlib import suppress
 
 import httpx
 
 from tests.chain.commits import Flag, check_commit
-from tests.chain.other_signers import tmkms_config
+from tests.support.old_signers import tmkms_config
 from tests.support.timeouts import wait_until
 
 SECONDS = 60
 HOME = "/var/lib/cometbft"
-_KEY = f"{HOME}/config/priv_validator_key.json"
+KEY = f"{HOME}/config/priv_validator_key.json"
+STATE = f"{HOME}/data/priv_validator_state.json"
 _GENESIS = f"{HOME}/config/genesis.json"
 RPC_SOCKET = f"{HOME}/rpc.sock"
 """The RPC endpoint for the test, which is outside the servers' network."""
@@ -41,10 +43,11 @@ class Chain:
         self._id = site.variables["cmkms_chain_id"]
         others = [site.add(f"other-{number}", f"10.0.0.{30 + number}") for number in range(3)]
         self._node, self._sentry, *_ = self._servers = [site["validator"], *others]
+        self._executable = executable
+        self._peers = []
         for server in self._servers:
-            shutil.copy(executable, server.path("/usr/local/bin/cometbft"))
-            server.run("cometbft", "init", "--home", HOME)
-        self.key = self._node.path(_KEY).read_text()
+            self._install(server)
+        self.key = self._node.path(KEY).read_text()
         drafts = [json.loads(server.path(_GENESIS).read_text()) for server in self._servers]
         self._genesis = drafts[0] | {"chain_id": self._id, "validators": [draft["validators"][0] for draft in drafts]}
 
@@ -56,15 +59,44 @@ class Chain:
         """Replace the validator's key in the genesis with one that `cmkms key show` printed."""
         self._genesis["validators"][0] |= {"address": shown["address"], "pub_key": shown["pub_key"]}
 
+    def depend_on_validator(self):
+        """Before the chain starts, give our validator 40% of the voting power, so that every block needs its vote."""
+        ours = self._genesis["validators"][0]
+        ours["power"] = str(2 * int(ours["power"]))
+
     def start(self):
-        peers = []
         for server in reversed(self._servers):
-            options = f"{_SETTINGS} --p2p.persistent_peers={','.join(peers)}"
-            peers.append(f"{server.run('cometbft', 'show-node-id', '--home', HOME).strip()}@{server.address}:26656")
-            server.path(_GENESIS).write_text(json.dumps(self._genesis))
-            write_unit(server, f"cometbft node --home {HOME} {options}")
-            server.run("systemctl", "start", "cometbft")
+            self._start_node(server)
         self._wait_for_start()
+
+    def add_node(self, server):
+        """Sync a node with a key of its own on `server`."""
+        self._install(server)
+        self._start_node(server)
+        self.wait_for_sync(server)
+
+    def _install(self, server):
+        shutil.copy(self._executable, server.path("/usr/local/bin/cometbft"))
+        server.run("cometbft", "init", "--home", HOME)
+
+    def _start_node(self, server):
+        options = f"{_SETTINGS} --p2p.persistent_peers={','.join(self._peers)}"
+        self._peers.append(f"{server.run('cometbft', 'show-node-id', '--home', HOME).strip()}@{server.address}:26656")
+        server.path(_GENESIS).write_text(json.dumps(self._genesis))
+        write_unit(server, f"cometbft node --home {HOME} {options}")
+        server.run("systemctl", "start", "cometbft")
+
+    def wait_for_sync(self, server):
+        """Wait until the node on `server` has left block sync and has the latest block, and return that height."""
+
+        def is_in_sync():
+            with suppress(httpx.TransportError):
+                sync = self._ask("status", server)["sync_info"]
+                return not sync["catching_up"] and int(sync["latest_block_height"]) > self.height()
+            return False
+
+        wait_until(is_in_sync, SECONDS, f"the node on {server.name} is in sync")
+        return self.height() + 1
 
     def fork(self, chain_id):
         """Stop every node, and start them again from a genesis with another chain ID."""
@@ -103,7 +135,7 @@ class Chain:
         )
         server.path("/root/tmkms.toml").write_text(config)
         server.run("systemd-run", "--unit=tmkms", "/usr/local/bin/tmkms", "start", "-c", "/root/tmkms.toml")
-        self._node.path(_KEY).unlink()
+        self._node.path(KEY).unlink()
         self._set_laddr('priv_validator_laddr = "tcp://0.0.0.0:26659"')
 
     def restart_node(self):
@@ -154,7 +186,7 @@ class Chain:
         self._node.run("systemctl", "daemon-reload")
         self._set_laddr(laddr)
         self._node.run("systemctl", "stop", "cometbft")
-        self._node.path(_KEY).unlink()
+        self._node.path(KEY).unlink()
         self._node.run("systemctl", "start", "cometbft")
 
     def _ask(self, method, server=None, **parameters):

@@ -11,6 +11,9 @@ _TESTS = Path(__file__).parents[2]
 _TABLE_DRIVEN = "test_problem_is_reported_and_fixed_by_its_remedy"
 
 TESTED = {
+    "process/acceptance/test_guided_cutover.py": {
+        "node-left-to-old-signer": "test_replica_leaves_the_node_to_tmkms_until_the_cutover_also_after_a_restart"
+    },
     "process/faults/cluster/test_copied_home.py": {
         "duplicate-process": "test_original_gets_new_guard_after_duplicate_is_removed"
     },

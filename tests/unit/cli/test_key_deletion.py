@@ -236,6 +236,8 @@ def test_only_known_modules_delete_files():
         "cmkms/nodes/stale_socket.py",  # Only sockets.
         "cmkms/cli/commands/export.py",  # The probe that precedes an export.
         "cmkms/cli/commands/identity.py",  # A peer's fingerprint or a relay's ID.
+        "cmkms/cli/migration/dialing.py",  # A marker.
+        "cmkms/cli/migration/old_signer.py",  # The record of a cutover. The old key is only renamed.
         "cmkms/cluster/peers/trust_on_first_use.py",  # Just a parameter name.
         "cmkms/core/files.py",  # Temporary files.
         "cmkms/daemon/startup.py",  # Temporary files.

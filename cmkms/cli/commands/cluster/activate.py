@@ -66,6 +66,7 @@ _ABSENT_HINT: Final = (
     "ID together with --above HEIGHT or --from STATE. If the other replicas are already active, run `cmkms cluster add "
     "LINE` there"
 )
+_NO_NODE: Final = "no node is connected, so nothing has been signed yet. Start the node, and check `cmkms status`"
 _NODE_RPC_SECONDS: Final = 1.0
 _RPC_RETRY_SECONDS: Final = INACTIVE_SECONDS + _NODE_RPC_SECONDS
 """How long the replica takes to notice that an RPC endpoint has recovered."""
@@ -368,6 +369,7 @@ def _print_activated(chains: PendingChains, unproven: Collection[KeyId]) -> None
     for members, names in group_by_text(signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
     _warn((chain, reason) for chain in ready if (reason := chains.histories[chain].waiting_for))
+    _warn((chain, _NO_NODE) for chain in ready if not chains.histories[chain].chain_node_count)
 
 
 def _require_active(history: KeyHistory, *, awaits_operator: bool) -> None:

@@ -176,10 +176,8 @@ class Cutover:
 
     def _require_tmkms_stopped(self) -> None:
         if self._signer.kind is SignerKind.TMKMS and (pids := running_tmkms(self._signer, self._chain.chain_id)):
-            raise NotYetError(
-                f"Now stop tmkms (process {', '.join(map(str, pids))}) and disable it, as with `sudo systemctl "
-                "disable --now tmkms`. Leave the node running."
-            )
+            processes = ", ".join(map(str, pids))
+            raise NotYetError(f"Now stop tmkms (process {processes}) and disable its service. Leave the node running.")
 
     def _wait_for_request(self) -> None:
         """Give the node time to show which vote the chain is waiting for. An idle chain requests none."""

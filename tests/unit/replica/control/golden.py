@@ -80,6 +80,7 @@ _HISTORY = KeyHistory(
     chain_node_count=1,
     foreign_node="tcp://n:1",
     requested_height=32,
+    requested_vote=_VOTE,
     is_requesting=False,
     latest_block=30,
     rpc_responds=False,
