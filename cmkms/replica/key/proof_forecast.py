@@ -92,7 +92,8 @@ class ProofForecast:
         if previous_tip is not None and height == previous_tip.height:
             return
         if block_time is None:
-            since = -math.inf  # Such a block never counts as recent.
+            # Such a block is not recent, but a first report, which a relay sends from memory, shows no halt either.
+            since = now if previous_tip is None else -math.inf
         elif previous_tip is not None and height > previous_tip.height:
             since = now  # We have seen the chain advance, so the block's timestamp is not needed.
         else:

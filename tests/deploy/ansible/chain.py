@@ -6,7 +6,6 @@ It has four equal validators, so it moves on whenever ours is late. One of the o
 import json
 import re
 import shutil
-from contextlib import suppress
 
 import httpx
 
@@ -90,11 +89,10 @@ class Chain:
         """Wait until the node on `server` has left block sync and has the latest block, and return that height."""
 
         def is_in_sync():
-            with suppress(httpx.TransportError):
-                sync = self._ask("status", server)["sync_info"]
-                return not sync["catching_up"] and int(sync["latest_block_height"]) > self.height()
-            return False
+            sync = self._ask("status", server)["sync_info"]
+            return not sync["catching_up"] and int(sync["latest_block_height"]) > self.height()
 
+        wait_until(server.path(RPC_SOCKET).exists, SECONDS, f"the node on {server.name} serves RPC")
         wait_until(is_in_sync, SECONDS, f"the node on {server.name} is in sync")
         return self.height() + 1
 
@@ -180,14 +178,19 @@ class Chain:
         config.write_text(re.sub(r"(?m)^priv_validator_laddr.*", laddr, config.read_text()))
 
     def use_signer(self, laddr, unit_lines):
-        """Add these lines to the running node's unit and configuration, and restart it without its key."""
+        """Add these lines to the running node's unit and configuration, and restart it without its key.
+
+        Return the node's last state, which that restart resets.
+        """
         with self._node.path(UNIT).open("a") as unit:
             unit.write("\n".join(unit_lines))
         self._node.run("systemctl", "daemon-reload")
         self._set_laddr(laddr)
         self._node.run("systemctl", "stop", "cometbft")
+        state = self._node.path(STATE).read_text()
         self._node.path(KEY).unlink()
         self._node.run("systemctl", "start", "cometbft")
+        return state
 
     def _ask(self, method, server=None, **parameters):
         socket = (server or self._sentry).path(RPC_SOCKET)

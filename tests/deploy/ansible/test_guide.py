@@ -1,4 +1,4 @@
-"""Follow one validator from its local key to a cluster with two nodes and back, by pasting the manual's blocks.
+"""Follow a validator from its local key to a cluster and back, by pasting the guide's blocks.
 
 Only the placeholders are filled in, from what earlier commands printed. After each procedure, the blocks must have the
 validator's votes, and every replica's status must agree with the chain.
@@ -10,7 +10,8 @@ import shutil
 import pytest
 
 from tests.chain.manual import blocks, filled, with_settings
-from tests.deploy.ansible.chain import HOME, SECONDS
+from tests.deploy.ansible.chain import HOME, KEY, SECONDS, STATE
+from tests.deploy.ansible.site import REPLICAS
 from tests.deploy.ansible.terminal import Terminal
 from tests.support.binaries import COMETBFT_0_38
 from tests.support.timeouts import wait_until
@@ -27,6 +28,8 @@ NODE_CONFIG = f"{HOME}/config/config.toml"
 FIRST_CONFIG = ".cmkms/config.toml"
 TOLERATES_ONE = "CAN SIGN, and 1 more replica can fail"
 TWO_NODES = "2 nodes are voting"
+
+either_power = pytest.mark.parametrize("is_needed", [False, True], ids=["a quarter of the power", "always needed"])
 
 
 def name_of(archive):
@@ -118,7 +121,7 @@ class Journey:
         return missed, reported, restart
 
     def grow(self):
-        set_up, relay, settings, admit = blocks("QUICKSTART.md", "Growing to three replicas")
+        set_up, relay, settings, admit, sentries = blocks("QUICKSTART.md", "Growing to three replicas")
         validator = self.validator
         release = {"cmkms-0.1.0": name_of(self.archive)}
         pins = {}
@@ -132,9 +135,10 @@ class Journey:
         self.note_relay(validator.run(filled(relay, release | pins | {"FINGERPRINT_0": first, "KEY": key})))
         edit(validator, FIRST_CONFIG, settings)
         assert self.count_missed() == 0
-        validator.run(filled(admit, pins), answer="y\n")
+        assert "allow-height" not in validator.run(filled(admit, pins), answer="y\n")
+        self.edit_replicas(sentries)
         missed = self.count_missed()
-        self.check_status(f"^{TOLERATES_ONE}")
+        self.check_status(f"(?s)^{TOLERATES_ONE}.*precommit\\n")
         return missed
 
     def note_relay(self, output):
@@ -147,7 +151,6 @@ class Journey:
 
     def add_second_node(self):
         relay, both, laddr, unit, _only_new = blocks("OPERATING.md", "Moving the node")
-        self.edit_replicas('rpc = ["http://10.0.0.30:26657", "http://10.0.0.31:26657"]')
         second = Terminal(self.site.add("validator-2", "10.0.0.21"), "cometbft")
         self.nodes.append(second)
         self.chain.add_node(second.server)
@@ -235,7 +238,7 @@ class Journey:
         return missed
 
 
-@pytest.mark.parametrize("is_needed", [False, True], ids=["a quarter of the power", "needed for every block"])
+@either_power
 def test_guide_takes_a_validator_to_a_cluster_and_back(site, chain, archive, newer_archive, is_needed, figure):
     if is_needed:
         chain.depend_on_validator()
@@ -257,3 +260,37 @@ def test_guide_takes_a_validator_to_a_cluster_and_back(site, chain, archive, new
 
     costs["going back"] = journey.go_back()
     figure(", ".join(f"{name}: {count} missed blocks" for name, count in costs.items()))
+
+
+@either_power
+def test_installed_cluster_takes_over_and_gives_the_key_back(site, chain, is_needed):
+    if is_needed:
+        chain.depend_on_validator()
+    chain.start()
+    site.play()
+    replica = Terminal(site["kms-0"], "admin")
+    validator = Terminal(site["validator"], "cometbft")
+    before = chain.wait_for_vote()
+
+    unit, laddr, keep_state, activate, status = blocks("INSTALL.md", "Cut over")
+    replica.path("priv_validator_state.json").write_text(chain.use_signer(laddr, unit.splitlines()))
+    replica.run(keep_state)
+    if is_needed:
+        activate += " " + Section("INSTALL.md", "Cut over")["--from"]
+    replica.run(activate, answer="y\n")
+    between = chain.wait_for_vote()
+    assert replica.run(status).startswith(TOLERATES_ONE)
+    assert not is_needed or chain.missed(before, between) == []
+
+    export, _remove_chain = blocks("MIGRATING.md", "Migrating back")
+    validator.run("sudo systemctl stop cometbft")
+    replica.run(filled(export, {"tmkms": "cometbft"}))
+    validator.run("sudo systemctl disable --now cmkms-relay")
+    for name in REPLICAS:
+        site[name].run("systemctl", "disable", "--now", "cmkms")
+    validator.path(STATE).write_text(replica.path("testnet-1-consensus.json").read_text())
+    validator.path(KEY).write_text(chain.key)
+    edit(validator, NODE_CONFIG, Section("MIGRATING.md", "Migrating back")["priv_validator_laddr"])
+    validator.run("sudo systemctl start cometbft")
+    after = chain.wait_for_vote()
+    assert not is_needed or chain.missed(between, after) == []

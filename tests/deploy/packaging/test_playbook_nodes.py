@@ -147,12 +147,15 @@ def test_node_that_listens_on_tcp_needs_no_change_to_its_unit(laddr, printed):
 
 
 def test_cutover_without_a_sentry_activates_from_the_state_file():
-    assert Cluster([new_node()], [NEW]).cutover(has_sentry=False).endswith("cluster activate --from STATE_FILE")
+    assert (
+        Cluster([new_node()], [NEW]).cutover(has_sentry=False).endswith("cluster activate --from /run/old-state.json")
+    )
 
 
 def test_cutover_prepares_everything_before_it_stops_the_node():
     text = Cluster([new_node()], [NEW]).cutover()
-    order = ["back up the key", POINTING[0], "Stop the node", "remove the key", "Start the node", "Activate"]
+    order = ["back up the key", POINTING[0], "Stop the node", "Copy the old signer's state file"]
+    order += ["remove the old signer's key", "Start the node", "Activate"]
     assert sorted(order, key=text.index) == order
 
 
