@@ -21,7 +21,8 @@ from tests.support.markdown import fences, repository
 from tests.support.old_signers import tmkms_config
 from tests.support.timeouts import wait_until, within
 
-CHAIN = "testnet-1"
+CHAIN = f"testnet-{os.getpid()}"
+"""Each test process has its own chain, because cmkms looks for that chain's tmkms among all processes on the host."""
 SECONDS = within(20.0)
 SOLE = (10,)
 TENTH = (10, 90)

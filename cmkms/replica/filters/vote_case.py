@@ -160,7 +160,7 @@ class Case:
         if self.seconds_waited >= _OWN_TIP_SECONDS:
             return False
         polled = (node for name, node in self._nodes.items() if name in self._local.endpoints)
-        return any(node.is_own and node.newest < self.asked.height - 1 for node in polled)
+        return any(node.is_own and node.dated < self.asked.height - 1 for node in polled)
 
     @property
     def _may_need_key(self) -> bool:

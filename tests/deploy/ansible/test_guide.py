@@ -9,7 +9,7 @@ import shutil
 
 import pytest
 
-from tests.chain.manual import blocks, filled, with_settings
+from tests.chain.manual import Section, blocks, filled, with_settings
 from tests.deploy.ansible.chain import HOME, KEY, SECONDS, STATE
 from tests.deploy.ansible.site import REPLICAS
 from tests.deploy.ansible.terminal import Terminal

@@ -122,6 +122,12 @@ class TestWithoutProof:
         assert scene.block(7, "relay", is_own=True, needs_key=False).ask() == "no-proof"
         assert scene.block(8, "relay", is_own=True).ask(NEXT) == "new-block"
 
+    @pytest.mark.parametrize("shown", [tip(6), tip(7, height=7)], ids=["older block", "block without its date"])
+    def test_vote_waits_briefly_for_the_own_node_to_show_the_block_before_it(self, shown):
+        scene = Scene(UNPROVEN, [replace(shown, is_own=True, needs_key=False)])
+        assert scene.ask() == "awaiting-proof"
+        assert scene.wait(0.5).ask() == "no-proof"
+
     def test_needed_key_that_has_lost_a_block_holds_the_vote(self):
         assert Scene(MAYBE_RESTORED, [tip(is_own=True, needs_key=True)], mark=GAP).ask() == "awaiting-proof"
 
