@@ -184,8 +184,8 @@ SIGN_WITHOUT_PROOF: Final = Setting(
 )
 RAW_BYTES: Final = Setting(
     "raw_bytes",
-    "The raw messages to sign in addition to votes, for Celestia nodes (docs/KEYS.md): `celestia`, or a list of "
-    "IDs such as `compactBlock`.",
+    "The raw messages to sign in addition to votes, for Celestia nodes (docs/CHAINS.md): `celestia`, or a list "
+    "of IDs such as `compactBlock`.",
     "celestia",
     "none",
     kind=Kind.LIST,

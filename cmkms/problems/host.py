@@ -178,7 +178,7 @@ class NewNodeNotVoting(Problem, frozen=True):
 class NodeLeftToOldSigner(Problem, frozen=True):
     code = "node-left-to-old-signer"
     message = "{chain}: this replica does not dial the node, so that it cannot displace tmkms"
-    advice = "To take over from tmkms, run `cmkms cluster activate`"
+    advice = "Only if this replica is to replace tmkms, run `cmkms cluster activate`"
 
     chain: str
 

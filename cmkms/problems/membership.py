@@ -40,7 +40,7 @@ class NotActivated(Problem, frozen=True):
 
 class CutoverPending(NotActivated, frozen=True):
     message = "this replica has not taken over from the old signer yet"
-    advice = "Run {run}, which says what to restart or stop, and when"
+    advice = "Only if no other machine has a signer for this key, run {run}, which says what to restart or stop"
     first = ""
 
 

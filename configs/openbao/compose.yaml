@@ -1,5 +1,5 @@
 # OpenBao with its web UI, and three replicas that keep their key in it, on one Docker host for evaluation. In production,
-# give each replica its own host and role, and enable TLS on OpenBao (see docs/KEYS.md).
+# give each replica its own host and role, and enable TLS on OpenBao (see docs/reference/KEY_STORES.md).
 #
 # Set the chain and the node in config.toml. Then generate the secrets in .env, which is never overwritten, and start:
 #

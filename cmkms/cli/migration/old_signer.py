@@ -78,7 +78,7 @@ class OldSigner(Struct, frozen=True):
             if not os.access(directory, os.W_OK | os.X_OK):
                 raise OperatorError(
                     f"user {user_name(os.geteuid())} cannot write to {directory}. Nothing was changed. Run cmkms as "
-                    f"the user that runs {self.name}, or follow the manual steps in docs/MIGRATING.md"
+                    f"the user that runs {self.name}, or migrate by hand as in docs/MIGRATING.md"
                 )
 
     def holds_key(self, path: Path, pub_key: bytes) -> bool:

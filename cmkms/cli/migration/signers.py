@@ -304,7 +304,7 @@ def _cosmos_device(key: Document) -> ForeignDevice:
 def _cosmos_aws_key(key: Document) -> ForeignDevice:
     """Describe a cosmos/kms key in AWS KMS. An ARN includes its region, so it works with any `region` setting."""
     names = ("profile", "endpoint") if key["key_id"].startswith("arn:") else ("region", "profile", "endpoint")
-    access = "Give each replica AWS credentials that allow kms:GetPublicKey and kms:Sign (see docs/KEYS.md)"
+    access = "Give each replica AWS credentials that allow kms:GetPublicKey and kms:Sign (docs/reference/KEY_STORES.md)"
     return ForeignDevice("aws-kms", key["key_id"], tuple((name, key.get(name, "")) for name in names), access)
 
 

@@ -133,7 +133,7 @@ class Device(SigningStore):
                 if not hasattr(private_key, "sign"):
                     raise OperatorError(
                         f"pkcs11:{name}: the device does not report that this key may sign (CKA_SIGN); allow that with "
-                        "the vendor's tools, or see the supported devices in docs/KEYS.md"
+                        "the vendor's tools, or see the supported devices in docs/reference/KEY_STORES.md"
                     )
                 return bytes(private_key.sign(sign_bytes, mechanism=Mechanism.EDDSA))
 

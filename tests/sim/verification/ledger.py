@@ -18,6 +18,7 @@ INTACT = "intact"
 RESTORED = "possibly restored"
 HANDED_OVER = "handed over"
 WAIT_SECONDS = 3
+OWN_TIP_SECONDS = 0.25
 PAUSE_SECONDS = 2
 STEP_SECONDS = 1
 MARKER_SECONDS = 60
@@ -260,9 +261,9 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         if self.has_lost_nothing or (self.has_lost_nothing_at(hrs.height) and not suggests_other_signer):
             has_no_objection = self.sentries and not self.silent(hrs)
             return (ACCEPTS, "it has lost nothing there and no sentry objects") if has_no_objection else None
-        return None if self.relies_on_state_file else self._without_proof(hrs)
+        return None if self.relies_on_state_file else self._without_proof(hrs, request.now)
 
-    def _without_proof(self, hrs):
+    def _without_proof(self, hrs, now):
         needs = {name: one.needs_key for name, one in self.endpoints if not _has_block(one.blocks, hrs.height)}
         if not self.rpc:
             return HOLDS, "it has no proof and no source of blocks"
@@ -270,6 +271,10 @@ class Ledger(Struct, frozen=True, cache_hash=True):
             return HOLDS, "it has no proof and a sentry is at this height"
         if True in needs.values() and False not in needs.values():
             return HOLDS, "it has no proof and the chain needs the key"
+        own = [one.blocks for name, one in self.endpoints if one.is_own and name in self.rpc]
+        has_just_arrived = now < self._deadline(hrs, now) - WAIT_SECONDS + OWN_TIP_SECONDS
+        if has_just_arrived and any(not blocks or blocks.dated < hrs.height - 1 for blocks in own):
+            return HOLDS, "its own node is about to show the block before this height"
         return REFUSES, "it has no proof and the node must advance"
 
     def _by_record(self, request):

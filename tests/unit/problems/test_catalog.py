@@ -94,7 +94,7 @@ def test_combining_no_problems_yields_none():
 
 def test_only_activation_and_reclaiming_a_key_advise_cluster_activate():
     """That command lifts several holds, so a remedy must name a narrower one wherever there is one."""
-    first_activation = {"not-ready", "old-signer-runs", "begin-chain-left-out"}
+    first_activation = {"not-ready", "old-signer-runs", "begin-chain-left-out", "node-left-to-old-signer"}
     new_cluster = {"guard-not-member", "other-consensus-key"}
     reclaiming = {"key-exported", "key-taken"}
     advised = {kind.code for kind in problem_types() if "cluster activate" in f"{kind.template()} {kind.command}"}

@@ -24,7 +24,7 @@ FORK = "fork-2"
 def may_stop(address, home):
     """Run the manual's check on the replica in this home."""
     blocks = fences((repository() / "docs/OPERATING.md").read_text())
-    [script] = (block.text for block in blocks if "--without" in block.text)
+    [script] = (block.text.strip() for block in blocks if "--without" in block.text)
     words = shlex.split(script.replace("10.0.0.20:9440", address).removeprefix("sudo -u cmkms cmkms"))
     command = [*CMKMS, *words, "--home", home, "--timeout", "0"]
     return subprocess.run(command, capture_output=True, env=environment(), check=False).returncode == 0
