@@ -171,7 +171,7 @@ def test_chain_advances_through_every_documented_membership_change(hosts, sentry
         shutil.rmtree(there.home("kms-1") / "data")
         there.start("kms-1")
         wait_until((there.home("kms-1") / "data" / "@control").exists, BLOCKS_SECONDS, "kms-1 is up", there.logs)
-        there.run("kms-1", "replace kms-1")
+        there.run("kms-1", "renew-guard kms-1")
 
     def three_to_five():
         there.run("kms-0", f"add {there.make('kms-3')} {there.make('kms-4')}")
