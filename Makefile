@@ -73,7 +73,7 @@ test-faults: $(DEV) ## inject faults into real and simulated clusters, and run t
 test-install: $(DEV) ## test the packages, also with the newest and oldest allowed dependencies (requires the package index)
 	$(PYTEST) $(AT_ONCE) -m "not slow and not realnode and not proof" tests/deploy/packaging
 
-# This does not depend on $(DEV), because the script first checks for root and installs python3-venv.
+# This does not depend on $(DEV), because the script first checks for root and installs the system packages.
 .PHONY: test-all
 test-all: ## install every tool, run every test, and fail on any skip (requires root, Go and Rust; hours)
 	@tests/all.sh $(BIN)/python $(PARTS)
@@ -200,10 +200,10 @@ docs: $(RUNTIME) ## generate the reference pages, and copy the published results
 snapshot: $(RUNTIME) ## record the output of `cmkms status` in every state, in tests/data/status-screens.md
 	$(BIN)/python -m tests.support.gallery
 
-# One lock covers every supported Python on Linux. `make lock LOCK_ARGS=--upgrade` updates the versions.
+# One lock covers every supported platform. `make lock LOCK_ARGS=--upgrade` updates the versions.
 # The development lock is resolved first and constrains the others, so that a release ships the versions that were tested.
 # For packages without a wheel, uv uses the setuptools in $(VENV) instead of fetching another.
-LOCK = UV_CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/uv pip compile --quiet --universal --python-version 3.11 \
+LOCK = UV_CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/uv pip compile --quiet --universal --python-version 3.14 \
 	--python $(BIN)/python --no-build-isolation --generate-hashes --no-emit-index-url --no-emit-find-links $(LOCK_ARGS)
 
 .PHONY: lock
@@ -212,6 +212,7 @@ lock: ## regenerate requirements/*.txt from pyproject.toml
 	$(LOCK) pyproject.toml --all-extras --group dev -o requirements/dev.txt >/dev/null
 	$(LOCK) pyproject.toml --all-extras -c requirements/dev.txt -o requirements/runtime.txt >/dev/null
 	$(LOCK) --group build -c requirements/dev.txt -o requirements/build.txt >/dev/null
+	$(LOCK) --group previous --no-deps -o requirements/previous.txt >/dev/null
 
 .PHONY: clean
 clean: ## remove caches and build artifacts, but keep the virtual environment
@@ -239,7 +240,8 @@ $(RUNTIME): requirements/runtime.txt requirements/build.txt pyproject.toml requi
 	@touch $@
 
 # Most of the tools' modules are never imported, so let Python compile them on demand.
-$(DEV): $(RUNTIME) requirements/dev.txt
+$(DEV): $(RUNTIME) requirements/dev.txt requirements/previous.txt
 	@echo "Installing the development tools from requirements/dev.txt into $(VENV) ..."
 	@$(INSTALL) $(FROM_SOURCE) --no-compile -r requirements/dev.txt
+	@$(INSTALL) --no-deps --upgrade --target $(VENV)/previous -r requirements/previous.txt
 	@touch $@

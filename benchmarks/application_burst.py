@@ -5,8 +5,6 @@ Client-side processing is not timed, since real applications run on their own ho
 servers' CPU time per request.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import hashlib
@@ -119,7 +117,7 @@ def _prepare(count: int, issuer: rsa.RSAPrivateKey) -> list[_Application]:
             "eat_nonce": hashlib.sha256(pem).hexdigest(),
             "submods": {"container": {"image_digest": _DIGEST, "env": {"filler": "x" * 1000}}},
         }
-        token = jwt.encode(claims, issuer, "RS256", headers={"kid": "1"}).encode()
+        token = jwt.encode(claims, jwt.Key.load(issuer, "RS256"), "RS256", headers={"kid": "1"}).encode()
         asked = {"app_id": _APP, "attestation_method": "jwt", "attestation": b64encode(token).decode()}
         body = json.dumps(asked | {"rsa_pubkey_tmp": b64encode(pem).decode()}).encode()
         head = f"POST /secrets HTTP/1.1\r\nhost: kms\r\ncontent-length: {len(body)}\r\n\r\n"

@@ -4,8 +4,6 @@ Three replicas and the relay's dispatcher run in this process, in virtual time, 
 is not included. `tests/sim/cluster/test_call_budget.py` puts a budget on these counts.
 """
 
-from __future__ import annotations
-
 import cProfile
 import pstats
 import tempfile

@@ -1,7 +1,5 @@
 """A three-replica cluster that serves many chains, set up and changed with the commands that an operator would run."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 Idle gaps slow down any signer, so the total vote rate is the same for any number of chains. See README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

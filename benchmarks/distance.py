@@ -4,8 +4,6 @@ Each replica is behind a proxy that delays its peer traffic. The node is next to
 compares failover on a local network with another commit. Exits with 1 if a target is missed. See README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -4,8 +4,6 @@ A simulated sole validator sends back-to-back requests to three replicas, using 
 the oracle checks every response. README.md explains the figures.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -5,8 +5,6 @@ can be faster, so the difference is the cost of the signer's own work. The skele
 same pattern on the libraries that cmkms uses.
 """
 
-from __future__ import annotations
-
 import argparse
 import select
 import socket

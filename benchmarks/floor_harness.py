@@ -1,7 +1,5 @@
 """The harness shared by the floor and skeleton benchmarks: three processes that mimic a replicated signature."""
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

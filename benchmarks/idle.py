@@ -1,7 +1,5 @@
 """Benchmark the CPU and memory use of three idle replicas, whose node sends nothing but pings."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

@@ -5,8 +5,6 @@ while it is signing, and the first request after the restart is for a different 
 its last signature. This requires root. See README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

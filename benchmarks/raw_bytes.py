@@ -4,8 +4,6 @@ Celestia nodes warn if the median of 50 requests exceeds 10 ms. Like a real prop
 over a compact block before each proposal.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -4,8 +4,6 @@ The sentry is simulated. It serves CometBFT's JSON with random signatures, and a
 every block, as on a chain with many delegations. See README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gzip

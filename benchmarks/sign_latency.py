@@ -5,8 +5,6 @@ oracle verifies every signature outside the timed section. All signers run throu
 change in the machine's speed affects them equally. README.md explains the figures.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

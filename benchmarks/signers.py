@@ -3,8 +3,6 @@
 Each starts with a new key and no history, and receives requests over the same kind of connection.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -4,8 +4,6 @@ It still does no parsing, decision-making, logging or metrics. Its distance from
 and cmkms's distance from it is the cost of our own code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

@@ -3,8 +3,6 @@
 Most of that time goes to importing libraries, which is measured separately. README.md explains the figures.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

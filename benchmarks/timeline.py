@@ -4,8 +4,6 @@ The replicas run with a timestamp at the start or end of a few functions. All pr
 the stages between the node's request and its response. Each timestamp costs about a microsecond.
 """
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import json

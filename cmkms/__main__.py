@@ -1,7 +1,5 @@
 """Entry point of the `cmkms` script and of `python -m cmkms`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

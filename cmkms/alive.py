@@ -5,8 +5,6 @@ or CMKMS_HTTP_ADDR, and a key server at its default address. HEALTHCHECK_URL ove
 always ignored.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Public import path for the exception classes. They are defined in `cmkms.core.errors`."""
 
-from __future__ import annotations
-
 from cmkms.common.retries import needs_operator
 from cmkms.core.errors import (
     AlreadyThereError,

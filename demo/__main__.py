@@ -1,7 +1,5 @@
 """Entry point of `python -m demo`, which handles interrupts cleanly even while it is still importing."""
 
-from __future__ import annotations
-
 import signal
 import sys
 

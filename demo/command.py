@@ -1,7 +1,5 @@
 """The demo's command line: choose the node, run the demo, clean up, and exit with 0 if every check passed."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

@@ -4,8 +4,6 @@ A `KeyboardInterrupt` can be raised between any two instructions, such as after 
 before it is registered for cleanup, or during the cleanup itself. A flag takes effect only where it is checked.
 """
 
-from __future__ import annotations
-
 import signal
 from types import FrameType
 from typing import Final

@@ -3,8 +3,6 @@
 Nothing is installed outside the cache directory.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 Heights come from the node's RPC endpoint, and the judge independently verifies the signature in each commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -170,7 +168,7 @@ async def _height(node: _Node) -> int:
     """Return the latest block height, or 0 until the node responds."""
     try:
         status = await asyncio.to_thread(_rpc, f"{node.rpc}/status")
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return 0
     return int(status["result"]["sync_info"]["latest_block_height"]) if "result" in status else 0
 

@@ -3,8 +3,6 @@
 The schedule is the same for simulated and real nodes, which only differ in how they time the kill.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Three servers generate the key. One is then killed, the shares are renewed, a fo
 leaves. The same ciphertext is decrypted after every step.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import signal

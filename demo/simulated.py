@@ -1,7 +1,5 @@
 """The demo with a simulated node: the judge runs a single-validator chain, and its oracle checks every response."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import aclosing

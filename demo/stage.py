@@ -1,7 +1,5 @@
 """Set up and tear down the demo's cluster: cmkms replicas in a temporary directory."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """The record of a demo run, which the drivers write and the views read."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field
 from enum import StrEnum

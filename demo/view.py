@@ -1,7 +1,5 @@
 """Display a demo run, as a live panel on a terminal or as plain lines elsewhere."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

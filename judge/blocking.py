@@ -4,8 +4,6 @@ It listens, accepts one signer and sends requests. Its overhead is as low as Pyt
 signer. Unlike a real node, it never retries.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from types import TracebackType

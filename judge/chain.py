@@ -3,8 +3,6 @@
 It sends the same requests as consensus would, in the same order, and keeps no state beyond the current height.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import random

@@ -4,8 +4,6 @@ This reimplements `privval/signer_listener_endpoint.go` and `privval/signer_endp
 including their timers and blind spots. It must not be more lenient than a real node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -259,7 +257,7 @@ class SignerEndpoint:
                 await connection.write(data)
                 reply = await connection.read_message()
                 observed = reply
-            except (ReplyTimeoutError, ConnectionLostError, asyncio.CancelledError):
+            except ReplyTimeoutError, ConnectionLostError, asyncio.CancelledError:
                 observed = connection.late_message() if observer else None
                 self.drop()
                 raise
@@ -305,7 +303,7 @@ class SignerEndpoint:
                 continue
             try:
                 self._parked = await self._accept()
-            except (NodeSideError, OSError):
+            except NodeSideError, OSError:
                 self._connect_wanted.set()
                 continue
             self._parked_taken.clear()

@@ -4,8 +4,6 @@ The classes mirror the distinctions that CometBFT makes: which errors are final,
 connection. Safety violations are reported by the oracle and are never raised as exceptions.
 """
 
-from __future__ import annotations
-
 __all__ = [
     "AcceptTimeoutError",
     "BadReplyError",

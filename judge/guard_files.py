@@ -4,8 +4,6 @@ It is written from the documented file format rather than from the signer's code
 signer's bugs. It never writes or repairs a file, and it rejects truncated ones.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable, Iterator, Mapping

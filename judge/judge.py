@@ -4,8 +4,6 @@ The command prints a summary and any violations, and exits with 0 only if there 
 so anyone can repeat the check later.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

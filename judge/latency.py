@@ -1,7 +1,5 @@
 """Percentiles of signing latency."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass

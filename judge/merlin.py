@@ -4,8 +4,6 @@ Written from the specifications of Merlin (merlin.cool), STROBE v1.0.2 and Kecca
 per connection, so speed is not a concern.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 __all__ = ["Transcript"]

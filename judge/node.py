@@ -4,13 +4,11 @@ Every sign request, answered or not, is passed to a `Witness` callback such as a
 validates a reply no further than a real node does on receipt.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from judge.endpoint import Attempt, Exchange, NodeTimings, SignerEndpoint
 from judge.errors import BadReplyError, NodeSideError, RemoteSignerError
@@ -35,18 +33,16 @@ __all__ = ["SimulatedNode", "TimedReply", "Witness", "witnesses"]
 Witness = Callable[[Observation], object]
 """A callback that receives every attempt at a sign request."""
 
-_ReplyT = TypeVar("_ReplyT", bound=Reply)
-
 
 @dataclass(frozen=True, slots=True)
-class TimedReply(Generic[_ReplyT]):
+class TimedReply[ReplyT: Reply]:
     """A successful reply and its timing, in `CLOCK_MONOTONIC` seconds.
 
     `asked_at` and `answered_at` refer to the successful attempt, and `first_asked_at` to the first one. `attempts` is
     the total number of attempts.
     """
 
-    reply: _ReplyT
+    reply: ReplyT
     first_asked_at: float
     asked_at: float
     answered_at: float
@@ -160,7 +156,7 @@ class SimulatedNode:
     def _chain_or_default(self, chain_id: str | None) -> str:
         return self.chain_id if chain_id is None else chain_id
 
-    async def _request(self, kind: type[_ReplyT], request: Request) -> TimedReply[_ReplyT]:
+    async def _request[ReplyT: Reply](self, kind: type[ReplyT], request: Request) -> TimedReply[ReplyT]:
         message = encode_request(request)
         is_sign_request = isinstance(request, SignVoteRequest | SignProposalRequest)
         observer = partial(self._observe, message) if is_sign_request else None
@@ -197,7 +193,7 @@ class SimulatedNode:
         self.witness(observation)
 
 
-def _expect(kind: type[_ReplyT], exchange: Exchange) -> _ReplyT:
+def _expect[ReplyT: Reply](kind: type[ReplyT], exchange: Exchange) -> ReplyT:
     reply = decode_reply(exchange.reply)
     if isinstance(reply, ErrorReply):
         raise RemoteSignerError(reply.code, reply.description)

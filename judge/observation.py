@@ -1,7 +1,5 @@
 """A timestamped request and reply as raw wire bytes, shared by the recorder and the oracle."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import dataclass, field, replace

@@ -12,8 +12,6 @@ It performs no I/O and accepts observations from many processes, in any order. I
 * Liveness (optional): once all faults are healed, a new highest HRS is signed within a deadline.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass

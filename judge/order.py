@@ -9,8 +9,6 @@ HRS had been answered before then. A signature that was already issued may there
 request does not count as a first request.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
 from math import inf

@@ -4,8 +4,6 @@ Each direction of each link has a gate that a test can close and open. A closed 
 a real partition does. The proxies never inspect the bytes that they forward.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

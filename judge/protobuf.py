@@ -3,8 +3,6 @@
 Decoding is at least as strict as gogoproto's generated code. This module defines no message types.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

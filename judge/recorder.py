@@ -4,8 +4,6 @@ Each line is a single `O_APPEND` write, so lines never interleave and are not lo
 recorder does not validate observations, and it never drops data silently: a short write or failed sync raises an error.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading
@@ -176,7 +174,7 @@ class _RecordingReader:
             header = json.loads(line)
             version = header["recording"]
             self._clock = str(header["clock"])
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             return False
         if version != _VERSION:
             raise ValueError(f"{self._path}: unsupported recording version {version}, expected {_VERSION}")

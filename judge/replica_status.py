@@ -3,8 +3,6 @@
 The parser deliberately avoids the signer's own models, and it must not supply defaults for required fields.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any, cast

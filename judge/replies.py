@@ -3,8 +3,6 @@
 The recorder, the oracle and the guard file check share this module. It interprets observations but does not check them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
@@ -169,7 +167,7 @@ def verify_signature(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> boo
     """Return True if `signature` is a valid Ed25519 signature of `sign_bytes` under `pub_key`."""
     try:
         Ed25519PublicKey.from_public_bytes(pub_key).verify(signature, sign_bytes)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

@@ -3,8 +3,6 @@
 The protocol is symmetric, so the same class serves both the simulated node and the fake signers in tests.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -3,8 +3,6 @@
 The encoding is written directly from the field definitions. The length prefix is part of the signed bytes.
 """
 
-from __future__ import annotations
-
 from judge.protobuf import bytes_field, delimited, int_field, length_field, sfixed64_field
 from judge.values import BlockID, MessageType, Proposal, Time, Vote
 

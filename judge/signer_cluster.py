@@ -3,8 +3,6 @@
 Like an operator's script, this module uses only the command line and `/status`. It makes no decisions for the replicas.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ The demo, benchmarks and tests use it standalone or as part of a cluster (see `s
 from the signer and relies only on the process, its files and its HTTP endpoint.
 """
 
-from __future__ import annotations
-
 import atexit
 import base64
 import contextlib

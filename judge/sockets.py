@@ -4,8 +4,6 @@ A real node reads only when it expects a reply, which is why it can fail to noti
 simulated node must have the same blind spot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

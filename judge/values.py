@@ -4,8 +4,6 @@ Fields are unvalidated, so that they can also represent messages that no honest 
 `wire.py` and `signbytes.py`.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from enum import IntEnum

@@ -4,11 +4,9 @@ A node encodes requests and decodes replies. The opposite directions are for rea
 signers in tests. Framing is left to the connection.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 from judge.errors import BadReplyError
 from judge.protobuf import Field, bytes_field, fields, int_field, length_field
@@ -111,8 +109,8 @@ class ErrorReply:
     leaked: bytes = b""
 
 
-Request: TypeAlias = PubKeyRequest | SignVoteRequest | SignProposalRequest | PingRequest
-Reply: TypeAlias = PubKeyReply | VoteReply | ProposalReply | PingReply | ErrorReply
+type Request = PubKeyRequest | SignVoteRequest | SignProposalRequest | PingRequest
+type Reply = PubKeyReply | VoteReply | ProposalReply | PingReply | ErrorReply
 
 ED25519_TAG: Final = 1
 """The oneof tag for an Ed25519 key in `tendermint.crypto.PublicKey`."""

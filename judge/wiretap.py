@@ -5,8 +5,6 @@ Because it terminates the SecretConnection on both sides and sees the plaintext,
 real validator.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -306,7 +304,7 @@ async def _pump(source: _Side, target: _Side, on_data: Callable[[bytes], None]) 
         while plaintext := await source.read():
             on_data(plaintext)
             await target.write(plaintext)
-    except (OSError, NodeSideError):
+    except OSError, NodeSideError:
         return _Closure.BROKEN
     target.send_eof()
     return _Closure.CLEAN

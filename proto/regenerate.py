@@ -3,8 +3,6 @@
 This requires the locked version of grpcio-tools, because protoc embeds its version in the output.
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import subprocess

@@ -7,8 +7,8 @@ umask 022
 cd "$(dirname "$0")/.."
 
 python=$1 out=$2
-# Narrowing these gives a smaller archive that builds faster, for hosts whose platform is known.
-pythons=${PYTHONS:-3.11 3.12 3.13 3.14}
+python_version=3.14
+# Narrowing this gives a smaller archive that builds faster, for hosts whose architecture is known.
 processors=${PROCESSORS:-x86_64 aarch64}
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH PYTHONHASHSEED=0
@@ -28,15 +28,13 @@ entries() { awk "/^[^ #]/ { ours = /^pysyncobj==/ } $1 ours" "$work/source/requi
 
 # Third-party wheels take minutes to download, so they are cached until the lock changes.
 entries ! >"$work/fetched.txt"
-fetched=${CMKMS_TEST_CACHE:-.cache}/wheels-$(echo "$pythons $processors" | cat - "$work/fetched.txt" | sha256sum | cut -c -16)
+fetched=${CMKMS_TEST_CACHE:-.cache}/wheels-$(echo "$python_version $processors" | cat - "$work/fetched.txt" | sha256sum | cut -c -16)
 if [ ! -d "$fetched" ]; then
-    echo "Downloading the locked packages for each Python version and architecture (first build only) ..."
-    for wanted in $pythons; do
-        for processor in $processors; do
-            pip download --no-deps --require-hashes --only-binary :all: --python-version "$wanted" \
-                --platform "manylinux_2_28_$processor" --platform "manylinux2014_$processor" \
-                --dest "$work/fetched" -r "$work/fetched.txt"
-        done
+    echo "Downloading the locked packages for each architecture (first build only) ..."
+    for processor in $processors; do
+        pip download --no-deps --require-hashes --only-binary :all: --python-version $python_version \
+            --platform "manylinux_2_28_$processor" --platform "manylinux2014_$processor" \
+            --dest "$work/fetched" -r "$work/fetched.txt"
     done
     mkdir -p "$(dirname "$fetched")"
     cp -r "$work/fetched" "$fetched.$$"
@@ -59,12 +57,10 @@ pip wheel --no-cache-dir --no-deps --require-hashes --no-binary pysyncobj --no-b
     $2 != last { printf "%s%s==%s", (last ? "\n" : ""), $2, $3; last = $2 }
     { printf " \\\n    --hash=sha256:%s", $1 }
     END { print "" }' >"$archive/requirements.txt"
-for wanted in $pythons; do
-    for processor in $processors; do
-        "$python" -m uv pip install --quiet --dry-run --no-config --no-index --find-links "$archive/wheels" \
-            --require-hashes --target "$work/target" --python-version "$wanted" \
-            --python-platform "$processor-manylinux_2_28" -r "$archive/requirements.txt"
-    done
+for processor in $processors; do
+    "$python" -m uv pip install --quiet --dry-run --no-config --no-index --find-links "$archive/wheels" \
+        --require-hashes --target "$work/target" --python-version $python_version \
+        --python-platform "$processor-manylinux_2_28" -r "$archive/requirements.txt"
 done
 
 cp -r "$work/source"/{release/install.sh,configs,docs,README.md,LICENSE} "$archive"

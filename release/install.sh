@@ -35,14 +35,12 @@ fail() {
 
 # Prefer the system's Python, because the service cannot run one from a user's home directory.
 find_python() {
-    for python in ${PYTHON:-/usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11}; do
-        "$python" -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null && return
+    for python in ${PYTHON:-/usr/bin/python3.14 /usr/local/bin/python3.14 python3.14 python3}; do
+        "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 14))' 2>/dev/null && return
     done
-    fail "needs Python 3.11 to 3.14 with its venv module. Install the package for this system:
-  Debian 12, Ubuntu 24.04 and later   apt install python3-venv
-  Ubuntu 22.04                        apt install python3.11-venv
-  RHEL 9.4 and later 9.x              dnf install python3.12
-  Amazon Linux 2023, earlier RHEL 9   dnf install python3.11
+    fail "needs Python 3.14 with its venv module. Install it in /usr or /usr/local, for example with:
+  Debian and Ubuntu             apt install python3.14-venv
+  RHEL and its derivatives      dnf install python3.14
 If this system only has a newer Python, use a newer release of cmkms"
 }
 
@@ -58,7 +56,7 @@ install_program() {
         fail "the program would be installed in $1, where the archive is unpacked; move that directory and try again"
     find_python
     # Keep the directory after a Python upgrade, because a running replica still loads modules from it.
-    [ ! -e "$1/lib/python$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')" ] || rm -rf "$1"
+    [ ! -e "$1/lib/python3.14" ] || rm -rf "$1"
     # venv would keep the links to a Python that has been removed.
     rm -f "$1"/bin/python*
     "$python" -I -m venv "$1"

@@ -16,7 +16,7 @@ missing=
 for entry in $NEEDED; do
     command -v "${entry%:*}" >/dev/null || missing="$missing ${entry#*:}"
 done
-# The playbook's servers use the system's Python, whichever one runs the tests.
+# The upgrade tests install the previous release on the system's default Python.
 /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing="$missing python3-venv"
 [ -n "$missing" ] || exit 0
 

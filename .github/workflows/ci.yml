@@ -10,14 +10,11 @@ jobs:
   all:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix: {python: ["3.11", "3.14"]}
     steps:
       - uses: actions/checkout@v6
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "${{ matrix.python }}"}
+        with: {python-version-file: .python-version}
       - uses: actions/setup-go@v6
         with: {go-version: stable, cache: false}
       - uses: actions/cache@v5

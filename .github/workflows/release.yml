@@ -33,7 +33,7 @@ jobs:
       - uses: actions/checkout@v6
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true, cache: false}
+        with: {go-version: "1.27", check-latest: true, cache: false}
       - name: Free disk space for the Go builds
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: sudo -E env "PATH=$PATH" make test-all
@@ -48,7 +48,7 @@ jobs:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version-file: .python-version}
       - run: make dist
       - uses: actions/upload-artifact@v7
         with: {name: dist, path: dist, if-no-files-found: error}

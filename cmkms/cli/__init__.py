@@ -4,8 +4,6 @@ Commands parse arguments, prompt the operator and print results; the signing log
 never print a private key or show an expected error as a traceback.
 """
 
-from __future__ import annotations
-
 from cmkms.cli.app import app, main
 
 __all__ = ["app", "main"]

@@ -4,8 +4,6 @@ Each subcommand's module is imported on first use, which keeps `cmkms start` and
 printed as a short message rather than a traceback.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os
@@ -20,8 +18,7 @@ from shlex import quote
 from typing import Annotated, Any, Final
 
 import typer
-from typer.core import TyperOption
-from typer.main import get_group
+from typer.main import get_command, get_group
 
 from cmkms import __version__
 from cmkms.cli.help import SectionedGroup, complete_help
@@ -219,21 +216,26 @@ def _extend_command(command: Any, name: str) -> None:
         _extend_command(subcommand, f"{name} {subname}")
     has_output_option = any(item.name == "output" and item.default == "text" for item in command.params)
     if has_output_option:
-        command.params.append(
-            TyperOption(
-                param_decls=["--json"],
-                is_flag=True,
-                is_eager=True,
-                expose_value=False,
-                callback=_as_json,
-                help="Shorthand for --output json.",
-            )
-        )
+        command.params.append(_json_option())
     if any(item.name == "home" for item in command.params):
         command.callback = partial(_run_checked, command.callback, name)
 
 
-def _as_json(ctx: Any, _option: Any, wanted: bool) -> None:
+@cache
+def _json_option() -> Any:
+    """Return the `--json` option. Typer builds options only from a command's signature."""
+    option = typer.Option(
+        "--json", is_eager=True, expose_value=False, callback=_as_json, help="Shorthand for --output json."
+    )
+    holder = typer.Typer(add_completion=False)
+
+    @holder.command()
+    def declare(json: Annotated[bool, option] = False) -> None: ...
+
+    return get_command(holder).params[0]
+
+
+def _as_json(ctx: typer.Context, wanted: bool) -> None:
     if wanted:
         ctx.default_map = {"output": "json"}
 

@@ -5,8 +5,6 @@ operator or the old signer's settings state the type, we ask the chain which of 
 we assume Ed25519 and say so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path

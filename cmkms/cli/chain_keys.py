@@ -4,8 +4,6 @@ This works whether or not the replica is running. A chain ID selects all of the 
 key's ID, such as `testnet-1#2`, selects only that key.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -1,10 +1,8 @@
 """Hold a command to its timeout, and tell the operator what it is doing or waiting for."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import typer
 
@@ -17,9 +15,6 @@ _MAX_STEP_SECONDS: Final = 1.0
 
 REPORT_AFTER_SECONDS: Final = 1.0
 """Delay before the first progress message, and between messages. Most waits finish sooner."""
-
-_Result = TypeVar("_Result")
-_Item = TypeVar("_Item")
 
 
 class NotYetError(UnavailableError):
@@ -34,7 +29,7 @@ class _CutShortError(UnavailableError):
     """The deadline passed partway through a list. The message says how far the command got."""
 
 
-def settled(query: Callable[[], _Result], is_changing: Callable[[_Result], bool], seconds: float) -> _Result:
+def settled[Result](query: Callable[[], Result], is_changing: Callable[[Result], bool], seconds: float) -> Result:
     """Repeat `query` silently while its result is still changing, for up to `seconds`, and return the last result."""
     deadline = time.monotonic() + seconds
     while is_changing(result := query()) and time.monotonic() < deadline:
@@ -55,7 +50,7 @@ class Deadline:
     def remaining(self) -> float:
         return max(0.0, self._expires_at - CommandClock.now())
 
-    def wait_for(self, attempt: Callable[[], _Result], on_timeout: str = "") -> _Result:
+    def wait_for[Result](self, attempt: Callable[[], Result], on_timeout: str = "") -> Result:
         """Call `attempt` until it stops raising UnavailableError, and return its result. It is called at least once.
 
         An unresponsive replica is retried too, because it may be starting.
@@ -92,7 +87,7 @@ class Deadline:
             typer.echo(f"\n{on_timeout}", err=True)
             raise
 
-    def each_chain(self, chains: Sequence[_Item], progress_verb: str) -> Iterator[_Item]:
+    def each_chain[Item](self, chains: Sequence[Item], progress_verb: str) -> Iterator[Item]:
         """Iterate over the chains within `wait_for`, and report the progress if that takes long.
 
         The first chain is yielded even after the deadline.

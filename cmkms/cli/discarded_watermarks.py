@@ -4,8 +4,6 @@ A watermark alone does not do, because the restarted chain reaches the same heig
 includes the membership version, which every reset advances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, NamedTuple
 

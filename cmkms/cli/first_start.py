@@ -4,8 +4,6 @@ A home that has lost files must not pass for a new one, so anything unexpected i
 and `cmkms init`. One that has lost everything but its key cannot be recognized, but it starts inactive.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from msgspec.structs import replace

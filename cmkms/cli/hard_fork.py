@@ -4,8 +4,6 @@ The old chain keeps its key and its guards. The chain ID is part of everything t
 cannot conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path

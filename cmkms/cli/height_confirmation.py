@@ -1,7 +1,5 @@
 """`cmkms chain allow-height`: show the evidence about a held vote, take the confirmation, and say what happens next."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

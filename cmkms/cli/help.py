@@ -1,12 +1,10 @@
 """The layout of `--help`: commands grouped into sections, and usage examples."""
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 from typing import Any, Final
 
-from typer.core import TyperGroup
+from typer.core import TyperArgument, TyperGroup
 
 SECTIONS: Final = {
     "cmkms": {
@@ -124,9 +122,18 @@ class SectionedGroup(TyperGroup):
 def complete_help(command: Any, name: str) -> None:
     """Add a command's examples, and keep Click from truncating its summary in the list of commands."""
     command.short_help = _summary(command)
+    for parameter in command.params:
+        if isinstance(parameter, TyperArgument):
+            _show_as_declared(parameter)
     if name in EXAMPLES:
         # Click does not rewrap a paragraph that starts with \b.
         command.epilog = "\b\nExamples:\n" + textwrap.indent(inspect.cleandoc(EXAMPLES[name]).rstrip(), "  ")
+
+
+def _show_as_declared(argument: Any) -> None:
+    """Show an argument by its metavar alone, without the brackets and the Python type that Typer would add."""
+    argument.get_usage_pieces = lambda _ctx: [argument.metavar]
+    argument.display_type_rich = lambda ctx: None  # noqa: ARG005 - Typer passes it by name
 
 
 def _summary(command: Any) -> str:

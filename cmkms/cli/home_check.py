@@ -1,7 +1,5 @@
 """Check `--home` before a command runs, and adopt the settings of the replica that is running there."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

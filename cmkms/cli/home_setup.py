@@ -4,8 +4,6 @@ Shared by `cmkms init`, `cmkms cluster init` and `cmkms import`. Nothing here ov
 After a partial failure, the operator is told which directories were left behind.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import shlex

@@ -4,8 +4,6 @@ cmkms can see only one kind of backup: the peers' shares, encrypted to the recov
 take the operator's word. `--yes` does not give that word, because scripts pass it to every command.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

@@ -4,8 +4,6 @@ A replica keeps running when a chain fails to load, and its control requests cov
 command that changes all chains, or all keys of one chain, must therefore call `require_open` first.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterable
 from contextlib import suppress

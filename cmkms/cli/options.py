@@ -1,11 +1,9 @@
 """Options shared by several commands, and decorators that generate a flag for each setting."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from enum import StrEnum
-from typing import Annotated, Any, Concatenate, Final, ParamSpec, TypeVar, get_type_hints
+from typing import Annotated, Any, Concatenate, Final, get_type_hints
 
 import typer
 from msgspec import Struct, convert
@@ -14,10 +12,6 @@ from msgspec.structs import fields
 from cmkms.config.settings import CHAIN_SETTINGS, HOME, NODE_SETTINGS, RELAY_HOME, RELAY_SETTINGS, Kind, Setting
 from cmkms.config.value_sources import Flags, RelayFlags, shown
 from cmkms.core.errors import ConfigError
-
-_Own = ParamSpec("_Own")
-_Value = TypeVar("_Value")
-_Given = TypeVar("_Given", bound=Struct)
 
 
 class OutputFormat(StrEnum):
@@ -55,7 +49,7 @@ StatusAddr = Annotated[
 ]
 
 
-def parse_given(name: str, text: str, parse: Callable[[str], _Value]) -> _Value:
+def parse_given[Value](name: str, text: str, parse: Callable[[str], Value]) -> Value:
     """Parse the value of the flag or argument `name`, converting a ValueError into a ConfigError."""
     try:
         return parse(text)
@@ -74,36 +68,36 @@ def _option(setting: Setting) -> Any:
 _OPTIONS: Final = {setting.key: _option(setting) for setting in (HOME, *NODE_SETTINGS, *CHAIN_SETTINGS) if setting.hint}
 
 
-def takes_settings(
+def takes_settings[**Own](
     *, without: Collection[str] = ()
-) -> Callable[[Callable[Concatenate[Flags, _Own], None]], Callable[..., None]]:
+) -> Callable[[Callable[Concatenate[Flags, Own], None]], Callable[..., None]]:
     """Add a flag for every setting to a command, which receives their values as its first argument."""
     return _takes({name: option for name, option in _OPTIONS.items() if name not in without}, Flags)
 
 
-def takes_relay_settings() -> Callable[[Callable[Concatenate[RelayFlags, _Own], None]], Callable[..., None]]:
+def takes_relay_settings[**Own]() -> Callable[[Callable[Concatenate[RelayFlags, Own], None]], Callable[..., None]]:
     return _takes({setting.key: _option(setting) for setting in (RELAY_HOME, *RELAY_SETTINGS)}, RelayFlags)
 
 
-def takes(
-    kind: type[_Given], *, without: Collection[str] = ()
-) -> Callable[[Callable[Concatenate[_Given, _Own], None]], Callable[..., None]]:
+def takes[Given: Struct, **Own](
+    kind: type[Given], *, without: Collection[str] = ()
+) -> Callable[[Callable[Concatenate[Given, Own], None]], Callable[..., None]]:
     """Add a flag for every field of `kind` to a command, which receives a `kind` as its first argument."""
     hints = get_type_hints(kind, include_extras=True)
     return _takes({name: option for name, option in hints.items() if name not in without}, kind)
 
 
-def _takes(
-    options: Mapping[str, Any], kind: type[_Given]
-) -> Callable[[Callable[Concatenate[_Given, _Own], None]], Callable[..., None]]:
+def _takes[Given: Struct, **Own](
+    options: Mapping[str, Any], kind: type[Given]
+) -> Callable[[Callable[Concatenate[Given, Own], None]], Callable[..., None]]:
     """Return a decorator that replaces a command's first parameter with `options` in the signature that Typer reads."""
     keyword = inspect.Parameter.KEYWORD_ONLY
     empty = inspect.Parameter.empty
     # An empty default becomes None, which `run` leaves out, so that `kind` supplies its own default.
     defaults = {field.name: empty if field.required else (field.default or None) for field in fields(kind)}
 
-    def decorate(command: Callable[Concatenate[_Given, _Own], None]) -> Callable[..., None]:
-        def run(*arguments: _Own.args, **values: _Own.kwargs) -> None:
+    def decorate(command: Callable[Concatenate[Given, Own], None]) -> Callable[..., None]:
+        def run(*arguments: Own.args, **values: Own.kwargs) -> None:
             given = {name: values.pop(name) for name in options}
             specified = {name: value for name, value in given.items() if value is not None}
             command(convert(specified, kind), *arguments, **values)

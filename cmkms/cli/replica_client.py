@@ -1,11 +1,9 @@
 """The CLI's client for a running replica, over the control socket or, for the status only, over HTTP."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from http import HTTPStatus
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -37,8 +35,6 @@ TIMEOUT_SECONDS: Final = 2.0
 _ELECTION_SECONDS: Final = 2.0
 """How long the lack of a leader counts as routine. An election normally ends much sooner."""
 
-_Reply = TypeVar("_Reply", bound=Struct)
-
 
 def home_at(home: str | None) -> Home:
     """Resolve a command's home directory, which `home_check.py` has already validated."""
@@ -60,7 +56,7 @@ class ReplicaClient:
         self._key = key
         self.chain = chain
 
-    def call(self, request: Request[_Reply]) -> _Reply:
+    def call[Reply: Struct](self, request: Request[Reply]) -> Reply:
         """Send a request, addressed to this client's chain or key unless it names its own.
 
         Raises:

@@ -1,7 +1,5 @@
 """Lay out `cmkms status`, so that the status of one chain fits a standard terminal."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Table formatting."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from cmkms.cli.terminal import printable

@@ -1,7 +1,5 @@
 """Terminal output, confirmation prompts and exit codes."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

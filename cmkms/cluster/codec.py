@@ -5,8 +5,6 @@ here, so no peer can send them. Unlike in pysyncobj, acknowledgments carry the t
 that they acknowledge.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Annotated, Final
 

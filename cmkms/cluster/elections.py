@@ -27,8 +27,6 @@ These rules also prevent overlapping leases, unless the leader's lease is longer
 This module performs no I/O; time and randomness are passed in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final

@@ -5,8 +5,6 @@ the peer connections. Everything here runs on the event loop, without threads or
 it. Any exception other than a `PeerError` for an invalid message is a bug and terminates the process.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress

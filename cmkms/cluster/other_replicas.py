@@ -4,8 +4,6 @@ If the direct connection to the leader is down, the route goes through a third r
 clock is passed in.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Check that the installed pysyncobj is the audited version, because `raft.py` depends on its private names."""
 
-from __future__ import annotations
-
 import hashlib
 from importlib.util import find_spec
 from pathlib import Path

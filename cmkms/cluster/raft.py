@@ -5,8 +5,6 @@ defects are harmless here. As wrapped, it uses no threads, sockets or files, pic
 based on its own clock. Calls are not re-entrant, and any exception terminates the process.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from collections.abc import Callable, Collection

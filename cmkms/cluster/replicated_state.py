@@ -5,8 +5,6 @@ Repeated sign requests are served from the view. Safety must never depend on it,
 other replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 

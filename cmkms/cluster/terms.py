@@ -4,8 +4,6 @@ Safety does not depend on this; at worst, there are temporarily two leaders. A c
 causes only a warning.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from pathlib import Path

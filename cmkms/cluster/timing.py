@@ -4,8 +4,6 @@
 so replicas need not agree on them. The ordering is essential: tick < lease < minimum election timeout.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -4,8 +4,6 @@ Validation cannot stop a compromised peer from repeating a valid request. Wherev
 or a call to the key store, the handler draws on an allowance first.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 

@@ -5,25 +5,21 @@ input. Use `unpack` for untrusted input; it raises `PeerProtocolError`. An excep
 `KeyError` or `struct.error`) indicates a bug.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, Final, Generic, TypeVar, cast, get_type_hints
+from typing import Any, Final, cast, get_type_hints
 
 from cmkms.core.errors import PeerError
-
-T = TypeVar("T")
 
 
 class PeerProtocolError(PeerError):
     """A peer sent an invalid message. At worst, this ends its session."""
 
 
-class Form(Generic[T]):
+class Form[T]:
     """The encoding of one type of value. `type` is the value's class, which `OneOf` needs for dispatch."""
 
     type: type[T]
@@ -41,7 +37,7 @@ class Form(Generic[T]):
             value, end = self.read(data, start)
         except KeyError as error:
             raise PeerProtocolError(f"{what}: {error} is not a valid value for this field") from None
-        except (struct.error, IndexError):
+        except struct.error, IndexError:
             raise PeerProtocolError(f"{what}: truncated after {len(data)} bytes") from None
         except ValueError as error:
             raise PeerProtocolError(f"{what}: {error}") from None
@@ -53,7 +49,7 @@ class Form(Generic[T]):
         raise PeerProtocolError(f"{what}: {size - end} unexpected trailing bytes")
 
 
-class Fixed(Form[T]):
+class Fixed[T](Form[T]):
     """A fixed-size value with one `struct` format code.
 
     `to_wire` and `from_wire` convert it before packing and after unpacking.
@@ -97,7 +93,7 @@ def within(code: str, lowest: float, highest: float) -> Fixed[Any]:
     return Fixed(code, to_wire=check, from_wire=check)
 
 
-def enumeration(values: Mapping[int, T]) -> Fixed[T]:
+def enumeration[T](values: Mapping[int, T]) -> Fixed[T]:
     """Return a one-byte form for `values`, given by number. A number must never be reassigned to another value."""
     numbers = {value: number for number, value in values.items()}
     if all(value == number for value, number in numbers.items()):
@@ -124,7 +120,7 @@ NUMBER: Final = within("Q", 0, MAX_NUMBER)
 FLAG: Final = enumeration({0: False, 1: True})
 
 
-class Sized(Form[T]):
+class Sized[T](Form[T]):
     """A length-prefixed value of at most `limit` bytes. `code` is the `struct` format code of the length.
 
     `encode` and `decode` convert other types to and from bytes, and may raise `ValueError`.
@@ -242,7 +238,7 @@ class Rest(Form[bytes]):
 # ----------------------------------------------------------------------------------------------------- composite values
 
 
-class OrNone(Form[T | None]):
+class OrNone[T](Form[T | None]):
     """An optional value, encoded either as `some` followed by the value or as `none`."""
 
     def __init__(self, form: Form[T], *, none: bytes, some: bytes = b"") -> None:
@@ -261,7 +257,7 @@ class OrNone(Form[T | None]):
         return self._form.read(data, at + len(self._present_tag))
 
 
-class Many(Form[tuple[T, ...]]):
+class Many[T](Form[tuple[T, ...]]):
     """A count-prefixed sequence of at most `limit` values. `code` is the `struct` format code of the count."""
 
     def __init__(self, code: str, limit: int, form: Form[T]) -> None:
@@ -284,7 +280,7 @@ class Many(Form[tuple[T, ...]]):
         return tuple(values), at
 
 
-class Record(Form[T]):
+class Record[T](Form[T]):
     """A Struct, encoded field by field in the order given.
 
     If no fields are passed, their forms are taken from the annotations, as in `height: Annotated[int, U64]`. `check`
@@ -317,7 +313,7 @@ class Record(Form[T]):
         return value, at
 
 
-class Remembered(Form[T]):
+class Remembered[T](Form[T]):
     """An immutable value that is sent again and again, and is therefore encoded and decoded only when it changes."""
 
     _MAX_VALUES: Final = 4096
@@ -348,7 +344,7 @@ class Remembered(Form[T]):
         return value, end
 
 
-class OneOf(Form[T]):
+class OneOf[T](Form[T]):
     """A tagged union: a one-byte tag followed by that variant's encoding. A constant is encoded as its tag alone.
 
     Unknown tags at or above `optional_from` decode to None.

@@ -8,8 +8,6 @@ A name that stops resolving may have lost its address to another host, as a stop
 known addresses are therefore only for a caller that verifies who is at the other end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

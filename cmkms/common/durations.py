@@ -1,7 +1,5 @@
 """Summarize the latest durations of an operation, such as a round trip or a disk write."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import accumulate, islice
 from math import inf

@@ -1,7 +1,5 @@
 """Process hardening that keeps in-memory keys out of core dumps and debuggers. Linux only."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

@@ -3,8 +3,6 @@
 Messages never include any part of a request or response, because either may contain a secret.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable, Iterator

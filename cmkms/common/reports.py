@@ -1,7 +1,5 @@
 """Types for replicas' reports on nodes, requests and keys, shared by the peer protocol and monitoring."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final, Literal, NamedTuple
 

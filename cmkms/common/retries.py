@@ -1,7 +1,5 @@
 """Tell an error that a retry may clear from one that an operator has to fix."""
 
-from __future__ import annotations
-
 import errno
 from typing import Final
 

@@ -1,7 +1,5 @@
 """systemd integration: notifications (sd_notify(3)), journal priorities, and how to start a replica."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

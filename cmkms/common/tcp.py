@@ -1,7 +1,5 @@
 """TCP helpers: dialing, listening, and the kernel's measurements of a connection."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress

@@ -1,7 +1,5 @@
 """The timer interface that is injected into code with no direct access to a clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

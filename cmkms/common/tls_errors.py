@@ -1,7 +1,5 @@
 """The cause and remedy of a failed TLS handshake, for every HTTPS client."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Prevent objects that hold private keys from being copied or pickled by accident."""
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 

@@ -1,7 +1,5 @@
 """TOML parsing with memory use proportional to the size of the input."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Detect chains that share an ID or state file, disagree about a node, or exceed the key limit."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """File helpers: existence checks, change detection, and text decoding."""
 
-from __future__ import annotations
-
 import codecs
 import fcntl
 import os

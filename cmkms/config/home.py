@@ -4,8 +4,6 @@ Secrets are never read through a symlink or from a file that another user could 
 guard's own lock; the home lock additionally covers a home that has no active guard.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import grp

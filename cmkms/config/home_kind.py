@@ -3,8 +3,6 @@
 A home is recognized only by a file that its service has created, never by what its settings look like.
 """
 
-from __future__ import annotations
-
 import os
 from enum import StrEnum
 from pathlib import Path

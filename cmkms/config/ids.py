@@ -1,7 +1,5 @@
 """Convert user input that may be either a chain ID or a key ID into the corresponding type, and group key IDs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, number_of

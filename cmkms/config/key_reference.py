@@ -3,8 +3,6 @@
 A reference contains no secrets.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

@@ -4,8 +4,6 @@ Values are parsed individually and then checked against each other, and all erro
 are never guessed; the error shows the line to add.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

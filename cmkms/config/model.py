@@ -3,8 +3,6 @@
 These values refer to consensus keys but never contain them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import ipaddress

@@ -1,7 +1,5 @@
 """Redact secrets that were pasted into the wrong place, so that they never appear in messages, logs or pages."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import urlsplit

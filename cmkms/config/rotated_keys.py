@@ -4,8 +4,6 @@ config.toml names a chain's first key. Later keys inherit that chain's settings,
 config.toml, which may be read-only. `replica/home/key_lifecycle.py` derives each key's state from this file.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Generator

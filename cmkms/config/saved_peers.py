@@ -8,8 +8,6 @@ from other replicas.
    entries stay as the command saved them, so that correcting an address does not restore a removed replica.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec
@@ -81,7 +79,7 @@ def read_saved_peers(home: Home) -> SavedPeerList | None:
         return None
     except OperatorError as error:
         raise ConfigError(str(error)) from None
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise ConfigError(f"{path} is corrupt; delete it, list the current replicas in peer, and restart") from None
 
 

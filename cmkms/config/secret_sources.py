@@ -3,8 +3,6 @@
 Secrets never appear in errors and cannot be passed on the command line, where every local user could read them.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -3,8 +3,6 @@
 Every `--help` loads this module, so it imports as little as possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 from typing import Final

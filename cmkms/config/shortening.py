@@ -4,8 +4,6 @@ The terminal, the log and the key server's error responses all pass through `sho
 its own. Redact first, because a shortened secret is no longer recognized.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

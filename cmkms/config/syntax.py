@@ -3,14 +3,12 @@
 Each parser raises a ValueError that says what it expected, and the caller adds where the value came from.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re
 from decimal import Decimal
 from enum import StrEnum
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 from cmkms.config.model import HostPort, LogFormat, LogLevel, Peer, Scheme, ValidatorAddress
@@ -65,8 +63,6 @@ See CompactBlockUID in celestia-core, and signBytesPrefix and SignUniqueID in ce
 
 _SWITCHED_ON: Final = frozenset({"true", "1", "yes", "on"})
 _SWITCHED_OFF: Final = frozenset({"false", "0", "no", "off"})
-
-_Choice = TypeVar("_Choice", bound=StrEnum)
 
 
 def _parse_duration(text: str, examples: str) -> Decimal:
@@ -279,7 +275,7 @@ def parse_raw_bytes(text: str) -> frozenset[str]:
     return frozenset({text})
 
 
-def parse_choice(text: str, choices: type[_Choice]) -> _Choice:
+def parse_choice[Choice: StrEnum](text: str, choices: type[Choice]) -> Choice:
     try:
         return choices(text.lower())
     except ValueError:

@@ -3,8 +3,6 @@
 Errors do not stop the resolution. They are collected with their sources and reported together.
 """
 
-from __future__ import annotations
-
 import copy
 import difflib
 import json
@@ -12,7 +10,7 @@ import os
 import re
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from msgspec import Struct
 
@@ -53,8 +51,6 @@ Other unknown variables are ignored, because Kubernetes sets CMKMS_PORT and othe
 
 SERVICE_HOME: Final = "/var/lib/cmkms"
 """The home directory of the installed service."""
-
-_Value = TypeVar("_Value")
 
 
 class Flags(Struct, frozen=True):
@@ -172,16 +168,16 @@ class Reader:
         given = _from_flags(setting, self._flags) or _from_environ(setting, self._environ)
         return given or _from_table(setting, self.table, self.where, self.file.name)
 
-    def one(self, setting: Setting, parse: Callable[[str], _Value]) -> _Value:
+    def one[Value](self, setting: Setting, parse: Callable[[str], Value]) -> Value:
         return self.many(setting, parse)[0]
 
-    def optional(self, setting: Setting, parse: Callable[[str], _Value]) -> _Value | None:
+    def optional[Value](self, setting: Setting, parse: Callable[[str], Value]) -> Value | None:
         """Like `one`, but return None without reporting a problem if the setting was not given."""
         return None if self.given(setting) is None else self.one(setting, parse)
 
-    def many(self, setting: Setting, parse: Callable[[str], _Value]) -> tuple[_Value, ...]:
+    def many[Value](self, setting: Setting, parse: Callable[[str], Value]) -> tuple[Value, ...]:
         """Parse a setting's items. If it is missing or invalid, record the problem and return `(None,)`."""
-        no_value = (cast("_Value", None),)
+        no_value = (cast("Value", None),)
         given = self.given(setting)
         # Templates often render a missing value as an empty list, so that gets the default too.
         if given is None or given.is_empty:
@@ -195,7 +191,7 @@ class Reader:
 
         texts = tuple(text.strip() for text in given.texts)
         self.record(setting, texts, given.source)
-        values: list[_Value] = []
+        values: list[Value] = []
         for text in texts:
             try:
                 values.append(parse(text))

@@ -3,8 +3,6 @@
 New files are rendered from the table of settings, so they are always up to date. configs/config.toml is a sample.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Mapping, Sequence
 from pathlib import Path

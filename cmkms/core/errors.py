@@ -3,17 +3,11 @@
 A message names the file, key or peer involved, the problem and the next step. Messages never contain key material.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from functools import wraps
-from typing import ParamSpec, TypeVar
 
 from msgspec import Struct
-
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
 
 
 class CmkmsError(Exception):
@@ -79,12 +73,12 @@ class GuardInvariantError(GuardBugError, BrokenInvariantError):
     """A guard found one of its own invariants broken."""
 
 
-def updates_guard(*refusals: type[Exception]) -> Callable[[Callable[_P, _R]], Callable[_P, _R]]:
+def updates_guard[**P, R](*refusals: type[Exception]) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Decorate a guard's method so that any exception but a `CmkmsError` or `refusals` becomes a `GuardBugError`."""
 
-    def decorate(method: Callable[_P, _R]) -> Callable[_P, _R]:
+    def decorate(method: Callable[P, R]) -> Callable[P, R]:
         @wraps(method)
-        def update(*args: _P.args, **kwargs: _P.kwargs) -> _R:
+        def update(*args: P.args, **kwargs: P.kwargs) -> R:
             try:
                 return method(*args, **kwargs)
             except Exception as error:

@@ -1,7 +1,5 @@
 """Bounded reads and atomic, durable writes. After a power failure, a file has either its old or its new contents."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import secrets

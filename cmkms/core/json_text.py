@@ -1,15 +1,11 @@
 """JSON and MessagePack decoding that reports every error, including excessive nesting, as a `ValueError`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.json import decode
 from msgspec.msgpack import Decoder
-
-_Decoded = TypeVar("_Decoded")
 
 
 def read_json(
@@ -22,7 +18,7 @@ def read_json(
         raise ValueError("nested too deeply") from None
 
 
-def read_json_as(text: bytes | str, form: type[_Decoded]) -> _Decoded:
+def read_json_as[Decoded](text: bytes | str, form: type[Decoded]) -> Decoded:
     """Parse JSON and validate it as the type `form`."""
     try:
         return decode(text, type=form)
@@ -30,7 +26,7 @@ def read_json_as(text: bytes | str, form: type[_Decoded]) -> _Decoded:
         raise ValueError("nested too deeply") from None
 
 
-def unpack(decoder: Decoder[_Decoded], data: bytes) -> _Decoded:
+def unpack[Decoded](decoder: Decoder[Decoded], data: bytes) -> Decoded:
     """Decode MessagePack and validate it as the decoder's type."""
     try:
         return decoder.decode(data)

@@ -5,8 +5,6 @@ accepts only one vote per HRS. Likewise, a guard that has left a roster never ag
 roster. It therefore does not matter who relays the responses, in what order or when. This module performs no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 

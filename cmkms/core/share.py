@@ -4,10 +4,8 @@ The threshold is at least a majority, so signing two votes at one HRS would requ
 module performs no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -21,7 +19,6 @@ from cmkms.core.votes.signbytes import is_vote
 
 _MAX_RECENT_VOTES: Final = 16
 """How many recently accepted votes are remembered, which is enough for five rounds."""
-_Input = TypeVar("_Input")
 
 
 class Electorate(Protocol):
@@ -39,14 +36,14 @@ class Electorate(Protocol):
         """
 
 
-class GuardedShare(Generic[_Input]):
+class GuardedShare[Input]:
     """The only path through which a replica produces signature shares. `_Input` is whatever else signing needs."""
 
     def __init__(
         self,
         service: GuardService,
         guards: Electorate,
-        sign: Callable[[tuple[bytes, ...], bytes, _Input], tuple[bytes, ...]],
+        sign: Callable[[tuple[bytes, ...], bytes, Input], tuple[bytes, ...]],
     ) -> None:
         """Wrap `sign`, which returns one share per message, bound to the given hash, or no shares at all."""
         self._service = service
@@ -57,7 +54,7 @@ class GuardedShare(Generic[_Input]):
         self._sequence = 0
         """The guard's sequence number when `_accepted` was last known to be valid."""
 
-    def sign(self, messages: tuple[bytes, ...], needed: int, using: _Input) -> tuple[bytes, ...]:
+    def sign(self, messages: tuple[bytes, ...], needed: int, using: Input) -> tuple[bytes, ...]:
         """Return signature shares for messages that the guard has accepted or that are not votes.
 
         `needed` is the threshold; no shares are returned unless it is at least a majority. Raises

@@ -4,8 +4,6 @@ All of the validator's keys share these connections, so a key rotation does not 
 unless it changes a connection's own address or identity.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence

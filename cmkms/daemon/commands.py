@@ -1,7 +1,5 @@
 """Connect the control request handlers to the running daemon."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

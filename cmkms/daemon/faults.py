@@ -5,13 +5,11 @@ in the status and retry the work. The exception is a broken safety invariant, af
 trusted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from cmkms.core.errors import BrokenInvariantError, CmkmsError, GuardBugError, UnavailableError
 from cmkms.core.votes.names import KeyId
@@ -24,8 +22,6 @@ RESTART_SECONDS: Final = 2.0
 """Delay before a failed job is restarted."""
 SHOWN_SECONDS: Final = 60.0
 """How long an error stays in the status after its last occurrence."""
-
-_Result = TypeVar("_Result")
 
 
 class InternalError(UnavailableError):
@@ -40,7 +36,7 @@ def _presentable(error: BaseException) -> CmkmsError:
     return error if isinstance(error, CmkmsError) else InternalError(error)
 
 
-def result_or_error(call: Callable[[], _Result]) -> _Result | CmkmsError:
+def result_or_error[Result](call: Callable[[], Result]) -> Result | CmkmsError:
     """Return what `call` returns, or a displayable version of what it raises. A broken invariant is still raised."""
     try:
         return call()

@@ -3,8 +3,6 @@
 A load that takes longer than a short grace period continues in the background, and a later reload collects it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, KeysView, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial

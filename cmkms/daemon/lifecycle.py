@@ -3,8 +3,6 @@
 The graceful shutdown sequence itself is in `process.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from typing import Final

@@ -1,7 +1,5 @@
 """A running replica's configuration, whose chains and peer list can change without restarting the process."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Callable, Sequence

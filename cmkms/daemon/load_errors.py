@@ -1,7 +1,5 @@
 """Track keys that failed to load or to apply new settings, and schedule retries."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Container, Mapping

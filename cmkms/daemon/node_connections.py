@@ -1,7 +1,5 @@
 """A view of the node connections across all chains."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cmkms.cluster.peers.messages import MAX_NODES, NodeInfo

@@ -5,8 +5,6 @@ bug in the machinery that all chains share, such as elections and timers, termin
 can restart it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import signal

@@ -5,8 +5,6 @@ keeps its settings until the new settings have loaded, and a chain that is missi
 clear that the file is not just half-written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace

@@ -8,8 +8,6 @@ A file that is cut off between two chains is valid, and looks as if the later on
 therefore stopped only once the file has settled: nobody has it open for writing, and it has not changed for a while.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Store rotated keys and their states from worker threads, and then trigger a config reload."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ Each endpoint gets two threads, so that a query for a vote never queues behind a
 power, and starts only if the validator has several nodes. Nothing ever blocks on these threads or joins them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -3,8 +3,6 @@
 An error in one chain never affects another.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Run a replica's HTTP server and control socket. Signing never waits for either, and both retry on failure."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

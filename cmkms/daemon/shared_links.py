@@ -4,8 +4,6 @@ A node serves only one signer connection. Around a hard fork, the old and the ne
 connection, and the chain ID in each request selects the keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Tidy up the home, and load the key and key shares of every configured chain, before the event loop starts."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sized
 from contextlib import AbstractContextManager, suppress

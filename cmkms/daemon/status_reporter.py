@@ -1,7 +1,5 @@
 """Build the running replica's status for `/status`, the metrics and `cmkms status`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

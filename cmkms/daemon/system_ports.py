@@ -1,7 +1,5 @@
 """The production `Ports`: the event loop, system clocks and disk, mTLS to peers, and HTTP to nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

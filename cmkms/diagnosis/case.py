@@ -1,7 +1,5 @@
 """A chain's findings in the context of the whole replica, and the terms in which the ranking refers to them."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 
 from cmkms.diagnosis.findings import Findings

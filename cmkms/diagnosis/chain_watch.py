@@ -1,7 +1,5 @@
 """Follow a validator on its chain, across all of its keys: poll the nodes, and record and explain the missed blocks."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Final

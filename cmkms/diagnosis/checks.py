@@ -3,8 +3,6 @@
 All of them start from the verdict, so none can pass while a chain cannot sign.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 

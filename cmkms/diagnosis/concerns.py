@@ -1,7 +1,5 @@
 """Word a problem for a verdict: its code, the lines that describe it, and what to do. Nothing here ranks problems."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

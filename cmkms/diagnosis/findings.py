@@ -1,7 +1,5 @@
 """What the detectors in `status/` have found about one chain, from which `verdict.py` reaches its verdict."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cmkms.monitoring.chain_status import ChainStatus

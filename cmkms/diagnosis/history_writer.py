@@ -1,7 +1,5 @@
 """Record changes in a replica's status, write them to the history file, and notice when the disk cannot take them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ of urgency, as are the cases within each, and the first that applies hides the r
 Every case needs an example state in `tests/support/states.py`, which a test checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

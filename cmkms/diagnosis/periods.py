@@ -3,8 +3,6 @@
 The replicas are still able to sign while the node is down or blocks are being missed, so the two periods differ.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace

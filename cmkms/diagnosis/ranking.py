@@ -3,8 +3,6 @@
 Every case needs an example state in `tests/support/states.py`, which a test checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

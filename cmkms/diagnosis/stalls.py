@@ -4,8 +4,6 @@ Only the leader knows what a vote is waiting for. Other replicas report what the
 specific stage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Mapping
 
 from cmkms.common.reports import LinkReport, NodeSeen, Stage, Stall

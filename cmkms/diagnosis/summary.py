@@ -1,7 +1,5 @@
 """Order several chains by their verdicts, and summarize them for a display that has one headline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

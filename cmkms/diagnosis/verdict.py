@@ -1,7 +1,5 @@
 """Reach each chain's verdict, and derive from it whether the chain can sign. Nothing else judges a chain's health."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,20 +4,16 @@ We never guess a private key's format, because every interpretation yields a val
 different validator. Error messages must never include a key's value.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from cmkms.core.errors import SecretFileError
 from cmkms.core.json_text import read_json
 
-T = TypeVar("T")
-
-Forms = Mapping[str, Callable[[bytes], T]]
+type Forms[T] = Mapping[str, Callable[[bytes], T]]
 """Maps each expected type name to a function that loads the value, or raises `ValueError` with a reason."""
 
 MAX_KEY_FILE_BYTES: Final = 16 * 1024
@@ -60,7 +56,7 @@ def _reject_duplicate_fields(pairs: list[tuple[str, object]]) -> dict[str, objec
     return fields
 
 
-def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]], path: Path) -> T | None:
+def decode_bare_key[T](content: bytes, loaders: Mapping[int, Callable[[bytes], T]], path: Path) -> T | None:
     """Load a file that contains only a key, either in base64 or as Go's 64 bytes in hex. Return None otherwise.
 
     `loaders` maps each key length to a function that loads the key or raises `ValueError` with a reason, which is
@@ -73,7 +69,7 @@ def decode_bare_key(content: bytes, loaders: Mapping[int, Callable[[bytes], T]],
     return _load_value(value, loaders[len(value)], "the key", path)
 
 
-def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
+def decode_entry[T](entry: object, field: str, forms: Forms[T], path: Path) -> T:
     """Load the key from a `{"type": ..., "value": ...}` entry named `field`.
 
     Raises `SecretFileError` if it is invalid.
@@ -94,7 +90,7 @@ def decode_entry(entry: object, field: str, forms: Forms[T], path: Path) -> T:
     return _load_value(value, forms[type_name], f"{field}.value", path)
 
 
-def _load_value(value: bytes, read: Callable[[bytes], T], name: str, path: Path) -> T:
+def _load_value[T](value: bytes, read: Callable[[bytes], T], name: str, path: Path) -> T:
     try:
         return read(value)
     except ValueError as error:

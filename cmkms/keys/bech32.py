@@ -1,7 +1,5 @@
 """Bech32 encoding (BIP 173), which chain CLIs and block explorers use for validator addresses."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _CHARS: Final = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"

@@ -4,8 +4,6 @@ An identity key certifies connection keys, and the authority derived from a cons
 signatures matter; names, validity dates and serial numbers are formalities.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import warnings
 from dataclasses import dataclass, field
@@ -83,7 +81,7 @@ def issuer_of(certificate: bytes) -> bytes:
         Ed25519PublicKey.from_public_bytes(issuer).verify(leaf.signature, leaf.tbs_certificate_bytes)
     except InvalidSignature:
         raise PeerError(f"{_FOREIGN}: it was not signed by its issuer") from None
-    except (ValueError, TypeError, x509.InvalidVersion, Warning):
+    except ValueError, TypeError, x509.InvalidVersion, Warning:
         # The parser's errors are not meant for operators. It raises `TypeError` for an unexpected name, and warns about
         # a serial number below 1.
         raise PeerError(f"{_FOREIGN}: it is corrupt, or its issuer name is not a public key") from None

@@ -1,7 +1,5 @@
 """The interface to a consensus key, independent of where it is stored. It never exposes the private key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol, TypeGuard, runtime_checkable

@@ -5,8 +5,6 @@ stored or used to sign anything else. The other key is the only signer identity 
 Neither key grants additional privileges, because any process that can derive them already has the consensus key.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@ The private key must never leak through `repr`, pickling or copying. Python cann
 as long as the process and is not passed around.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 
@@ -100,6 +98,6 @@ def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
     """Return True if `signature` is a valid signature of `sign_bytes` by this key (RFC 8032)."""
     try:
         VerifyKey(pub_key).verify(sign_bytes, signature)
-    except (BadSignatureError, ValueError):
+    except BadSignatureError, ValueError:
         return False
     return True

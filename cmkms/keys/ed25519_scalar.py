@@ -3,8 +3,6 @@
 It signs as specified in RFC 8032, section 5.1.6, using libsodium's arithmetic. The private key must never leak.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

@@ -5,8 +5,6 @@ is the base64 of the nonce, ciphertext and tag, and the tag also authenticates t
 that belongs to another replica, chain or purpose, and never show a passphrase or secret in an error.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import threading

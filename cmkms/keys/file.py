@@ -3,8 +3,6 @@
 We never overwrite a key or load one that other users could read.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -4,8 +4,6 @@ The **last issued signature** is used to answer repeated requests, even if the g
 HRS. It may be stale or missing, but no guard for the same key and roster may be below it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from pathlib import Path
@@ -120,7 +118,7 @@ def roster_to_join(files: GuardFiles) -> Roster | None:
     """Return the roster that was current when the guard was abandoned, or None if none was recorded."""
     try:
         roster = read_json_as(read_bounded(files.joins_file, _MAX_NOTE_BYTES), _JoinsNote).roster
-    except (FileNotFoundError, CmkmsError, ValueError):
+    except FileNotFoundError, CmkmsError, ValueError:
         return None
     return roster if roster is not None and roster.key_hash == files.key_hash else None
 
@@ -135,7 +133,7 @@ def read_last_issued(home: Home, key_id: KeyId, verify: Callable[[bytes, bytes],
     path = home.last_issued_file(key_id)
     try:
         state = parse_state(read_bounded(path, MAX_STATE_FILE_BYTES), str(path), key_id, verify, ours=True)
-    except (FileNotFoundError, CmkmsError):
+    except FileNotFoundError, CmkmsError:
         return None
     return state if state.signature is not None else None
 

@@ -4,8 +4,6 @@ It never signs votes and must never be the consensus key. Because a guard is act
 (docs/design/adr/0008), the key should be included in backups.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A store's module is imported only when a key reference names it. We never overwr
 key differs from the reference's.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import threading

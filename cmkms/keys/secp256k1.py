@@ -3,8 +3,6 @@
 The private key must never leak, and signatures must always have a low S, because nodes reject high-S signatures.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import lru_cache
 from typing import Final
@@ -88,7 +86,7 @@ def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
         return False
     try:
         _point(pub_key).verify(encode_dss_signature(r, s), sign_bytes, _VERIFY)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

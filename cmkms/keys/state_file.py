@@ -5,8 +5,6 @@ because that could cause a double-sign. The formats are defined by `FilePVLastSi
 `privval/file.go`, by `consensus/state.rs` in tendermint-rs and by `signer/sign_state.go` in Horcrux.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable
@@ -195,7 +193,7 @@ def _decode_optional(fields: dict[str, Any], name: str, source: str, decode: Cal
         return None
     try:
         return decode(text)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         _refuse(source, f"its {name} cannot be decoded; {_COPY_AGAIN}")
 
 

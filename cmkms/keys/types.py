@@ -1,7 +1,5 @@
 """The supported consensus key types: Ed25519 and secp256k1."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Local events for the log and metrics: raw-bytes and forwarded requests, and changes in node connections."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec import Struct

@@ -4,8 +4,6 @@ A replica needs these answers for its own work, such as a key rotation. `cmkms.d
 chain show.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from itertools import combinations

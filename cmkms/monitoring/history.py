@@ -4,8 +4,6 @@ We compare each status with the previous one, and keep human-readable entries in
 this. Each entry gets a topic according to who can cause it, and `history_log.py` limits each topic separately.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping

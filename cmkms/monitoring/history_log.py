@@ -5,8 +5,6 @@ entry therefore has a topic, and each topic has its own share of the history, of
 A flood can displace only entries of its own topic, and even there it mostly displaces itself.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """Establish when a request from a node would have reached this replica. Only then can the node be blamed for a miss."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import Final, NamedTuple

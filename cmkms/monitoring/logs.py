@@ -3,8 +3,6 @@
 Logging never raises or blocks, even if the disk is full or nobody is reading the output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -113,7 +111,7 @@ class _Sink:
             while self._buffer and self._poll.poll(0):
                 written = os.write(self._fd, self._buffer[:_PIECE_BYTES])
                 self._buffer = self._buffer[written:]
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             # The reader is gone, the disk is full, the descriptor is closed, or a signal handler is polling
             # concurrently (`RuntimeError`).
             self._lost_lines += self._buffer.count(b"\n")

@@ -3,12 +3,10 @@
 Label values come only from the configuration and from fixed lists, so a peer cannot create new series.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from itertools import product
-from typing import Final, TypeVar, get_args
+from typing import Final, get_args
 
 from prometheus_client import (
     CollectorRegistry,
@@ -29,7 +27,6 @@ from cmkms.monitoring.miss_causes import MissCause
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal", OTHER_NODE)
 """Reasons for refusing a conflicting or older vote. The last two are routine for a validator with several nodes."""
 
-_Family = TypeVar("_Family", Counter, Histogram)
 
 _SIGN_BUCKETS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
@@ -158,7 +155,7 @@ class Metrics:
 
 
 @lru_cache(maxsize=1024)
-def _series(metric: _Family, *labels: str) -> _Family:
+def _series[Family: (Counter, Histogram)](metric: Family, *labels: str) -> Family:
     """Return the series with these labels. Cached, because `prometheus_client` takes a lock to look it up."""
     return metric.labels(*labels)
 

@@ -11,8 +11,6 @@ signature in time. The first of these that applies is the cause:
 5. The node asked too late, or never.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ it: a height counts as missed if the node moves on without a timely precommit. A
 is settled only after the peers have had time to report what they saw. Only a block's time is a Unix time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum

@@ -5,8 +5,6 @@ therefore tell each other which ID has answered at each address. Only a relay or
 counts, because CometBFT generates a new one at every start.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple

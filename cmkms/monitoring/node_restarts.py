@@ -4,8 +4,6 @@ A node that restarts loses its connections to all replicas at once. One that has
 about the node, because the replicas restart too.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable
 from typing import Final

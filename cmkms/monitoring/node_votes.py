@@ -5,8 +5,6 @@ disconnects. A node takes part in a round if it obtains a signature there, and n
 vote. Only votes count, and not the time that passes between them, so a halted chain is no node's fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable
 from enum import Enum, auto
 from math import inf

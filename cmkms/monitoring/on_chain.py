@@ -1,7 +1,5 @@
 """A validator's on-chain status as reported by RPC: missed blocks, jailing and tombstoning."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum
 from itertools import pairwise

@@ -3,8 +3,6 @@
 Any replica may have served a given vote, so explaining a missed block takes the evidence of all of them.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """A bounded record of what all replicas have recently observed about the validator's nodes."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from operator import itemgetter
 from typing import Final

@@ -1,7 +1,5 @@
 """A bounded record of the sign requests that all replicas have recently completed."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from math import inf

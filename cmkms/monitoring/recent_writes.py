@@ -1,7 +1,5 @@
 """The latency and the failures of recent guard writes on every replica."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from math import inf
 from statistics import median

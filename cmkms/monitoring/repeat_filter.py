@@ -1,7 +1,5 @@
 """Rate limiting for repeated log lines: log the first immediately, then log repeats periodically with a count."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cmkms.common.allowance import Allowance

@@ -3,8 +3,6 @@
 This code runs on the event loop after each reply, so it must take no more than microseconds.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable

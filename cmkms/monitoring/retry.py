@@ -1,21 +1,16 @@
 """Wait for a condition, or retry an operation that fails for a transient local reason such as a busy port."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from cmkms.core.errors import UnavailableError
 from cmkms.monitoring.repeat_filter import RepeatFilter
 
-_Result = TypeVar("_Result")
 
-
-async def retry(
-    attempt: Callable[[], Awaitable[_Result]], failed: Callable[[str, int], None], seconds: float
-) -> _Result:
+async def retry[Result](
+    attempt: Callable[[], Awaitable[Result]], failed: Callable[[str, int], None], seconds: float
+) -> Result:
     """Call `attempt` every `seconds` until it stops raising `OSError` or `UnavailableError`.
 
     `failed(reason, times)` is called after each failure. `times` is the number of occurrences if the failure should be

@@ -3,8 +3,6 @@
 Values are already in their JSON form, with times in RFC 3339 UTC and signatures in base64.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Condense the problems of many chains or replicas into a few lines, so that each problem is stated once."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ A node waits for its signer before it does anything else, so one stalled vote al
 asks about. A timeline can therefore be drawn for any period, and not only for a request. All times are monotonic.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Format and parse the timestamps and durations shown in the status."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final

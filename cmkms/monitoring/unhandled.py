@@ -4,8 +4,6 @@ A bug in cmkms terminates the process. Other errors are only logged, so that a c
 triggering an error in a library.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine, Iterable

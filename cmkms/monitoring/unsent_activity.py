@@ -1,7 +1,5 @@
 """The local requests and measurements that have yet to be reported to the peers."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 The replica reaches it once for each status (`diagnosis/verdict.py`). Every display, probe and exit status reads it.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final, Literal
 

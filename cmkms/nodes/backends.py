@@ -6,8 +6,6 @@ opposite mistake only delays a vote. An endpoint thus counts as the validator's 
 from that node, and as a sentry as soon as any of its backends is one.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ The subclasses are a replica's signer (`signer_endpoint.py`) and the relay (`cmk
 one at a time, in order. An error closes this connection without affecting any other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Classify node connection errors, giving each a metric label and a message."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

@@ -4,8 +4,6 @@ A node asks for the public key after every block and votes only if that key is i
 costs only that height's votes. It cannot cause a double-sign, because each key has its own guards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 

@@ -7,8 +7,6 @@ replaces the stored one. A node without a relay is never stored, because CometBF
 The file is read at every handshake, so that `cmkms identity forget` needs no restart.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -4,8 +4,6 @@ The delay between dials never exceeds a second, because a starting node requests
 exits if no signer has connected (see `createAndStartPrivValidatorSocketClient` in CometBFT's `node/setup.go`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Mapping

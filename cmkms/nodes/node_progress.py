@@ -1,7 +1,5 @@
 """Track the height that a node is voting on, based on its requests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cmkms.privval.messages import PubKeyRequest, Request, SignProposalRequest, SignVoteRequest

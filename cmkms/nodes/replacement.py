@@ -3,8 +3,6 @@
 A new node must be connected before it has synced, because it exits without a signer, so a connection proves nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec import Struct

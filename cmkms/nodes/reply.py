@@ -1,7 +1,5 @@
 """Convert the signer's answer into a privval response for the node and an event for the log."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

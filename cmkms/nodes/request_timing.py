@@ -6,8 +6,6 @@ next request is an upper bound. The link is blamed for that pause only on furthe
 they arrive, or all pauses are equal although the node does different work in each.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -8,8 +8,6 @@ would refuse a vote that a halted chain is waiting for. The observer therefore f
 which shows its height but no votes. That can make a guard hold a request, but never accept one.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Collection, Iterator
@@ -561,5 +559,6 @@ def unpack(data: bytes) -> ChainObservation | None:
         report = json_text.unpack(_REPORT, data)
     except ValueError:
         return None
-    fields = asdict(report) | {"made": report.made or None}
+    fields = asdict(report)
+    fields["made"] = report.made or None
     return ChainObservation(**fields, is_own=True)

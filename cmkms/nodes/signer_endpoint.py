@@ -1,7 +1,5 @@
 """The node connection of a replica, which passes the node's requests to the local signer."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol

@@ -3,8 +3,6 @@
 CometBFT never removes the file. A systemd unit can, but not if a supervisor such as Cosmovisor restarts the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

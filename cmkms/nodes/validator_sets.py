@@ -5,8 +5,6 @@ waiting for a broken endpoint would cost every block. The node therefore waits o
 responding promptly. After one failure, an endpoint is probed in the background until it has recovered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Collection, Sequence

@@ -1,7 +1,5 @@
 """Errors in data from a node. Each results in a closed connection or an error response and has no other effect."""
 
-from __future__ import annotations
-
 from enum import IntEnum, unique
 
 from cmkms.core.errors import PeerError

@@ -1,7 +1,5 @@
 """Encode the membership numbers that a relay and its replicas exchange in pings. No node sends or receives them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

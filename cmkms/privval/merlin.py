@@ -5,8 +5,6 @@ handshake needs. It follows merlin.cool ("Transcript protocols") and Merlin's `s
 (v1.0.2) and FIPS 202, section 3.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntFlag
 

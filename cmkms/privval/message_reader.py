@@ -3,8 +3,6 @@
 An oversized message is rejected as soon as its length is read, without waiting for its contents.
 """
 
-from __future__ import annotations
-
 from cmkms.core.votes.wire import MAX_UVARINT_BYTES, UINT64_MASK, WireReader, encode_uvarint
 from cmkms.privval.errors import FramingError
 

@@ -8,8 +8,6 @@ The protocol is defined in CometBFT's `proto/tendermint/privval/types.proto`, `p
 `privval/signer_requestHandler.go`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -14,8 +14,6 @@ This follows CometBFT's `privval/noise_listener.go` (v0.40), the Noise specifica
 Noise and peer IDs.
 """
 
-from __future__ import annotations
-
 import struct
 from hashlib import sha256
 
@@ -276,7 +274,7 @@ def _proven_key(payload: bytes, static: bytes) -> bytes:
     public_key = proof.identity_key.removeprefix(_ED25519_PREFIX)
     try:
         Ed25519PublicKey.from_public_bytes(public_key).verify(proof.identity_sig, _STATIC_KEY_PREFIX + static)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         raise HandshakeError("the node failed to prove its identity: its signature is invalid") from None
     return public_key
 

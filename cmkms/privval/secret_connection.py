@@ -12,8 +12,6 @@ The handshake is symmetric:
 This follows CometBFT's `p2p/conn/secret_connection.go`; the protocol is the same in every version.
 """
 
-from __future__ import annotations
-
 import struct
 from hashlib import sha256
 
@@ -315,7 +313,7 @@ class SecretConnection:
         public_key = proof.pub_key.ed25519
         try:
             Ed25519PublicKey.from_public_bytes(public_key).verify(proof.sig, self._challenge)
-        except (InvalidSignature, ValueError):  # also covers a key or signature of the wrong length
+        except InvalidSignature, ValueError:  # also covers a key or signature of the wrong length
             raise HandshakeError(
                 "the peer failed to prove its identity: its signature over the challenge is invalid"
             ) from None

@@ -5,8 +5,6 @@ handshake over a Unix socket. `start` returns the first bytes to send, `receive`
 `reply` encodes a response. A node sends one request at a time. Any error ends the session.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cmkms.core.errors import PeerError

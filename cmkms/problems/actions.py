@@ -7,8 +7,6 @@ The replicas of a cluster are assumed to share a platform. Anything else, such a
 that is being prepared for another host, may run anywhere, so advice about it must hold on every platform.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from contextlib import suppress

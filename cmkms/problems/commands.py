@@ -1,7 +1,5 @@
 """Conditions that a CLI command waits on while talking to a running replica."""
 
-from __future__ import annotations
-
 from cmkms.problems.problem import Problem
 
 

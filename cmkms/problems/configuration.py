@@ -1,7 +1,5 @@
 """Configuration warnings: settings that are valid but probably wrong, or inconsistent with the home's files."""
 
-from __future__ import annotations
-
 from pathlib import PurePath
 
 from cmkms.problems.actions import Action

@@ -1,7 +1,5 @@
 """Reasons that a guard is unusable or does not count toward a quorum, and how to recover."""
 
-from __future__ import annotations
-
 from pathlib import PurePath
 
 from cmkms.core.votes.hrs import HRS

@@ -1,7 +1,5 @@
 """Problems with a replica's process or host, as reported by the status and by `cmkms doctor`."""
 
-from __future__ import annotations
-
 from pathlib import PurePath
 
 from cmkms.problems.actions import Action, Platform, current_platform, is_mounted_read_only

@@ -1,7 +1,5 @@
 """Reasons that a validator's votes are not known to reach the chain, and warnings that they may soon stop doing so."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from cmkms.problems.problem import THE_NODE, Problem

@@ -3,8 +3,6 @@
 They appear on its public status page, so they must never name an application.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from cmkms.problems.problem import Problem

@@ -1,7 +1,5 @@
 """Reasons that a consensus key cannot sign, and conditions that delay or abort a key rotation."""
 
-from __future__ import annotations
-
 from cmkms.problems.problem import Problem
 
 

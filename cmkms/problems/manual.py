@@ -1,7 +1,5 @@
 """The troubleshooting guide: load `manual.toml` and search it by code, message or keyword for `cmkms explain`."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 import tomllib

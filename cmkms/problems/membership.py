@@ -1,7 +1,5 @@
 """Conditions that delay or prevent an activation or a membership change."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cmkms.core.guard.roster_id import RosterId

@@ -1,7 +1,5 @@
 """Problems with this host's listening sockets and DNS, with reaching other guards, and with RPC endpoints."""
 
-from __future__ import annotations
-
 from cmkms.problems.problem import EVERY_REPLICA, Hinted, Problem
 
 

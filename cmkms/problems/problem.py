@@ -1,7 +1,5 @@
 """The `Problem` and `Remedy` types, and the only code that renders them as text."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Reasons not to restart a replica yet, although the cluster can sign."""
 
-from __future__ import annotations
-
 from cmkms.problems.problem import Problem
 
 

@@ -4,8 +4,6 @@ An objection is also sent to the replica that proposed the session, so its text 
 "there".
 """
 
-from __future__ import annotations
-
 import shlex
 
 from cmkms.problems.problem import Problem, Remedy

@@ -1,7 +1,5 @@
 """Reasons that a chain cannot sign or is at risk of double-signing. Each code can appear as `code` in the status."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cmkms.problems.problem import EVERY_REPLICA, THE_NODE, Problem

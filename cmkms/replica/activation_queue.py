@@ -1,7 +1,5 @@
 """Advance the activations of many keys in small batches, so that they do not delay the keys that are signing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final

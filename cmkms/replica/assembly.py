@@ -3,8 +3,6 @@
 The daemon and the simulator both call `build_replica`, so the simulation exercises the production wiring.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import AbstractContextManager

@@ -4,8 +4,6 @@ This module makes no safety decisions: each guard accepts or refuses each reques
 responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The work that a replica does on timers, staggered so that many keys do not delay a vote."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Final

@@ -3,8 +3,6 @@
 The daemon supplies real implementations and the simulator supplies fakes. Both pass them to `assembly.build_replica`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol

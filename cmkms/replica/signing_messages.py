@@ -1,7 +1,5 @@
 """Deliver the peer messages on the signing path: guard requests, their responses and forwarded sign requests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cmkms.cluster.other_replicas import OtherReplica

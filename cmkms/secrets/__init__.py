@@ -5,8 +5,6 @@ The key servers hold shares of a BLS12-381 master key, from which they derive a 
 the `cmkms[secrets]` extra.
 """
 
-from __future__ import annotations
-
 from cmkms.core.errors import CmkmsError, OperatorError, PeerError, UnavailableError
 from cmkms.secrets.client import KMSClient, confidential_space
 

@@ -1,9 +1,7 @@
 """Who gets an application's secrets from a key server, in a form that the server can report publicly."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from typing import Annotated, Final, Self, TypeVar
+from typing import Annotated, Final, Self
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
@@ -16,8 +14,6 @@ from cmkms.secrets.releases import ReleaseSummary
 
 MAX_APPS_PER_REQUEST: Final = 100
 """Limits the work that one unauthenticated request can cause."""
-
-_H = TypeVar("_H", bound=Hashable)
 
 
 class Published(Struct, frozen=True):
@@ -138,9 +134,9 @@ class AccessReport(Struct, frozen=True):
         return self.revoked - sum(access.is_revoked for access in self.apps.values())
 
 
-def merge_by_server(items_by_server: Mapping[str, Iterable[_H]]) -> Iterator[tuple[_H, str]]:
+def merge_by_server[H: Hashable](items_by_server: Mapping[str, Iterable[H]]) -> Iterator[tuple[H, str]]:
     """Yield each distinct item once, with a suffix that names its key servers unless all of them have it."""
-    servers_by_item = dict[_H, list[str]]()
+    servers_by_item = dict[H, list[str]]()
     for server, items in sorted(items_by_server.items()):
         for item in dict.fromkeys(items):  # This drops duplicates but keeps the order.
             servers_by_item.setdefault(item, []).append(server)

@@ -4,14 +4,12 @@ No single server is trusted, so a response counts only if a threshold of servers
 must verify against its server's public share, and the combined key against the master public key.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cache
-from typing import Annotated, Final, Protocol, TypeVar
+from typing import Annotated, Final, Protocol
 
 import msgspec
 from msgspec import Meta, Struct
@@ -154,16 +152,13 @@ class ServerAnswer(Protocol):
         """The key server's ID."""
 
 
-_T = TypeVar("_T", bound=ServerAnswer)
-
-
-def most_common_answer(answers: Mapping[str, _T], common: Callable[[_T], object]) -> dict[str, _T]:
+def most_common_answer[T: ServerAnswer](answers: Mapping[str, T], common: Callable[[T], object]) -> dict[str, T]:
     """Return the responses of the largest group of servers that agree, by URL.
 
     `common` extracts the part of a response on which they must agree.
     """
     values = [common(answer) for answer in answers.values()]
-    groups = dict[int, dict[str, _T]]()
+    groups = dict[int, dict[str, T]]()
     for url, value in zip(answers, values, strict=True):
         group_id = values.index(value)  # A value may be unhashable, so use the position where it first occurs.
         groups.setdefault(group_id, {})[url] = answers[url]
@@ -303,5 +298,5 @@ class KeyAssembler:
         """
         try:
             return self._decrypt(self._app_id, key, from_base64(encrypted))
-        except (ValueError, OperatorError):
+        except ValueError, OperatorError:
             return encrypted

@@ -1,7 +1,5 @@
 """Client for the key servers, used to encrypt and retrieve secrets. It requires a threshold of them to agree."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json
@@ -15,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import httpx
 import msgspec
@@ -72,10 +70,6 @@ _CLOCK_SECONDS: Final = 60
 _RSA_BITS: Final = 2048
 _LAUNCHER: Final = "/run/container_launcher/teeserver.sock"
 
-_T = TypeVar("_T", KeyAnswer, Part, ServerStatus, PublicationAccepted, ReleaseHistory, SealedInventory, AccessReport)
-_Same = TypeVar("_Same", KeyAnswer, ReleaseHistory, PublicationAccepted)
-_Answer = TypeVar("_Answer", bound=ServerAnswer)
-_R = TypeVar("_R")
 
 _log: Final = logging.getLogger("cmkms.secrets")
 """The client runs inside applications, so it uses the standard `logging` module."""
@@ -392,10 +386,10 @@ class KMSClient:
     def _new_http(self) -> httpx.AsyncClient:
         return new_http(self._ca_file, proxied=self._urls)
 
-    def _ask_each(self, urls: Sequence[str], ask: Callable[[httpx.AsyncClient, str], Awaitable[_R]]) -> dict[str, _R]:
+    def _ask_each[R](self, urls: Sequence[str], ask: Callable[[httpx.AsyncClient, str], Awaitable[R]]) -> dict[str, R]:
         """Call `ask` once for each URL, concurrently, and return the results by URL."""
 
-        async def ask_all() -> list[_R]:
+        async def ask_all() -> list[R]:
             async with self._new_http() as http:
                 return await asyncio.gather(*(ask(http, url) for url in urls))
 
@@ -428,22 +422,22 @@ class KMSClient:
         all_apps = {app: access for report in reports for app, access in report.apps.items()}
         return replace(reports[-1], apps=all_apps)
 
-    def _find_agreement(
-        self, common: Callable[[_Answer], object], answers: Mapping[str, _Answer]
-    ) -> list[_Answer] | None:
+    def _find_agreement[Answer: ServerAnswer](
+        self, common: Callable[[Answer], object], answers: Mapping[str, Answer]
+    ) -> list[Answer] | None:
         """Return the responses that agree on `common`, or None if too few servers have sent them."""
         agreeing = most_common_answer(answers, common)
         if count_servers(agreeing) < self._needed_servers:
             return None
         return list(agreeing.values())
 
-    async def _poll_until_agreed(
-        self, method: str, path: str, kind: type[_Same], common: Callable[[_Same], object], body: bytes | None = None
-    ) -> tuple[list[_Same] | None, Polling[_Same]]:
+    async def _poll_until_agreed[Same: (KeyAnswer, ReleaseHistory, PublicationAccepted)](
+        self, method: str, path: str, kind: type[Same], common: Callable[[Same], object], body: bytes | None = None
+    ) -> tuple[list[Same] | None, Polling[Same]]:
         """Query all key servers until enough agree. Return the matching responses (or None) and the `Polling`."""
         async with self._new_http() as http:
             ask = partial(self._request, http, method, answer_type=kind, content=body)
-            polling = Polling[_Same](self._urls, lambda url: ask(url + path), self.patience)
+            polling = Polling[Same](self._urls, lambda url: ask(url + path), self.patience)
             return await polling.until(partial(self._find_agreement, common)), polling
 
     async def _fetch_app_key(self, path: str, app_id: str, proof: Callable[[str], dict[str, Any]]) -> Joined:
@@ -507,9 +501,9 @@ class KMSClient:
         self._urls = [http_address(address.url) for address in addresses.values()]
         self._needed_servers = usual_threshold(len(addresses))
 
-    async def _request(
-        self, http: httpx.AsyncClient, method: str, url: str, answer_type: type[_T], nonce: str = "", **request: Any
-    ) -> _T:
+    async def _request[
+        T: (KeyAnswer, Part, ServerStatus, PublicationAccepted, ReleaseHistory, SealedInventory, AccessReport)
+    ](self, http: httpx.AsyncClient, method: str, url: str, answer_type: type[T], nonce: str = "", **request: Any) -> T:
         """Send one request to one server. `nonce` is the nonce that the response's signature must cover, if any.
 
         Raises:
@@ -527,7 +521,7 @@ class KMSClient:
             if answer.status != httpx.codes.OK:
                 raise self._error_from(answer, url, nonce)
             parsed = read_json_as(answer.body, answer_type)
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             if answer.is_temporary:
                 raise answer.retry_error(f"{url}: HTTP status {answer.status}") from None
             raise PeerError(f"{url}: not a valid key server response (HTTP status {answer.status})") from None
@@ -583,7 +577,7 @@ def _check_app_id(app_id: str) -> None:
         raise OperatorError(f"invalid application ID {app_id!a}: not valid UTF-8") from None
 
 
-def _run_sync(job: Coroutine[Any, Any, _R]) -> _R:
+def _run_sync[R](job: Coroutine[Any, Any, R]) -> R:
     """Run a coroutine to completion, even if called from inside a running event loop."""
     try:
         asyncio.get_running_loop()

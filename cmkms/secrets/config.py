@@ -23,8 +23,6 @@ For example:
     audience = "https://kms.example"
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping

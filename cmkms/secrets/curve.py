@@ -3,8 +3,6 @@
 Secret scalars leave this module only as bytes, because the library's objects reveal their value in `repr`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Developer keys: how a key server pins them, and how a developer hands an application over to another key."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Describe how two configurations or two sets of releases differ, without revealing any values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
 

@@ -4,8 +4,6 @@ The parsers accept line breaks, a `0x` prefix and uppercase letters. docs/secret
 applications and key servers sign.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

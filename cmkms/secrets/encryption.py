@@ -6,8 +6,6 @@ AES-256-GCM output. The application ID, version and point are authenticated. Res
 key.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 
@@ -54,7 +52,7 @@ def decrypt(app_id: str, app_key: bytes, ciphertext: bytes) -> bytes:
     try:
         key = _derive_aes_key(agreed(app_key, point), app_id)
         return AESGCM(key).decrypt(nonce, sealed, app_id.encode() + _MAGIC + point)
-    except (ValueError, InvalidTag):
+    except ValueError, InvalidTag:
         raise OperatorError(
             f"cannot decrypt with the key for {app_id}: the data was encrypted for another application or master key, "
             "or has been modified"

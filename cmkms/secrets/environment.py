@@ -1,7 +1,5 @@
 """Parse an application's environment variables from dotenv (`NAME=VALUE` lines) or JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """HTTP requests to key servers, token issuers and chains, with timeouts and limits on the response size."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Collection, Mapping

@@ -3,8 +3,6 @@
 Releases are not public, so the request is signed and the response is encrypted to the key that signed it.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Annotated, Final, Self
 
@@ -108,7 +106,7 @@ class SealedInventory(Struct, frozen=True):
         """Decrypt the response, or raise `PeerError`."""
         try:
             return read_json_as(SealedBox(key.to_curve25519_private_key()).decrypt(self.sealed), Inventory)
-        except (CryptoError, ValueError):
+        except CryptoError, ValueError:
             raise PeerError(f"key server {self.operator} sent an invalid list of publications") from None
 
 

@@ -1,7 +1,5 @@
 """The PEM files that hold developers' and applications' private keys."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 
@@ -22,7 +20,7 @@ def read_key(path: Path) -> bytes:
     """Return the 32-byte Ed25519 private key in a file that no other user can read, or raise `SecretFileError`."""
     try:
         key = load_pem_private_key(read_secret(path, _MAX_BYTES), None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         key = None
     if not isinstance(key, Ed25519PrivateKey):
         raise SecretFileError(

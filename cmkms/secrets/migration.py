@@ -7,8 +7,6 @@ several times a second while the operators install the new file, so that each se
 A release in a file may be older than a publication, or left over from a lock-out. Neither must ever be published.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import defaultdict

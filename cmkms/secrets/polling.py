@@ -1,12 +1,10 @@
 """Query all key servers concurrently, retrying with backoff until enough of them have responded."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import chain, repeat
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from cmkms.core.errors import CmkmsError, PeerError, UnavailableError
 from cmkms.secrets.http_client import BusyError
@@ -22,26 +20,22 @@ class _Answer(Protocol):
         """The fields on which all servers should agree."""
 
 
-_T = TypeVar("_T", bound=_Answer)
-_R = TypeVar("_R")
-
-
-class Polling(Generic[_T]):
+class Polling[T: _Answer]:
     """One query to all key servers.
 
     `ask` sends the request to one URL. It raises `UnavailableError` if a retry may help, or another `CmkmsError`.
     """
 
-    def __init__(self, urls: Iterable[str], ask: Callable[[str], Awaitable[_T]], timeout: float) -> None:
+    def __init__(self, urls: Iterable[str], ask: Callable[[str], Awaitable[T]], timeout: float) -> None:
         """Initialize the query. `timeout` is the overall time limit in seconds."""
         self._urls = [*urls]
         self._ask = ask
         self._timeout = timeout
-        self.answers: dict[str, _T] = {}
+        self.answers: dict[str, T] = {}
         self.errors: dict[str, CmkmsError] = {}
         """The last error from each failing server, by URL."""
 
-    async def until(self, decide: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
+    async def until[R](self, decide: Callable[[Mapping[str, T]], R | None]) -> R | None:
         """Query the servers until `decide` returns a result for the responses so far, and return it.
 
         The result is None after a timeout, or once retries cannot change anything.
@@ -63,7 +57,7 @@ class Polling(Generic[_T]):
             await asyncio.gather(*tasks, return_exceptions=True)
         return None
 
-    async def _keep_asking(self, url: str, decide: Callable[[Mapping[str, _T]], _R | None]) -> _R | None:
+    async def _keep_asking[R](self, url: str, decide: Callable[[Mapping[str, T]], R | None]) -> R | None:
         """Query one server and call `decide`, repeating both until there is a result or retries cannot help."""
         pauses = chain(_PAUSES, repeat(_LONG_PAUSE))
         while not self._is_settled():

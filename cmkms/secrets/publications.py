@@ -4,8 +4,6 @@ Each publication replaces the previous one. It carries an increasing number and 
 developer, so nobody else can modify it, omit part of it or roll back to an earlier publication.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from itertools import pairwise

@@ -3,8 +3,6 @@
 We call `getNodeInfos()`, which is defined in configs/KmsRegistry.sol.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter
@@ -103,7 +101,7 @@ def read_listing(answer: Any) -> Mapping[str, Operator]:
         table_start = array_start + _WORD
         offsets = [_read_number(data, table_start + _WORD * index) for index in range(count)]
         operators = [_decode_operator(data, table_start + offset) for offset in offsets]
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise UnavailableError(
             "the registry did not return a list of key servers; check that --registry is a contract that implements "
             "getNodeInfos()"

@@ -3,8 +3,6 @@
 An application has several releases during an upgrade. A release admits only the keys and tokens that it names.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from functools import cached_property

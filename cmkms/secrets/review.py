@@ -5,8 +5,6 @@ To tell which ones those are, each publication starts with a comment that lists 
 developer's key. A publication is refused unless it keeps every secret, or the developer names those that it removes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re
@@ -89,7 +87,7 @@ def _secret_names(text: str, key: bytes) -> frozenset[str] | None:
     try:
         sealed = from_base64(text.partition("\n")[0].removeprefix(_NAMES_PREFIX))
         return read_json_as(_names_box(key).decrypt(sealed), frozenset[str])
-    except (CryptoError, ValueError):
+    except CryptoError, ValueError:
         return None
 
 

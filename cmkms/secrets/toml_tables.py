@@ -1,10 +1,8 @@
 """Read and validate hand-written TOML files. Unknown keys are errors, and are reported with their location."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, ValidationError
 
@@ -50,10 +48,7 @@ class Table(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
 
-_T = TypeVar("_T", bound=Table)
-
-
-def read_table(path: Path, form: type[_T]) -> _T:
+def read_table[T: Table](path: Path, form: type[T]) -> T:
     """Read and validate a TOML file, or raise `ConfigError`."""
     try:
         if path.stat().st_nlink == 0:
@@ -71,7 +66,7 @@ def read_table(path: Path, form: type[_T]) -> _T:
     return read_text(text, form, str(path))
 
 
-def read_text(text: str, form: type[_T], path: str) -> _T:
+def read_text[T: Table](text: str, form: type[T], path: str) -> T:
     """Parse and validate TOML text, or raise `ConfigError`."""
     try:
         return form.model_validate(parse_toml(text))

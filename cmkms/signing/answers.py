@@ -1,7 +1,5 @@
 """The result of a sign request: either a signature or the reason there is none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from typing import Final

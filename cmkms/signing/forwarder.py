@@ -4,8 +4,6 @@ Every returned signature is verified before the node receives it. A request can 
 because the same bytes produce the same signature. This module performs no I/O; the connections are passed in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

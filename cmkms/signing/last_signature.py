@@ -1,7 +1,5 @@
 """A key's recent precommits and its last signature from any replica, which is used to answer repeated requests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cmkms.core.guard.decide import Conflict, TimestampDiffers

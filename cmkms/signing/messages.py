@@ -1,7 +1,5 @@
 """The peer messages for forwarding sign requests to the leader."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cmkms.core.votes.names import KeyId

@@ -15,8 +15,6 @@ far above a recent block, because one such vote would make every real height uns
 The arbiter keeps nothing on disk. A new leader knows of no lock, and signs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """The state of a vote or proposal while the guards decide on it: the waiting requests and each guard's response."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -13,8 +13,6 @@ A guard that is silent or refuses temporarily is asked again. A vote ends either
 backed by more than n - q guards. This module performs no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ The guards are not consulted: signing two such messages is harmless, a node wait
 mistaken for a vote (see `RAW_BYTES_PREFIX`). The configuration lists the unique IDs that may be signed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The types and interfaces for routing a sign request to the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

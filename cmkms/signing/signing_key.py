@@ -4,8 +4,6 @@ An `UnsharedKey` signs locally, after checking that a majority of guards has acc
 shares (`signing/shares/shared_key.py`), the signature is aggregated from the replicas' responses.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from cmkms.common.reports import Stage

@@ -1,7 +1,5 @@
 """Decide which sign requests need a signature for a vote extension in addition to the one for the vote."""
 
-from __future__ import annotations
-
 from cmkms.core.votes.values import SignedMsgType
 from cmkms.privval.messages import SignVoteRequest
 from cmkms.signing.signing_key import SignRequest

@@ -12,8 +12,6 @@ while it keeps up: it was not late for the last precommit, and has neither disco
 since its last request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from enum import IntEnum, auto
 from typing import Final

@@ -1,6 +1,6 @@
 module cmkms.example/kms-client
 
-go 1.24
+go 1.27
 
 require github.com/consensys/gnark-crypto v0.19.2
 

@@ -1,7 +1,5 @@
 """Harness for a single-validator chain: a real node, the replicas that sign for it, and commit verification."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from judge.guard_files import read_watermark

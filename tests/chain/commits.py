@@ -3,8 +3,6 @@
 This module has its own precommit encoder and shares no code with cmkms, so that it cannot repeat a sign-bytes bug.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Mapping

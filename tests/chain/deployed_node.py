@@ -1,7 +1,5 @@
 """A real node for the deployment recipes, and checks that its blocks agree with the replicas' status."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import httpx

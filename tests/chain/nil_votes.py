@@ -5,8 +5,6 @@ the same settings and are connected to each other. The first three have equal st
 Run it with `python -m tests.chain.nil_votes`. The results are in benchmarks/README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

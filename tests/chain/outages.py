@@ -6,8 +6,6 @@ a late precommit shows up as a missed block. Exits with 1 if a fault exceeds its
 results are in docs/design/proof/README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

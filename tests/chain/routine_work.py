@@ -224,7 +224,7 @@ class Validator:
         before = reloads()
         for config in (home / "config.toml" for home in self._homes.values()):
             config.write_text(change(config.read_text()))
-        wait_until(lambda: all(map(gt, reloads(), before)), SECONDS, "the replicas reload", self.logs)
+        wait_until(lambda: all(map(gt, reloads(), before, strict=True)), SECONDS, "the replicas reload", self.logs)
 
     def _shown_nodes(self):
         return json.loads(self.status("--output=json"))["chains"][0]["nodes"]

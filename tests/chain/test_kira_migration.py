@@ -3,8 +3,6 @@
 tmkms, the node and WireGuard are real; only Docker and SSH are emulated.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Run real cmkms replicas against simulated nodes, with an oracle that checks every response."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

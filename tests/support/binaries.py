@@ -7,8 +7,6 @@ Versions are identified by tag only, because v0.40.0 reports itself as 0.39.0. I
 `Unavailable` is raised with the reason. Any other build failure is an error.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

@@ -23,7 +23,7 @@ GIVEN = {
     "url": "http://127.0.0.1:{port}",
 }
 """Values for required parameters, by name. Other parameters get a value based on their type."""
-BY_TYPE = {"integer": "2", "float": "0", "path": "{here}/file", "boolean": ""}
+BY_TYPE = {"int": "2", "float": "0", "Path": "{here}/file", "bool": ""}
 
 SERVE = {"start", "relay"}
 ALWAYS = {"--timeout": "0", "--http-addr": "127.0.0.1:{port}"}
@@ -57,7 +57,7 @@ def _ways(command, name):
             value = (
                 "{home}"
                 if parameter.name == "home"
-                else GIVEN.get(parameter.name, BY_TYPE.get(parameter.type.name.split()[0], "{chain}"))
+                else GIVEN.get(parameter.name, BY_TYPE.get(parameter.bare_type(), "{chain}"))
             )
             line += [value] if parameter.param_type_name == "argument" else [parameter.opts[0], value]
     for flag in flags & ALWAYS.keys():

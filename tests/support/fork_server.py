@@ -5,6 +5,7 @@ file is the fork server. Imported as a module, it is the client, whose `launch` 
 """
 
 import atexit
+import ctypes
 import gc
 import json
 import os
@@ -37,6 +38,8 @@ _LATE = (
 )
 """Modules that replicas or commands import lazily."""
 _REQUEST_BYTES = 1 << 17
+_SYS_PIDFD_OPEN = 434
+"""The same on every architecture that cmkms supports."""
 _status = []
 """In a forked process, the command's exit status once it has finished."""
 _skips_teardown = [False]
@@ -99,13 +102,20 @@ def _server():
 _begin = cache(ForkServer)
 
 
+def _pidfd_open(pid):
+    """Make the system call directly, because some builds of Python lack `os.pidfd_open`."""
+    descriptor = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_OPEN, pid, 0)
+    assert descriptor >= 0, os.strerror(ctypes.get_errno())
+    return descriptor
+
+
 class _Child:
     """A forked process with the `subprocess.Popen` interface. Its PID is not reused until it is reaped."""
 
     def __init__(self, server, pid):
         self._server = server
         self.pid = pid
-        self._ended = os.pidfd_open(pid)
+        self._ended = _pidfd_open(pid)
         self._code = None
         self._lock = threading.Lock()
 

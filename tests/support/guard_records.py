@@ -1,7 +1,5 @@
 """Shared test data for guards: one chain, one key, blocks and their sign-bytes."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

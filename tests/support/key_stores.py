@@ -4,8 +4,6 @@ The mock follows Infisical's documented API, rules and errors, and can inject fa
 `tests/unit/keys/test_fake_infisical.py` checks it with Infisical's own client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -3,8 +3,6 @@
 It parses only the subset of Markdown that the documents use, and never runs anything.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import textwrap

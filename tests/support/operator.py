@@ -1,7 +1,5 @@
 """Run cmkms commands in-process against a dedicated home, as an operator would."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

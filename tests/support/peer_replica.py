@@ -1,7 +1,5 @@
 """A stub replica that runs the real peer network over loopback and records all connection events."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -21,7 +21,7 @@ def _commit():
     command = ("git", "status", "--porcelain=v2", "--branch", "--", "cmkms", "tests")
     try:
         said = subprocess.run(command, cwd=_REPOSITORY, capture_output=True, text=True, check=True).stdout.splitlines()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return __version__
     commit = said[0].removeprefix("# branch.oid ")[:_DIGITS]
     return commit if all(line.startswith("#") for line in said) else f"{commit} and changes"

@@ -1,6 +1,7 @@
 """The previous release, the only other commit that the tests run, and how to extract it from the git history."""
 
 import os
+import shutil
 import subprocess
 import sys
 from functools import cache
@@ -16,11 +17,13 @@ NOW = (sys.executable, "-m", "cmkms")
 """The command that runs this checkout."""
 PREVIOUS = "b24d06f3"
 """The release from which every test of an upgrade or a mixed cluster starts."""
+_PREVIOUS_LIBRARIES = Path(sys.prefix) / "previous"
+"""Where `make venv` installs requirements/previous.txt."""
 _server_for = cache(ForkServer)
 
 
 def unpack(commit, folder):
-    """Extract a commit's package into `folder`, along with the docs that it links to.
+    """Extract a commit's package into `folder`, along with the docs that it links to and the libraries that it needs.
 
     If the commit is missing, as in a shallow clone, the test is skipped. In CI it fails instead, because upgrades must
     be tested there.
@@ -32,6 +35,7 @@ def unpack(commit, folder):
         why = f"this checkout has no commit {commit}, so no upgrade can be tested: run `git fetch --unshallow`"
         (pytest.fail if os.environ.get("CI") else pytest.skip)(why)
     subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
+    shutil.copytree(_PREVIOUS_LIBRARIES, folder, dirs_exist_ok=True)
 
 
 def command_of(commit, source):

@@ -3,8 +3,6 @@
 These commands never modify a guard, so a chain that is removed and added again resumes where it left off.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`cmkms config` and `cmkms doctor`: read-only commands that show the configuration and diagnose a replica."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ such a bound (`replica/key/export_status.py`), or the operator names one, or the
 be checked is checked before the guards stop, because from then on they can no longer vouch for the key.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import Callable, Generator, Sequence

@@ -3,8 +3,6 @@
 Any operation that makes a guard forget a vote requires the operator's confirmation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path

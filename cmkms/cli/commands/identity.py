@@ -1,7 +1,5 @@
 """`cmkms identity`: print this replica's fingerprint, or forget a peer or relay that was trusted on first use."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -4,8 +4,6 @@ The command generates replica homes from the other signer's keys and settings. I
 and it does not copy its sign state, because the signer may still be running.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence

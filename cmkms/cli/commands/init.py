@@ -3,8 +3,6 @@
 The command never overwrites a file, generates a consensus key, or assumes that a replica is standalone.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Sequence

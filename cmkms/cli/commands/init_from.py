@@ -3,8 +3,6 @@
 The old signer is only read. Whatever could make the cutover fail is checked here, while that signer is still signing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import socket

@@ -3,8 +3,6 @@
 These commands never print a private key, or replace one with another.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """`cmkms key delete-retired`: delete the keys that a rotation has left on this host."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from functools import partial

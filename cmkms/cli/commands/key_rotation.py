@@ -1,7 +1,5 @@
 """`cmkms key rotate`: start or abort a consensus key rotation on a running validator."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

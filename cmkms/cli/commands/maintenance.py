@@ -1,7 +1,5 @@
 """`cmkms maintenance`: start and end a maintenance window, which silences warnings about missing replicas."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """`cmkms relay`: run or configure the relay on the validator host."""
 
-from __future__ import annotations
-
 import os
 from typing import Annotated, Final
 

@@ -3,8 +3,6 @@
 These commands never print a share, and only `combine` reconstructs the key.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`cmkms start`: run the replica daemon."""
 
-from __future__ import annotations
-
 import gc
 import os
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`cmkms status`, `history` and `explain`: cluster health, recent events and the built-in troubleshooting guide."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import suppress

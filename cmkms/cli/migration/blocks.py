@@ -1,7 +1,5 @@
 """What a chain's blocks show of a validator's votes before and after a cutover. Every query may raise `RpcError`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cmkms.cli.migration.old_signer import OldSigner

@@ -3,8 +3,6 @@
 A node takes whichever signer connects first after it loses one. The marker is on disk, so that it outlasts a restart.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from cmkms.config.files import is_missing

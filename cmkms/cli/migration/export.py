@@ -1,7 +1,5 @@
 """Export a key and its last sign state in another signer's format."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from enum import StrEnum

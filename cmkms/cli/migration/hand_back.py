@@ -4,8 +4,6 @@ The signer has to be unable to sign until its state covers every vote by cmkms. 
 before its key returns, and a node keeps `priv_validator_laddr` until both are in place.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from contextlib import contextmanager

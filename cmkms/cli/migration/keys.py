@@ -3,8 +3,6 @@
 Horcrux uses Shamir shares of the secret scalar, so they yield the key but not the seed it was derived from.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Sequence
 from contextlib import suppress

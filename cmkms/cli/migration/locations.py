@@ -5,8 +5,6 @@ its trailing components relative to the configuration file. This host may have a
 as well. If several candidates differ, none is chosen and the operator has to name one.
 """
 
-from __future__ import annotations
-
 import filecmp
 import os
 from collections.abc import Iterable, Sequence

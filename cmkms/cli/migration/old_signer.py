@@ -5,8 +5,6 @@ remembers its old signer for as long as a cutover is pending, which is from `ini
 a vote by cmkms.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from enum import StrEnum

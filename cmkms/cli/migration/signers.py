@@ -4,8 +4,6 @@ Each reader takes a parsed configuration and its path, and returns the chains wi
 KeyError or TypeError if the configuration is incomplete.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress

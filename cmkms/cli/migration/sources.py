@@ -1,7 +1,5 @@
 """Detect which signer a file or directory belongs to from its contents."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -181,7 +179,7 @@ def parse_document(text: str) -> Document | None:
     for parse in (json.loads, parse_toml, _parse_yaml):
         try:
             loaded = parse(text)
-        except (ValueError, RecursionError, yaml.YAMLError):
+        except ValueError, RecursionError, yaml.YAMLError:
             continue
         return cast("Document", loaded) if isinstance(loaded, dict) else None
     return None

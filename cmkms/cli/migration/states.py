@@ -1,7 +1,5 @@
 """Read a key's last sign state from another signer's files."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections import Counter

@@ -4,8 +4,6 @@ tmkms holds no lock, and keeps signing from memory after its key file has gone. 
 either, because tmkms may only be waiting for its node. That leaves the process list, which also shows containers.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from itertools import pairwise
@@ -43,5 +41,5 @@ def _may_serve(process: Path, arguments: list[str], chain_id: str) -> bool:
     config = process / ("root" if named[0].startswith("/") else "cwd") / named[0].lstrip("/")
     try:
         return any(chain.id == chain_id for chain in find_chains([config]))
-    except (OperatorError, OSError):
+    except OperatorError, OSError:
         return True

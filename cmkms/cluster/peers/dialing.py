@@ -1,12 +1,10 @@
 """Dial a peer, either to open a session or to check whether its port is open."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, LOOP_HANDSHAKE_SECONDS, SHUTDOWN_SECONDS, dial
@@ -18,10 +16,9 @@ OTHER_KEY: Final = "a different consensus key, or none; compare the output of `c
 """The explanation shown when a peer's identity is not certified by any of this replica's consensus keys."""
 
 
-_Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
-
-
-async def connect_tls(link: PeerLink, context: ssl.SSLContext, make_protocol: Callable[[], _Protocol]) -> _Protocol:
+async def connect_tls[Protocol: asyncio.Protocol](
+    link: PeerLink, context: ssl.SSLContext, make_protocol: Callable[[], Protocol]
+) -> Protocol:
     """Dial a peer and return the new connection's protocol. Raises `OSError`, which includes `ssl.SSLError`."""
     sock = await dial(link.peer.addr)
     with given_to_loop(sock):

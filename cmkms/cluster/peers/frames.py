@@ -3,8 +3,6 @@
 An oversized frame is rejected as soon as its length is read, without waiting for its contents.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -4,8 +4,6 @@ We compare protocol versions and IDs and, until the guards are activated, peer l
 single chain does not prevent a session. The operators of both replicas see the reason, so it names both.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from cmkms.cluster.peers.messages import Hello, Message, NodeList, Status

@@ -1,7 +1,5 @@
 """The status and logging of peer connections. Repeated events are rate limited, as we redial ten times a second."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from enum import StrEnum

@@ -11,8 +11,6 @@ Announcements can add addresses and, for members without a fingerprint, keys. Th
 peer list or remove a peer. They only establish connections: the local peer list decides who receives key shares.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Container, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """The state of the link to one peer: its keys, its current session and its previous processes. Performs no I/O."""
 
-from __future__ import annotations
-
 import hashlib
 import ssl
 import time

@@ -4,8 +4,6 @@ A caller is unidentified until it has sent its hello. Such callers have a time l
 oldest is evicted, so stalled connections cannot lock out a real replica.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
@@ -73,7 +71,7 @@ class Listener:
     def _accept(self) -> None:
         try:
             sock, address = self.sock.accept()
-        except (BlockingIOError, InterruptedError, ConnectionError):
+        except BlockingIOError, InterruptedError, ConnectionError:
             return
         except OSError:  # Probably out of file descriptors. The socket stays readable, so pause instead of spinning.
             self._loop.remove_reader(self.sock.fileno())

@@ -7,8 +7,6 @@ To add a message, define a Struct with a form for each field, and add a row to `
 `signing/messages.py`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable

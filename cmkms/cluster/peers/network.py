@@ -4,8 +4,6 @@ In each pair of replicas, the one with the lower ID dials. Nothing here makes si
 or unknown caller can disrupt another session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ipaddress

@@ -7,13 +7,11 @@ passed to `fatal`, because the event loop would merely log them.
 Everything that the peer causes, including its hello and its disconnection, runs in that peer's turns (`turns.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable
 from statistics import median_low
-from typing import Final, Protocol, TypeVar, cast
+from typing import Final, Protocol, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
 from cmkms.cluster.peers.handshake import Greeting, SessionDeclinedError, check_hello, check_versions
@@ -61,8 +59,6 @@ _KEEPALIVE_SECONDS: Final = 0.1
 
 _MAX_ECHOES: Final = 8
 """Upper bound on unanswered echoes. One is sent on every tick."""
-
-_Input = TypeVar("_Input")
 
 
 def until_next(period: float, now: float) -> float:
@@ -268,7 +264,7 @@ class Session(asyncio.Protocol):
         if (frame := self._frames.next_frame()) is not None:
             self._call_handler(self._handle_message if self.is_established else self._handle_handshake, frame)
 
-    def _call_handler(self, handler: Callable[[_Input], None], argument: _Input) -> None:
+    def _call_handler[Input](self, handler: Callable[[Input], None], argument: Input) -> None:
         """Call a handler. An error drops the message or, before the hellos are exchanged, ends the session.
 
         A bug inside a guard terminates the process.

@@ -1,7 +1,5 @@
 """Socket options and timeouts for connections between replicas."""
 
-from __future__ import annotations
-
 import socket
 from typing import Final
 

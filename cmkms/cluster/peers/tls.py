@@ -5,8 +5,6 @@ certificate authority (CA) derived from the consensus key. A peer is trusted eit
 through that CA.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Iterable, Iterator

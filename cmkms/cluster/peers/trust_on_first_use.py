@@ -5,8 +5,6 @@ binds its ID to that identity, which is stored and from then on acts as a finger
 the stored identity.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

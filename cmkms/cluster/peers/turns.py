@@ -11,8 +11,6 @@ peer is never delayed while the replica has nothing else to do, however much wor
 This module performs no I/O; the clock and the scheduler are passed in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ replica must never start over with a new guard. The founders file uses the same 
 across a restart between binding and activation.
 """
 
-from __future__ import annotations
-
 import json
 from enum import Enum
 from pathlib import Path

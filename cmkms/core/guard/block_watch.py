@@ -10,8 +10,6 @@ A block is new only if it passes three tests, because each one alone can be fool
 A lagging node and a slow clock together are the exception `clock-behind` in docs/SAFETY.md.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -14,8 +14,6 @@ does not prove that a command came later. A stop therefore spreads by its counte
 This module performs no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final

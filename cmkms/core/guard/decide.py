@@ -16,8 +16,6 @@ request's height/round/step (HRS):
 This module performs no I/O and reads no clock. `guard.py` calls it and writes the record.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final

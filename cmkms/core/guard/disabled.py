@@ -4,8 +4,6 @@ Disabling always takes effect in memory. If the disabled state cannot be persist
 restart, because it rewrites and syncs its record before it responds to anything.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -4,8 +4,6 @@ They are injected so that tests can run the production code on a disk that fails
 reports success.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

@@ -3,8 +3,6 @@
 It handles one request at a time. It never acts on a record that is not on disk and accepts nothing once disabled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -162,7 +160,7 @@ class Guard:
             self._write(advanced)
         except DiskError as error:
             return Refused(RefusedBecause.DISABLED, str(error))
-        except (CmkmsError, GuardBugError):
+        except CmkmsError, GuardBugError:
             raise
         except Exception as error:  # `updates_guard` is inlined here to save a call per signature.
             raise GuardBugError(f"{type(error).__name__} in Guard.accept") from error
@@ -230,7 +228,7 @@ class Guard:
                 self.raise_to(recovered.hrs, recovered.sign_bytes)
         except DiskError:
             return  # A failed write disables the guard, which reports the error.
-        except (CmkmsError, GuardBugError):
+        except CmkmsError, GuardBugError:
             raise
         except Exception as error:  # As in `accept`.
             raise GuardBugError(f"{type(error).__name__} in Guard.tick") from error

@@ -1,7 +1,5 @@
 """The interface between a guard and the process that opened it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

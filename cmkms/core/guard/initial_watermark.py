@@ -4,8 +4,6 @@ These values form a join-semilattice: the higher HRS wins, different sign-bytes 
 time is kept. Joining the watermark of bound guards with an earlier value therefore has no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum, IntEnum
 from typing import Final

@@ -4,8 +4,6 @@ The marker survives a process restart, but not a reboot. A host that keeps runni
 signs on another host and is then restored, so the marker expires soon after its process has ended.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

@@ -4,8 +4,6 @@ Every response echoes its request (request ID, HRS, digest of the sign-bytes and
 be counted for another request. It also carries the guard's file ID and sequence number for rollback detection.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import lru_cache
 

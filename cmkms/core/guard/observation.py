@@ -1,9 +1,5 @@
 """What a node reports about its chain, as far as it matters for verifying a guard. None always means unknown."""
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from msgspec import Struct
 
 from cmkms.core.votes.hrs import HRS
@@ -55,12 +51,11 @@ class VoteObservation(Struct, frozen=True):
 
 Observation = ChainObservation | VoteObservation
 
-_Value = TypeVar("_Value")
-ByNode = tuple[tuple[str, _Value], ...]
+type ByNode[Value] = tuple[tuple[str, Value], ...]
 """An immutable mapping: pairs of a node's name and a value, sorted by name."""
 
 
-def with_node(values: ByNode[_Value], name: str, value: _Value) -> ByNode[_Value]:
+def with_node[Value](values: ByNode[Value], name: str, value: Value) -> ByNode[Value]:
     """Return `values` with the entry for one node added or replaced."""
     updated = dict(values) | {name: value}
     return tuple(sorted(updated.items()))

@@ -4,8 +4,6 @@ Every signed vote was accepted by a majority, so any majority of intact guards i
 could all have missed it. The guards know only what cmkms has signed, so they cannot rule out another signer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from cmkms.core.guard.decide import AcceptRequest, Refused, RefusedBecause

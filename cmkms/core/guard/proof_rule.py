@@ -4,8 +4,6 @@
 that the rule allows, but nothing can admit a vote that it forbids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cmkms.core.guard.custody import NEVER_TRANSFERRED

@@ -14,8 +14,6 @@ disk. After any crash or power failure, the two slots hold consecutive records.
 Writes happen one at a time. After a failed write or sync, every further write raises `DiskError`.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from enum import Enum
@@ -114,7 +112,7 @@ def readable_record(path: Path) -> GuardRecord | None:
     """Return the newest readable record in a possibly damaged guard file, without locking or writing it."""
     try:
         return survey(read_bounded(path, MAX_READ_BYTES)).highest
-    except (FileNotFoundError, OperatorError, DiskError):
+    except FileNotFoundError, OperatorError, DiskError:
         return None
 
 

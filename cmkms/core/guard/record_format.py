@@ -11,8 +11,6 @@ The custody field is twice the custody counter, plus one if another signer has t
 long as that field is zero, so that earlier releases can still read it, and version 2 otherwise.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from typing import Final

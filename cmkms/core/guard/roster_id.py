@@ -4,8 +4,6 @@ The hash includes the ID of every guard file, so two different sets of guards ne
 only computes values; `cmkms/core/membership/` decides how a roster changes.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import lru_cache
 from typing import Final

@@ -4,8 +4,6 @@ After a peek from a higher term, the service ignores lower terms, because anothe
 term is kept only in memory, and safety does not depend on it. All I/O is left to the guard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Protocol

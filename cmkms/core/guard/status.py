@@ -17,8 +17,6 @@ Once the key has changed hands, `sign_bytes` holds `_CUSTODY`.
 `encode_verification` and `with_custody` write this encoding, and the properties of `GuardStatus` read it.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from typing import Final

@@ -3,8 +3,6 @@
 `proof_rule.py` decides votes from this state alone, and `trust_transitions.py` has the only function that changes it.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cmkms.core.guard.block_watch import NOT_BEGUN, Watch

@@ -4,8 +4,6 @@ An interruption discards the evidence, and may raise a doubt. Only `Vouched`, `C
 guard without any doubt.
 """
 
-from __future__ import annotations
-
 from typing import assert_never
 
 from msgspec import Struct

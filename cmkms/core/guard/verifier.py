@@ -4,8 +4,6 @@
 tell the peers and the next process whether the guard has lost votes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ have taken over signing. A closed guard writes a new file at each step and store
 stale or incomplete file is never used.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from contextlib import suppress
@@ -122,7 +120,7 @@ def read_legacy_change(files: GuardLocation) -> LegacyChange | None:
     """Return the membership change that an older release stored for this key, or None if there is none."""
     try:
         change = parse_legacy_change(read_bounded(files.change_file, _MAX_PROMISE_BYTES))
-    except (FileNotFoundError, OperatorError):
+    except FileNotFoundError, OperatorError:
         return None
     if change is None:
         return None
@@ -145,7 +143,7 @@ def parse_legacy_change(data: bytes) -> LegacyChange | None:
             members=parse_members(fields["members"]),
             lowers_to=_parse_lowers_to(fields.get("lowers_to")),
         )
-    except (ValueError, KeyError, TypeError, OverflowError):
+    except ValueError, KeyError, TypeError, OverflowError:
         return None
 
 

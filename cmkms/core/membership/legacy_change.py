@@ -4,8 +4,6 @@ In those releases, each guard adopted a change once, independently of the others
 `LEGACY_BALLOT` (`rules.py`).
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cmkms.core.guard.roster import Roster, Watermark

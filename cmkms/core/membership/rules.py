@@ -20,8 +20,6 @@ Every response is signed (`signed_statements.py`) and is durable before it is se
 on clocks, on who the leader is or on message order. An interrupted ballot is simply followed by another.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final

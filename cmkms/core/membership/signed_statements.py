@@ -8,12 +8,10 @@ Only statements that count, one per member, are stored and forwarded (see `_firs
 no I/O.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta, Struct, field
@@ -148,8 +146,6 @@ class GuardProgress(Struct, frozen=True, tag="stands"):
 
 
 Body = Approval | JoinStatement | Promise | Agreement | MembershipVote | GuardProgress
-_Kind = TypeVar("_Kind", Approval, JoinStatement, Promise, Agreement, MembershipVote, GuardProgress)
-_Backing = TypeVar("_Backing", Agreement, MembershipVote)
 _BODY: Final = msgspec.msgpack.Decoder(Body)
 Sign = Callable[[Body], SignedStatement]
 
@@ -181,7 +177,7 @@ def _verify(signed: SignedStatement) -> None:
     VerifyKey(signed.key).verify(_DOMAIN + signed.body, signed.signature)
 
 
-def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
+def read[Kind: Body](signed: SignedStatement, kind: type[Kind], roster: bytes) -> Kind:
     """Verify and decode a statement of the given kind about the given roster, or raise `RosterError`."""
     try:
         body = unpack(_BODY, signed.body)
@@ -195,14 +191,14 @@ def read(signed: SignedStatement, kind: type[_Kind], roster: bytes) -> _Kind:
     return body
 
 
-def read_all(signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster) -> dict[str, _Kind]:
+def read_all[Kind: Body](signed: Iterable[SignedStatement], kind: type[Kind], roster: Roster) -> dict[str, Kind]:
     """Return the last valid statement by each of the roster's members, keyed by member ID, and ignore all others."""
     return {member.id: statement for member, statement in _valid_statements(signed, kind, roster, roster.members)}
 
 
-def _valid_statements(
-    signed: Iterable[SignedStatement], kind: type[_Kind], roster: Roster, members: Iterable[Member]
-) -> Iterator[tuple[Member, _Kind]]:
+def _valid_statements[Kind: Body](
+    signed: Iterable[SignedStatement], kind: type[Kind], roster: Roster, members: Iterable[Member]
+) -> Iterator[tuple[Member, Kind]]:
     """Yield every valid statement by these members, each with its author.
 
     A member may appear more than once, so that a replayed statement cannot mask a newer one.
@@ -219,12 +215,12 @@ def _valid_statements(
         yield member, body
 
 
-def _first_per_member(
+def _first_per_member[Kind: Body](
     signed: Iterable[SignedStatement],
-    kind: type[_Kind],
+    kind: type[Kind],
     roster: Roster,
     members: Iterable[Member],
-    counts: Callable[[_Kind], bool],
+    counts: Callable[[Kind], bool],
 ) -> dict[str, SignedStatement]:
     """Return each member's first valid statement that satisfies `counts`, keyed by member ID."""
     by_member: dict[str, SignedStatement] = {}
@@ -237,8 +233,8 @@ def _first_per_member(
     return by_member
 
 
-def for_choice(
-    signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice
+def for_choice[Backing: (Agreement, MembershipVote)](
+    signed: Iterable[SignedStatement], kind: type[Backing], roster: Roster, choice: Choice
 ) -> dict[str, SignedStatement]:
     """Return the agreements to `choice` or the votes for it, keyed by member ID."""
     expected = (choice.ballot, choice.roster.id.hash)
@@ -249,7 +245,9 @@ def for_choice(
     return _first_per_member(signed, kind, roster, roster.members, backs_choice)
 
 
-def is_quorum_for(signed: Iterable[SignedStatement], kind: type[_Backing], roster: Roster, choice: Choice) -> bool:
+def is_quorum_for[Backing: (Agreement, MembershipVote)](
+    signed: Iterable[SignedStatement], kind: type[Backing], roster: Roster, choice: Choice
+) -> bool:
     """Return True if a quorum of `roster` has agreed to `choice` or, for votes, has put it into effect."""
     supporters = set(for_choice(signed, kind, roster, choice))
     return roster.is_ballot_quorum(plan_of(choice.roster), supporters)

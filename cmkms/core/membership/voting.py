@@ -5,8 +5,6 @@ derives the result independently, so a leader cannot make it vote for two roster
 roster that was not elected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cmkms.core.errors import OperatorError, updates_guard

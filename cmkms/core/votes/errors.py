@@ -1,7 +1,5 @@
 """Errors raised when parsing sign-bytes."""
 
-from __future__ import annotations
-
 from cmkms.core.errors import CmkmsError, PeerError
 
 

@@ -4,8 +4,6 @@
 bytes, which is sufficient because a signature over any other bytes is not valid for any vote or proposal.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Height/round/step (HRS): the total order in which a validator signs."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from functools import lru_cache
 from typing import Final

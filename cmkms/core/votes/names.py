@@ -8,21 +8,21 @@ A chain ID may itself end in such a suffix, so `net#2` is either the second key 
 Use `signs_for` to compare a key ID with a vote's chain ID.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import Final, NewType, TypeVar
+from typing import Final, NewType
 
 ChainId = NewType("ChainId", str)
 KeyId = NewType("KeyId", str)
 
 _ROTATED_KEY_ID: Final = re.compile(r"(?P<chain>.+)#(?P<number>[2-9]|[1-9][0-9]{1,3})")
 """A chain ID followed by a key number from 2 to 9,999."""
-_T = TypeVar("_T")
-_cached: Final[Callable[[Callable[[KeyId], _T]], Callable[[KeyId], _T]]] = lru_cache(maxsize=1024)
-"""A cache, because IDs are parsed for every vote. The annotation keeps the parameter type, which `lru_cache` erases."""
+
+
+def _cached[T](parse: Callable[[KeyId], T]) -> Callable[[KeyId], T]:
+    """Add a cache, because IDs are parsed for every vote. This keeps the parameter type, which `lru_cache` erases."""
+    return lru_cache(maxsize=1024)(parse)
 
 
 def keys_of(chain: ChainId, keys: Iterable[KeyId]) -> list[KeyId]:

@@ -8,8 +8,6 @@ The format is unchanged from CometBFT v0.34 to v2. It is defined in `types/canon
 `types/proposal.go` and `proto/tendermint/types/canonical.proto`.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import lru_cache
 from typing import Final

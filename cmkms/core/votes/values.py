@@ -3,8 +3,6 @@
 Nothing here decides whether they may be signed.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, unique
 from typing import Final
 

@@ -6,8 +6,6 @@ first, and sets the top bit of every byte but the last.
 These operate on complete messages of bounded length. `privval/message_reader.py` reassembles messages from a stream.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, unique
 from functools import lru_cache
 from typing import Final
@@ -38,7 +36,7 @@ class WireType(IntEnum):
     FIXED32 = 5
 
 
-# Enum member lookup is slow on Python 3.11, so the signing hot path uses module constants, here and elsewhere.
+# A module constant is faster to look up than an enum member, so the signing hot path uses them, here and elsewhere.
 _CHUNK: Final = WireType.CHUNK
 
 

@@ -4,8 +4,6 @@ Each finding states a fact and a remedy. `cmkms config check` runs only the chec
 them all. No check modifies the replica's state, and a running replica depends on none of them.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cmkms.monitoring.verdict import Tone

@@ -1,7 +1,5 @@
 """Diagnose the cluster from the running replica's status, or the local guards if no replica is running."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Final

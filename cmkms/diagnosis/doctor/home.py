@@ -1,7 +1,5 @@
 """Preflight checks for a replica's home directory: permissions, file system, identity and keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cmkms.config.files import is_missing

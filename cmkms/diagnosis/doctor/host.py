@@ -1,7 +1,5 @@
 """Diagnose the host: disk write latency, clock synchronization (NTP) and the Python build."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re
@@ -68,7 +66,7 @@ def _diagnose_next_python() -> Iterator[Finding]:
             check=False,
             env={**os.environ, "LC_ALL": "C"},
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return
     found = re.search(r"Candidate: (\d+)\.(\d+)", ran.stdout)
     if found and (int(found[1]), int(found[2])) > NEWEST_PYTHON:

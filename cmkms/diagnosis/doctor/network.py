@@ -3,8 +3,6 @@
 The checks only open and close connections; they never send any data.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Gather a key's findings: what keeps it from signing, the state of its guard, and its signed and missed votes."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final

@@ -8,8 +8,6 @@ counts only if more of the sentry's peers are stuck at its height than the opera
 (`_proves_halt`). A sentry that is partitioned together with that many other nodes is mistaken for a halt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Build the status of a chain's nodes from all replicas' connections, since only one replica may see a node."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from operator import attrgetter
 from typing import Final

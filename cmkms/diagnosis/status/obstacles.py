@@ -3,8 +3,6 @@
 `diagnosis/ranking.py` decides what an operator sees first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

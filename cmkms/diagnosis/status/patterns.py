@@ -1,7 +1,5 @@
 """Tell a pattern in the recent votes from chance, so that one slow, refused or missed vote raises no alarm."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import reduce
 from operator import and_

@@ -1,7 +1,5 @@
 """Build the status of a replica's peers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Report what an operator must do before the next vote is signed, and the evidence for a confirmation."""
 
-from __future__ import annotations
-
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER
 from cmkms.diagnosis.status.obstacles import UNANSWERED_SECONDS, ChainView, exclusion

@@ -5,8 +5,6 @@ raise an alert, but a rolling restart would stop the next replica during exactly
 replicas report to each other are used, so that all of them give the same answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 

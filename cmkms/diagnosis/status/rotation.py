@@ -1,7 +1,5 @@
 """Describe a chain's keys and key rotation progress for `cmkms status`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from cmkms.common.reports import KeyState

@@ -1,7 +1,5 @@
 """Find what keeps one of a validator's several nodes from standing in for another."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

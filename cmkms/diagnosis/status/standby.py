@@ -1,7 +1,5 @@
 """The status of a chain that shares its nodes with another one, as the two sides of a hard fork do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

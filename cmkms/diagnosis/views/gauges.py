@@ -1,7 +1,5 @@
 """The Prometheus gauges that are derived from a status at each scrape. docs/reference/METRICS.md lists them."""
 
-from __future__ import annotations
-
 import platform
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The template escapes all text, and a Content Security Policy restricts the page to its own content.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from math import log10
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A replica's HTTP routes: the status page, readiness, the JSON status and the metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from fastapi import FastAPI, Request, Response

@@ -1,7 +1,5 @@
 """Build the tables below the verdict, for the status page and `cmkms status`. They state facts, and give no remedy."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

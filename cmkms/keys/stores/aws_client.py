@@ -5,15 +5,13 @@ Requires the `cmkms[aws]` extra. Errors never quote AWS or botocore, whose messa
 The client and its connections survive every error. Only the credentials are replaced, and only once there are new ones.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
 import threading
 import time
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import convert
 
@@ -38,7 +36,6 @@ except ImportError:
 # It logs a traceback whenever it fails to renew credentials, including the output of a `credential_process`.
 logging.getLogger("botocore").setLevel(logging.CRITICAL)
 
-_Reply = TypeVar("_Reply")
 
 _PAUSES: Final = (0.025, 0.05, 0.1, 0.2)
 """The delays between retries of a call. They end before `SIGN_SECONDS`, whereas botocore's may take seconds."""
@@ -134,10 +131,10 @@ class KmsClient:
         except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
             raise self._translate_error(error, name) from None
 
-    def call(self, method: str, reply: type[_Reply], **arguments: object) -> _Reply:
+    def call[Reply](self, method: str, reply: type[Reply], **arguments: object) -> Reply:
         """Call an API method, briefly retrying temporary errors. Raises `OperatorError` or `UnavailableError`."""
 
-        def request(key: AccessKey) -> _Reply:
+        def request(key: AccessKey) -> Reply:
             self._region.signing_key.set(key)
             pauses = iter(_PAUSES)
             while True:

@@ -4,8 +4,6 @@ botocore would renew credentials inside each request during their last 15 minute
 in the last 10. We therefore take a snapshot, and leave the renewal to `Credentials`.
 """
 
-from __future__ import annotations
-
 import shutil
 import threading
 from bisect import bisect_left

@@ -4,14 +4,12 @@ Names are an alias (`alias/NAME`), a key ID, or the ARN of either. An alias is r
 From then on we sign by key ARN, so repointing or deleting the alias cannot affect a running replica.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
@@ -34,8 +32,6 @@ from cmkms.keys.stores.store import (
     size_limit,
 )
 from cmkms.keys.types import WholeKey
-
-_Result = TypeVar("_Result")
 
 _NAME: Final = re.compile(
     r"(?P<arn>arn:[a-z-]+:kms:(?P<region>[a-z0-9-]+):\d{12}:)?"
@@ -195,7 +191,7 @@ def _create_empty_key(client: KmsClient, name: str, alias: str, description: str
     del _EMPTY_KEYS[name, description]
 
 
-def _retry_until_visible(name: str, step: Callable[[], _Result]) -> _Result:
+def _retry_until_visible[Result](name: str, step: Callable[[], Result]) -> Result:
     """Run a step on a key that is known to exist, although some of AWS's servers may not know it yet."""
     for pause in (0.0, *_PROPAGATION_PAUSES):
         time.sleep(pause)

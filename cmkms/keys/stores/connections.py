@@ -6,11 +6,9 @@ keys that were loaded through it, as well as reloads and in-process restarts.
 Every command imports this module, so it must not import the stores.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 if TYPE_CHECKING:
     from cmkms.keys.stores.store import StoreTable
@@ -21,9 +19,6 @@ class Connection(Protocol):
 
     def close(self) -> None:
         """Free what the store holds for this connection, without waiting long for a store that is hung."""
-
-
-_Connection = TypeVar("_Connection", bound=Connection)
 
 
 class _Connections:
@@ -38,13 +33,13 @@ class _Connections:
         self._lock = threading.Lock()
         self._open: dict[Hashable, Connection] = {}
 
-    def get(self, table: StoreTable, connect: Callable[[StoreTable], _Connection]) -> _Connection:
+    def get[T: Connection](self, table: StoreTable, connect: Callable[[StoreTable], T]) -> T:
         """Return the connection with these settings. `connect` creates it, and must not contact the store."""
         settings = table.store, table.home, frozenset(table.values.items())
         with self._lock:
             if settings not in self._open:
                 self._open[settings] = connect(table)
-            return cast("_Connection", self._open[settings])
+            return cast("T", self._open[settings])
 
     def close(self) -> None:
         """Close all connections, because the command has ended."""

@@ -6,8 +6,6 @@ stopped working. An outage of whatever issues them therefore costs nothing for a
 Renewal is triggered by use, so there is nothing to stop. A replica probes an idle signing key often enough for that.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time
@@ -15,13 +13,10 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.keys.stores.store import RECONNECT_SECONDS, LockoutError, as_store_error
-
-_Secret = TypeVar("_Secret")
-_Result = TypeVar("_Result")
 
 LOGIN_SECONDS: Final = 15.0
 """The deadline for a login, after which another may start. Credentials that arrive later are still used."""
@@ -37,7 +32,7 @@ _MAX_LOCKOUT_SECONDS: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Issued(Generic[_Secret]):
+class Issued[Secret]:
     """The result of a login.
 
     Attributes:
@@ -45,29 +40,29 @@ class Issued(Generic[_Secret]):
         log_out: Revokes the secret, if the login created a session in the store.
     """
 
-    secret: _Secret
+    secret: Secret
     lifetime: float | None
     log_out: Callable[[], object] | None = field(default=None, compare=False)
 
 
-class Credentials(Generic[_Secret]):
+class Credentials[Secret]:
     """The credentials for one store, which all of its keys share. Any thread may use them.
 
     Attributes:
         error: Why the latest login failed, or None if it succeeded.
     """
 
-    def __init__(self, store: str, log_in: Callable[[], Issued[_Secret]], rejection: type[CmkmsError]) -> None:
+    def __init__(self, store: str, log_in: Callable[[], Issued[Secret]], rejection: type[CmkmsError]) -> None:
         """`store` names the store in errors. A request raises `rejection` if the store denies it access."""
         self.error: CmkmsError | None = None
         self._store = store
         self._log_in = log_in
         self._rejection_type = rejection
         self._lock = threading.Lock()
-        self._newest: Issued[_Secret] | None = None
-        self._last_accepted: Issued[_Secret] | None = None
+        self._newest: Issued[Secret] | None = None
+        self._last_accepted: Issued[Secret] | None = None
         """The credentials that last worked. New ones can take a while to reach every server."""
-        self._open_sessions: list[Issued[_Secret]] = []
+        self._open_sessions: list[Issued[Secret]] = []
         """The credentials that have yet to be logged out."""
         self._login_thread: threading.Thread | None = None
         self._is_newest_rejected = False
@@ -79,7 +74,7 @@ class Credentials(Generic[_Secret]):
         self._logins_blocked_until = 0.0
         self._lockout_pause = 0.0
 
-    def use(self, request: Callable[[_Secret], _Result]) -> _Result:
+    def use[Result](self, request: Callable[[Secret], Result]) -> Result:
         """Make a request. It waits for a login only if there are no credentials yet, or if the store rejects them."""
         rejection = None
         for issued in self._candidates():
@@ -95,7 +90,7 @@ class Credentials(Generic[_Secret]):
             raise copy(login_error)
         raise rejection or self._timeout_error()
 
-    def _candidates(self) -> Iterator[Issued[_Secret]]:
+    def _candidates(self) -> Iterator[Issued[Secret]]:
         """Yield the credentials to try, in order: the newest, those that last worked, and those from a new login.
 
         The caller asks for the next only after a rejection, so the code after each `yield` runs only in that case.
@@ -117,7 +112,7 @@ class Credentials(Generic[_Secret]):
         if self._newest is not None and self._newest != newest:
             yield self._newest
 
-    def _is_too_soon_to_log_in(self, rejected: Issued[_Secret], *, has_worked: bool) -> bool:
+    def _is_too_soon_to_log_in(self, rejected: Issued[Secret], *, has_worked: bool) -> bool:
         """Return True if a rejection should not cause another login yet.
 
         If new credentials are rejected too, a policy is probably missing, so further logins are spaced out. A static
@@ -127,7 +122,7 @@ class Credentials(Generic[_Secret]):
         is_from_issuer = bool(rejected.lifetime or rejected.log_out)
         return is_from_issuer and time.monotonic() < not_before
 
-    def _renew(self, current: Issued[_Secret] | None, wait_seconds: float) -> None:
+    def _renew(self, current: Issued[Secret] | None, wait_seconds: float) -> None:
         """Start a login to replace `current`, unless one is running or has just failed, and wait a while for it."""
         with self._lock:
             if self._newest is not current:
@@ -161,7 +156,7 @@ class Credentials(Generic[_Secret]):
             if superseded:
                 threading.Thread(target=_log_out, args=(superseded,), name="key store logout", daemon=True).start()
 
-    def _record_success(self, issued: Issued[_Secret], began: float) -> None:
+    def _record_success(self, issued: Issued[Secret], began: float) -> None:
         self._newest = issued
         self._login_thread = None
         self.error = None
@@ -170,7 +165,7 @@ class Credentials(Generic[_Secret]):
         self._may_replace_at = began + _RETRY_SECONDS if self._is_newest_rejected else -math.inf
         self._is_newest_rejected = False
 
-    def _replace_sessions(self, issued: Issued[_Secret]) -> list[Issued[_Secret]]:
+    def _replace_sessions(self, issued: Issued[Secret]) -> list[Issued[Secret]]:
         """Track a new login's session, and return the earlier sessions that should now be logged out."""
         # Keep the session that last worked, because the new one may not have reached every server yet.
         superseded = [session for session in self._open_sessions if session != self._last_accepted]
@@ -200,7 +195,7 @@ class Credentials(Generic[_Secret]):
         )
 
 
-def _log_out(sessions: Iterable[Issued[_Secret]]) -> None:
+def _log_out[Secret](sessions: Iterable[Issued[Secret]]) -> None:
     for session in sessions:
         with suppress(CmkmsError):  # A session that cannot be logged out expires by itself.
             if session.log_out:

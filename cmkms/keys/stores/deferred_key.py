@@ -8,8 +8,6 @@ If the store fails on one message but signs others, that message is rejected ins
 up behind it. A message above the store's known size limit is rejected without asking the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

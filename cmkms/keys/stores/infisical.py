@@ -4,8 +4,6 @@ We use the same API as Infisical's SDKs: `/api/v3/secrets/raw`, with Universal A
 endpoint as deprecated (`backend/src/server/routes/v3/deprecated-secret-router.ts`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from http import HTTPStatus
 from typing import Any

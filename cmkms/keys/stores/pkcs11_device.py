@@ -3,13 +3,11 @@
 Requires the `cmkms[pkcs11]` extra.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 from cmkms.common.background import in_background
@@ -38,7 +36,6 @@ except ImportError:
         "a key in a PKCS#11 device requires an optional dependency: pip install 'cmkms[pkcs11]'"
     ) from None
 
-_Result = TypeVar("_Result")
 
 _ED25519_PARAMS: Final = (bytes.fromhex("06032b6570"), b"\x13\x0cedwards25519")
 """The DER values of `CKA_EC_PARAMS` for Ed25519: OID 1.3.101.112 (RFC 8410), or the curve name for a YubiHSM 2."""
@@ -70,7 +67,7 @@ class Device(SigningStore):
     def probe(self, key: ConsensusKey, name: str) -> None:
         self._call_with_deadline(name, partial(key.sign, PROBE))
 
-    def _call_with_deadline(self, name: str, call: Callable[[], _Result]) -> _Result:
+    def _call_with_deadline[Result](self, name: str, call: Callable[[], Result]) -> Result:
         """Run `call` on another thread, so that a hung device cannot block a command or a replica's startup."""
         with self._load_lock:
             try:
@@ -217,7 +214,7 @@ def _id_of(key: Any) -> bytes:
     """Return the `CKA_ID` that links the two halves of a key pair, or empty bytes if the token has none."""
     try:
         return bytes(key[Attribute.ID])
-    except (KeyError, pkcs11.PKCS11Error):
+    except KeyError, pkcs11.PKCS11Error:
         return b""
 
 

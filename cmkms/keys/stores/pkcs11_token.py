@@ -4,8 +4,6 @@ A session survives a single error, because a new one interrupts every chain. It 
 dropped. Finalizing the module is not enough: a YubiHSM 2 would keep each of its 16 sessions reserved for another 30 s.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

@@ -8,8 +8,6 @@ A standby's rejection is inconclusive, because the credential may not have been 
 replica from asking the active server. A standby counts failed logins too, however, so it gets only a few more attempts.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

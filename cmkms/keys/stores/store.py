@@ -1,7 +1,5 @@
 """The key store interfaces, and access to a store's settings in `config.toml`."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -62,7 +60,7 @@ def read_cache(path: Path) -> dict[str, str]:
     """Read a JSON object of strings that cmkms can do without. A missing or corrupt file is treated as empty."""
     try:
         return read_json_as(path.read_bytes(), dict[str, str])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
 
 

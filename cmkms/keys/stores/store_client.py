@@ -4,8 +4,6 @@ We never send a secret to an unconfigured address, or over the network in plaint
 Errors never include a request or response.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

@@ -4,8 +4,6 @@ See secret/kv/kv-v2 at https://developer.hashicorp.com/vault/api-docs, and auth/
 for the login methods.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A standby may answer from its own copy of the storage, which can lack a new secr
 look for the active server only among the configured addresses, and ignore the address that a standby reports for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus

@@ -4,8 +4,6 @@ Names are `KEY`, or `MOUNT/KEY` if the engine is not mounted at `transit`. The A
 https://developer.hashicorp.com/vault/api-docs/secret/transit.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from base64 import b64decode, b64encode

@@ -3,8 +3,6 @@
 All routes are read-only, and no response contains a secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

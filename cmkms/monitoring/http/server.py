@@ -8,8 +8,6 @@ interfaces. That protocol's constructor is undocumented, so pyproject.toml puts 
 Each connection carries one request. `request.state.since` is the `time.monotonic()` at which it was accepted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Load an HTML template that escapes all text, with a Content Security Policy that admits only its own content."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from functools import cache

@@ -4,8 +4,6 @@ A node trusts its signer, so the relay forwards only a signature by the validato
 message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ The public key and the fingerprints have no defaults, because without them the r
 replica.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import os
@@ -150,6 +148,6 @@ def _parse_pub_key(text: str) -> bytes:
     try:
         key = base64.b64decode(text, validate=True)
         type_of(key)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise ValueError("expected the validator's public key in base64, as printed by `cmkms key show`") from None
     return key

@@ -21,8 +21,6 @@ so the limit grows with the measured delays, up to `MAX_RESPONSE_SECONDS`. A pin
 always gets that long.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field

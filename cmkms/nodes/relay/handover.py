@@ -8,8 +8,6 @@ to it and waits. When the first is told to stop, it sends the second that socket
 keys. Both must run as the same user, who can read the relay's identity key in any case.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os
@@ -101,7 +99,7 @@ class Handover:
                     # The first descriptor is the handover socket itself, and the rest are the connections.
                     self._listening = socket.socket(fileno=descriptors[0])
                     states = msgpack.decode(message, type=list[ConnectionState])
-                    return [*map(OpenConnection, descriptors[1:], states)]
+                    return [*map(OpenConnection, descriptors[1:], states, strict=False)]
             self._join()  # The old relay has crashed, and another may have taken its place.
         return []
 

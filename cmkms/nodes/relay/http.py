@@ -1,7 +1,5 @@
 """The relay's HTTP server, for health checks, status and Prometheus metrics."""
 
-from __future__ import annotations
-
 from fastapi import Request, Response
 from fastapi.responses import PlainTextResponse
 from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4

@@ -4,8 +4,6 @@ A relay sends a slow request to every replica, and a copy may arrive after the k
 but the node never sees that refusal, so it is neither a prevented double-sign nor a sign of a lagging node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final

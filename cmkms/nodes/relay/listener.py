@@ -5,8 +5,6 @@ therefore report the node's true state: nothing is listening if it is stopped, a
 it is silent. A caller is untrusted until it has authenticated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

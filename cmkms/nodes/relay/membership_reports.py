@@ -1,7 +1,5 @@
 """Keep the replicas' reports of their memberships, and the results of applying `membership_rule.py` to them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 

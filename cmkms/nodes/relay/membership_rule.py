@@ -15,8 +15,6 @@ while those that have yet to report could still show it to be outdated. That is 
 than a majority of the list, so nothing is held up while the list matches the members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from cmkms.core.guard.roster_id import majority

@@ -1,7 +1,5 @@
 """The relay's logging, Prometheus metrics and `/status` endpoint."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Mapping

@@ -9,8 +9,6 @@ been rotated long ago. A key becomes the node's key in one of these ways:
 - The replicas do not agree in time, and it is the previous key or, failing that, the configured one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cmkms.nodes.relay.answers import ValidatorKey

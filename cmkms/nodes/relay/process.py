@@ -1,7 +1,5 @@
 """The relay process: logging, signal handling, graceful shutdown and the HTTP server."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable

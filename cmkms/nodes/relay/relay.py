@@ -1,14 +1,12 @@
 """Wire up the relay from its parts: the node connection, the replica listener and the dispatcher."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from cmkms.common.tcp import given_to_loop, listen, loopback_problem
 from cmkms.config.model import ValidatorAddress
@@ -42,7 +40,6 @@ FLUSH_SECONDS: Final = 0.1
 _POLL_SECONDS: Final = 0.001
 OBSERVE_SECONDS: Final = 30.0
 """How often to send the chain state to the replicas while no vote needs it."""
-_Protocol = TypeVar("_Protocol", bound=asyncio.Protocol)
 
 
 class Relay:
@@ -205,7 +202,9 @@ class Relay:
                 self._dispatcher.ping()
 
 
-async def _adopt(connection: OpenConnection, resume: Callable[[ConnectionState], _Protocol]) -> _Protocol:
+async def _adopt[Protocol: asyncio.Protocol](
+    connection: OpenConnection, resume: Callable[[ConnectionState], Protocol]
+) -> Protocol:
     """Attach an inherited socket to the event loop, with the protocol that `resume` creates from its state."""
     loop = asyncio.get_running_loop()
     sock = socket.socket(fileno=connection.descriptor)

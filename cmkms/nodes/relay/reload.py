@@ -3,8 +3,6 @@
 Only `replica` is reloaded. An invalid file leaves the previous list in effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

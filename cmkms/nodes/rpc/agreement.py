@@ -4,8 +4,6 @@ Monitoring must not follow an endpoint that is on a fork, or on a testnet's prev
 contradicts nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 

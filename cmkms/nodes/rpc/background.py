@@ -1,17 +1,12 @@
 """Run blocking RPC calls without letting a hung endpoint delay anything else."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 from cmkms.common.background import in_background
 
-_Result = TypeVar("_Result")
 
-
-def run_detached(call: Callable[[], _Result]) -> asyncio.Future[_Result]:
+def run_detached[Result](call: Callable[[], Result]) -> asyncio.Future[Result]:
     """Run `call` in its own daemon thread, and return a future for its result.
 
     `asyncio.to_thread` is unsuitable because a DNS lookup has no timeout. A hung call would occupy the small

@@ -4,8 +4,6 @@ A commit takes 40 kB with 180 validators, so the replicas take turns. A replica 
 in it the very precommit that the cluster issued. It reads every other one itself, which includes every miss.
 """
 
-from __future__ import annotations
-
 import time
 from base64 import b64decode
 from collections import deque

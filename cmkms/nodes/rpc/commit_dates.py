@@ -4,8 +4,6 @@ The validators that signed at that time or later hold over a third of the power,
 A median by head count or an average would let a few small validators with fast clocks make an old block look new.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import accumulate

@@ -5,8 +5,6 @@ load balancer. The URL often contains a provider's API key, so we ignore proxies
 redirects and keep the key out of errors.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Ask a node whether its chain still needs a consensus key, before that key is destroyed."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 

@@ -1,11 +1,9 @@
 """A CometBFT RPC client for querying a sentry or the validator's node. Each call has its own limits and result type."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 from msgspec import Raw, Struct, ValidationError
@@ -47,8 +45,6 @@ _CONSUMER_STORE: Final = "/store/ccvconsumer/key"
 """The query path of a store that only Interchain Security's consumer chains have."""
 _MISSING_VERSION: Final = "version does not exist"
 """The log of a store query at a height that is pruned or not yet written. The SDK reports this failure with code 0."""
-
-_Result = TypeVar("_Result")
 
 
 class _Envelope(Struct):
@@ -236,7 +232,7 @@ class NodeRpc:
             EndpointFails.of(self.name, f"the response to {call} has an unexpected format", CHECK_ADDRESS), body
         )
 
-    def _call(self, target: str, result_type: type[_Result], limits: Limits, *, retry: bool = True) -> _Result:
+    def _call[Result](self, target: str, result_type: type[Result], limits: Limits, *, retry: bool = True) -> Result:
         """Request `target` and decode its result. Raises `RpcError` for a JSON-RPC error or a malformed response."""
         call = target.partition("?")[0]
         status, body = self.endpoint.get(target, limits, retry=retry)
@@ -260,7 +256,7 @@ class NodeRpc:
         return error_type(EndpointFails.of(self.name, f"{call} failed with {reason}", "see the node's log"))
 
 
-def _decode_result(envelope: _Envelope, body: bytearray, result_type: type[_Result]) -> _Result:
+def _decode_result[Result](envelope: _Envelope, body: bytearray, result_type: type[Result]) -> Result:
     """Decode a call's result, which may use Go's field names. Raises `ValueError` if its format is unknown."""
     encoded = envelope.result or body  # Sei sends the result without the envelope.
     try:

@@ -3,8 +3,6 @@
 CometBFT encodes 64-bit integers as strings, so these types must be decoded with `strict=False`.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Iterable, Iterator

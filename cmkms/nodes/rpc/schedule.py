@@ -4,8 +4,6 @@ While the statistics are likely to change, we poll once per block. While the val
 turns to see that its votes are being included. Otherwise, once a minute is enough.
 """
 
-from __future__ import annotations
-
 import math
 from enum import Flag, auto
 from typing import Final, NamedTuple

@@ -4,10 +4,8 @@ We read the stores directly, because the gRPC queries require the chain's bech32
 `x/slashing/types/keys.go` and `x/staking/types/keys.go`.
 """
 
-from __future__ import annotations
-
 from fractions import Fraction
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError, Message
 
@@ -26,8 +24,6 @@ _DECIMAL_PLACES: Final = 18
 """The SDK encodes a decimal as the digits of an integer scaled by this many places."""
 _LEAVING_BLOCKS: Final = 3
 """Blocks that older SDK releases still count after a jailing, while the validator set update takes effect."""
-
-_Message = TypeVar("_Message", bound=Message)
 
 
 class SigningInfo(NamedTuple):
@@ -100,7 +96,7 @@ def _key(prefix: bytes, address: bytes) -> bytes:
     return prefix + bytes([len(address)]) + address
 
 
-def _decode(node: NodeRpc, form: type[_Message], data: bytes | None) -> _Message:
+def _decode[T: Message](node: NodeRpc, form: type[T], data: bytes | None) -> T:
     try:
         return form.FromString(data or b"")
     except DecodeError:

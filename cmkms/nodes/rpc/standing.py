@@ -4,8 +4,6 @@ A replica does not use this. Its guards need the exact time of each query (`node
 polls and caches (`validator.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cached_property
 from typing import Final, Self

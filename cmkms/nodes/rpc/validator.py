@@ -1,7 +1,5 @@
 """Read a validator's on-chain status: its signatures in recent blocks, its missed blocks and whether it is jailed."""
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Final, NamedTuple

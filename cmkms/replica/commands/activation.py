@@ -1,7 +1,5 @@
 """Handlers for key activation. A key can never be activated below a watermark known to any replica."""
 
-from __future__ import annotations
-
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, WatermarkKind, watermark_defect
 from cmkms.core.guard.status import GuardPhase

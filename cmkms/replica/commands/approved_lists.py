@@ -5,8 +5,6 @@ no substitute for that list, because with an unsplit key a single compromised re
 drift apart whenever the membership is changed from another host, so commands that deal shares compare them first.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Mapping

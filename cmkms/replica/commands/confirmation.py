@@ -1,7 +1,5 @@
 """Handlers that take an operator's confirmation that a height is unsigned, and report whether a quorum has it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cmkms.core.errors import OperatorError

@@ -1,7 +1,5 @@
 """The context passed to control request handlers: the replica and the process that hosts it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 

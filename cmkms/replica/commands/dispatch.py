@@ -1,9 +1,7 @@
 """Route each control request to its handler. The daemon and the simulator both use `dispatch`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,9 +12,6 @@ from cmkms.replica.commands.context import Context
 from cmkms.replica.control import requests
 from cmkms.replica.control.requests import AnyRequest, Request
 
-_Request = TypeVar("_Request", bound=AnyRequest)
-_Reply = TypeVar("_Reply", bound=Struct)
-
 
 class Route(NamedTuple):
     """A request type and its handler, which either returns the reply or raises `OperatorError`."""
@@ -25,7 +20,7 @@ class Route(NamedTuple):
     handler: Callable[[Context, Any], Struct]
 
 
-def _route(request_type: type[_Request], handler: Callable[[Context, _Request], Struct]) -> Route:
+def _route[T: AnyRequest](request_type: type[T], handler: Callable[[Context, T], Struct]) -> Route:
     """Build a `Route` in a way that lets the type checker verify that the handler accepts the request."""
     return Route(request_type, handler)
 
@@ -64,7 +59,7 @@ ROUTES: Final = (
 _HANDLERS: Final = dict(ROUTES)
 
 
-def dispatch(context: Context, request: Request[_Reply]) -> _Reply:
+def dispatch[Reply: Struct](context: Context, request: Request[Reply]) -> Reply:
     """Execute a request and return its reply.
 
     Raises:
@@ -72,7 +67,7 @@ def dispatch(context: Context, request: Request[_Reply]) -> _Reply:
     """
     if not request.is_exact:
         request = replace(request, chain=_key_in_use(context, request.chain))
-    return cast("_Reply", _HANDLERS[type(request)](context, request))
+    return cast("Reply", _HANDLERS[type(request)](context, request))
 
 
 def _key_in_use(context: Context, name: str | None) -> str | None:

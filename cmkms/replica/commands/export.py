@@ -1,7 +1,5 @@
 """Handlers that export a chain's keys and reclaim them. Each acts on all of the keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from cmkms.core.errors import OperatorError

@@ -1,7 +1,5 @@
 """Handlers that report and change a key's membership."""
 
-from __future__ import annotations
-
 from cmkms.config.ids import key_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.status import GuardPhase, GuardStatus

@@ -1,7 +1,5 @@
 """Plan a membership change: compute its effect, and refuse it if it cannot succeed. Performs no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum, auto
 from shlex import quote

@@ -1,7 +1,5 @@
 """Handlers for requests that apply to the whole process rather than to one key."""
 
-from __future__ import annotations
-
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.monitoring.history import MAINTENANCE_SECONDS
 from cmkms.monitoring.status import status_json

@@ -1,7 +1,5 @@
 """Handlers for key rotation (`cmkms key rotate`)."""
 
-from __future__ import annotations
-
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.replica.commands.context import Context, list_chains

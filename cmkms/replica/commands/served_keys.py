@@ -1,7 +1,5 @@
 """List the keys that a replica serves for a chain, so that a command on the chain can apply to all of them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from cmkms.common.reports import KeyState

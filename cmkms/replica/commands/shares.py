@@ -1,7 +1,5 @@
 """Handlers for key shares. They also work for a key that is not being served because it has no share yet."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import asdict

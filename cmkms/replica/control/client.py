@@ -1,12 +1,10 @@
 """Client for a running replica's control socket, with a timeout and a limit on the reply size."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -23,8 +21,6 @@ MAX_ANSWER_BYTES: Final = 4 * 1024 * 1024
 """Upper bound on a reply. The status of 1,000 chains takes about 2 MiB."""
 _CHUNK: Final = 65536
 _RETRY_SECONDS: Final = 0.05
-
-_Reply = TypeVar("_Reply", bound=Struct)
 
 
 class NotRunningError(UnavailableError):
@@ -62,7 +58,7 @@ def _exchange(path: Path, request: AnyRequest) -> bytes:
     return reply
 
 
-def call(path: Path, request: Request[_Reply]) -> _Reply:
+def call[Reply: Struct](path: Path, request: Request[Reply]) -> Reply:
     """Send a request to the socket at `path` and return the reply.
 
     Raises:
@@ -72,9 +68,9 @@ def call(path: Path, request: Request[_Reply]) -> _Reply:
     try:
         try:
             reply = _exchange(path, request)
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             reply = _exchange(path, request)  # The replica hung up without reading, as in a restart.
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         raise NotRunningError(
             f"no replica is running in this home directory (cannot connect to {path}); "
             f"{how_to_start(path.parent.parent)}, or pass the correct --home"

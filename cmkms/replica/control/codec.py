@@ -3,11 +3,9 @@
 We use the standard `json` module because paths and arguments may contain lone surrogates, which msgspec rejects.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from msgspec import Struct, convert, to_builtins
 
@@ -18,8 +16,6 @@ from cmkms.replica.control.requests import REQUEST_TYPES, AnyRequest
 
 _MAX_QUOTED: Final = 80
 """Maximum number of characters of a request to quote in an error message."""
-
-_Reply = TypeVar("_Reply", bound=Struct)
 
 
 class UnknownRequestError(OperatorError):
@@ -73,7 +69,7 @@ def encode_reply(reply: Struct) -> bytes:
     return encode_line(reply_document(reply))
 
 
-def decode_reply(line: bytes, reply_type: type[_Reply]) -> _Reply:
+def decode_reply[Reply: Struct](line: bytes, reply_type: type[Reply]) -> Reply:
     """Parse a reply.
 
     Raises:

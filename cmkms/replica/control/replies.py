@@ -4,8 +4,6 @@ A command may be newer than the running replica, so the JSON field names must no
 default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import StrEnum
 from typing import Final

@@ -4,10 +4,8 @@ A command may be newer than the running replica, so the tags and JSON field name
 ignored, and fields set to their default are omitted.
 """
 
-from __future__ import annotations
-
 from types import MappingProxyType
-from typing import Final, Generic, TypeVar, cast, get_args
+from typing import Final, cast, get_args
 
 from msgspec import Struct, field
 
@@ -34,10 +32,8 @@ from cmkms.replica.control.replies import (
     StatusReply,
 )
 
-ReplyT_co = TypeVar("ReplyT_co", bound=Struct, covariant=True)
 
-
-class Request(Struct, Generic[ReplyT_co], tag_field="do", frozen=True, kw_only=True, omit_defaults=True):
+class Request[ReplyT: Struct](Struct, tag_field="do", frozen=True, kw_only=True, omit_defaults=True):
     """A control request, generic in its reply type.
 
     Attributes:
@@ -49,10 +45,10 @@ class Request(Struct, Generic[ReplyT_co], tag_field="do", frozen=True, kw_only=T
     is_exact: bool = field(name="exact", default=False)
 
     @classmethod
-    def reply_type(cls) -> type[ReplyT_co]:
+    def reply_type(cls) -> type[ReplyT]:
         """Return the type parameter of the base class, such as `StatusReply` for a `Request[StatusReply]`."""
         (base,) = vars(cls)["__orig_bases__"]
-        return cast("type[ReplyT_co]", get_args(base)[0])
+        return cast("type[ReplyT]", get_args(base)[0])
 
 
 AnyRequest = Request[Struct]

@@ -4,8 +4,6 @@ Request size, duration and concurrency are all bounded. `replica/commands/dispat
 handlers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -104,7 +102,7 @@ class ControlServer:
             if self._connection_count <= MAX_CONNECTIONS and _is_owner_or_root(writer.get_extra_info("socket")):
                 async with asyncio.timeout(EXCHANGE_SECONDS):
                     await self._exchange(reader, writer)
-        except (OSError, TimeoutError, ValueError):
+        except OSError, TimeoutError, ValueError:
             return
         finally:
             self._connection_count -= 1

@@ -1,7 +1,5 @@
 """Work around the length limit on Unix socket paths in `sockaddr_un`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ While this host's clock is behind, a lagging endpoint can present an old block a
 docs/SAFETY.md). Another endpoint exposes that block, provided that it has responded first.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """What the filters have learned since a guard's last interruption. None of it is proof."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 from msgspec.structs import replace
 

@@ -5,8 +5,6 @@ the guarantee excludes such a signer (`other-signer` in docs/SAFETY.md). The fil
 the proof, and start it afresh whenever the node leaves or returns. Whatever this copy proves, the guard's does too.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -7,8 +7,6 @@ The comments give an example for each row, in which the node requests a prevote 
 in the status and the log, so they must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

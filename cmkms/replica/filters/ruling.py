@@ -1,7 +1,5 @@
 """The result of checking a vote against the filters, as the status and the log show it."""
 
-from __future__ import annotations
-
 from enum import Enum, StrEnum
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The facts about a vote request that the rules in `rules.py` refer to. This reads no clock or file."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

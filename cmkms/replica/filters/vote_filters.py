@@ -7,8 +7,6 @@ guard: it tells them what happens, and asks them only for objections.
 The replica also tells them when the validator's node leaves or returns. To the filters, that is an interruption too.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

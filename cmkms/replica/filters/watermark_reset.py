@@ -4,8 +4,6 @@ A sentry that has not followed a testnet reset shows every height as committed, 
 from signing. Its tip therefore counts only if it is known to be on the new chain. Otherwise the sentry is silent.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cmkms.core.guard.observation import ChainObservation

@@ -1,7 +1,5 @@
 """Recognize the file systems on which a guard could lose a record that it has synced."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from pathlib import Path

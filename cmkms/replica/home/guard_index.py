@@ -1,7 +1,5 @@
 """Find a chain's guard files in a home directory without rereading every other chain's files."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Iterator
@@ -29,7 +27,7 @@ class GuardIndex:
         """Yield the readable guards that may sign for the same chain as this key, sorted by path."""
         try:
             names = set(os.listdir(home.data_dir))  # noqa: PTH208 - a Path per entry is ten times slower
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             return
         chain_ids = (key_id, chain_of(key_id))
         # Read the directories that are not indexed yet, and the indexed ones that belong to this chain.

@@ -6,8 +6,6 @@ defines the agreement that the replicas must reach to activate it. Each replica 
 that is killed resumes where it left off.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

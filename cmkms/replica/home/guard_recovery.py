@@ -4,8 +4,6 @@ Every operation locks the home directory and the guard, so it cannot run alongsi
 start below a watermark recorded in its home, unless the operator confirms that the chain was reset.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Describe a guard for the status and the log."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cmkms.core.guard.guard import Guard

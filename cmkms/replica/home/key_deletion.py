@@ -5,8 +5,6 @@ deletes a key must therefore call `delete_key`, and whatever erases a copy, or s
 `spare_copies`. Before it deletes the last copy, a command must also ask the chains (`key_necessity.py`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress

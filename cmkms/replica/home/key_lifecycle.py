@@ -15,8 +15,6 @@ A watermark is only an upper bound on a key's last vote, because an operator or 
 The states therefore depend on `voted_height`, which counts only what the key is known to have voted for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from cmkms.common.reports import KeyState

@@ -3,8 +3,6 @@
 The daemon and all commands share this code, so that they all apply exactly the same validation.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable
@@ -13,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -43,7 +41,6 @@ from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 if TYPE_CHECKING:
     from cmkms.keys.encrypted_file import OwnSealer
 
-_Result = TypeVar("_Result")
 
 _SEALERS: Final[dict[tuple[Path, str, str, str], OwnSealer]] = {}
 """Cached passphrases for the shares this process has opened, in case the key store is offline when we reopen them."""
@@ -162,7 +159,7 @@ def load_key(
     return LoadedKey(key_config, key, files, notice, replacement)
 
 
-def begin_loading(config: NodeConfig, key_config: ChainConfig, load: Callable[[], _Result]) -> Future[_Result]:
+def begin_loading[Result](config: NodeConfig, key_config: ChainConfig, load: Callable[[], Result]) -> Future[Result]:
     """Run `load` on its own thread if this chain's key or passphrase is in a store, which may not respond.
 
     Otherwise, or if a prompt may need the terminal, it runs on this thread.

@@ -4,8 +4,6 @@ The home records only what this replica has seen. A discarded key's transaction 
 down, and a chain can be rolled back to a retired key, so only the chain knows whether a key is needed.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Read the first format of the liveness marker, so that an upgrade still counts as a quick restart."""
 
-from __future__ import annotations
-
 import os
 import struct
 from contextlib import suppress

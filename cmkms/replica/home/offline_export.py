@@ -4,8 +4,6 @@ Its guards are the whole quorum, so they can stop the key from signing. They hav
 know an upper bound only while their liveness markers show them to be intact.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 

@@ -1,7 +1,5 @@
 """The `GuardHost` implementation for commands that work on a stopped replica's files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

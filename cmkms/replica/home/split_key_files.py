@@ -4,8 +4,6 @@ The next vote may be a long way off, for example on a halted chain. `cmkms clust
 sure that the key has a backup, and leaves an order in the home. The running replica carries it out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -47,7 +45,7 @@ def erase_if_due(config: NodeConfig, key_id: KeyId, signed_height: int) -> list[
     try:
         order = msgspec.json.decode(read_bounded(order_file, _MAX_FILE_BYTES), type=_Order)
         pub_keys = [*map(bytes.fromhex, order.pub_keys)]
-    except (FileNotFoundError, ValueError, msgspec.DecodeError):
+    except FileNotFoundError, ValueError, msgspec.DecodeError:
         return []  # `cmkms doctor` reports the files that remain.
     if signed_height <= order.height:
         return []

@@ -3,8 +3,6 @@
 `cmkms doctor` and `cmkms config check` report the same checks, one result at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from cmkms.config.files import is_missing

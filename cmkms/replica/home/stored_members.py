@@ -1,7 +1,5 @@
 """Read the membership recorded in a home directory, for commands that cannot query a running replica."""
 
-from __future__ import annotations
-
 import hashlib
 
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse

@@ -1,7 +1,5 @@
 """Determine which replicas are available to sign with a key, and why the others are not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ The guard then accepts nothing new at or below that point, so a key can be migra
 stopping any replica.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from msgspec.structs import replace

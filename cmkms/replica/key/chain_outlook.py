@@ -4,8 +4,6 @@ Any block can change the voting power, so a refusal needs the validator set of i
 for that only when a prevote would break the lock. A periodic query serves the status. With one node, there is neither.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ sign conflicting votes, so both report the problem. A standalone replica also st
 guard to prevent a double-sign.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

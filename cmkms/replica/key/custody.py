@@ -4,8 +4,6 @@ An operator exports or reclaims a key or imports a state file on one replica, or
 others follow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from cmkms.core.errors import DiskError, OperatorError, TryAgainError

@@ -7,8 +7,6 @@ accepted by a majority, so one of those guards either remembers it or has proof 
 Stopping a guard discards its proof, and lets another signer vote, so the bound is known only before the export.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

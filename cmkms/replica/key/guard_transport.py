@@ -4,8 +4,6 @@ With key shares, each request also asks for a FROST signature share, which the r
 `signing/shares/shared_key.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

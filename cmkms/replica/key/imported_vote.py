@@ -7,8 +7,6 @@ The reclaim waits until a quorum reports that the key is ours. Otherwise, its co
 follow it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cmkms.core.guard.custody import NEVER_TRANSFERRED, Custody, Holder, next_custody

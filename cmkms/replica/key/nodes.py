@@ -1,7 +1,5 @@
 """Combine the replicas' reports about a chain's nodes, to tell which nodes there are and who is serving them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cmkms.cluster.other_replicas import OtherReplicas

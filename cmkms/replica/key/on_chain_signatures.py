@@ -8,8 +8,6 @@ as taken. The warning ends early if the key is reclaimed and a later block has a
 This module only reports its findings. `OpenKey` applies them to the guard.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping

@@ -8,8 +8,6 @@ that handles one event. The components report their findings to it. Properties n
 status queries are in `queries.py`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

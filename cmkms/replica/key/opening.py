@@ -1,7 +1,5 @@
 """Open a key's guard for a running replica, and log its state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple

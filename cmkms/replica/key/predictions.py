@@ -1,7 +1,5 @@
 """Predict from a guard's report how it would respond to a vote. Only the guard itself decides."""
 
-from __future__ import annotations
-
 from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.messages import digest_of
 from cmkms.core.guard.status import GuardStatus

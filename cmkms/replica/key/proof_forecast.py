@@ -3,8 +3,6 @@
 The prediction is only for display, but a guard that joins the cluster goes by the reason that its peers report.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Each answer is derived from the key's components when it is requested. No query changes them or writes to disk.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

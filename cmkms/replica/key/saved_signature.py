@@ -1,7 +1,5 @@
 """Persist a key's last signature, so that a repeated request can be answered after a restart."""
 
-from __future__ import annotations
-
 from cmkms.core.errors import DiskError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.status import GuardPhase

@@ -3,8 +3,6 @@
 `core/guard/proof_rule.py` and `replica/filters/` decide which votes are skipped or held.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 

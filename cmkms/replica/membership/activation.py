@@ -3,8 +3,6 @@
 `replica/membership/activation_rules.py` decides each step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from typing import Final

@@ -21,8 +21,6 @@ bind to the same watermark. The proposal therefore stays fixed while only some g
 information that the unbound guards receive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import combinations
 

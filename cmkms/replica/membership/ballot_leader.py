@@ -11,8 +11,6 @@ The ballot number determines the leader, and each member advances to the next ba
 `docs/design/adr/0014-members-choose-the-next-roster.md` explains why the members converge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from math import inf

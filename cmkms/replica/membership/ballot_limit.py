@@ -5,8 +5,6 @@ shared the event loop and the disk, each would time out with its guards closed a
 turns, and each keeps signing until its turn comes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -9,8 +9,6 @@ Safety does not depend on this module. Every response comes from a guard, which 
 proof is verified. The rules are in `core/membership/rules.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final

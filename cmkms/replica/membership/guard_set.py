@@ -1,7 +1,5 @@
 """One replica's view of a key's guards: the local guard, the peers' reports and the current roster."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -4,8 +4,6 @@ This module performs no I/O. Verifying the proofs does not need a running replic
 original members, which the operator supplies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 

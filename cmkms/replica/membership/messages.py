@@ -1,7 +1,5 @@
 """Messages of the membership change protocol. A leader sends its requests in the order listed here."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -4,11 +4,9 @@ The replicas exchange approvals and announcements of new guard files. `core/memb
 which of them count.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from cmkms.core.guard.roster import Plan, Roster, Watermark
 from cmkms.core.guard.roster_id import Member, majority
@@ -16,13 +14,11 @@ from cmkms.core.guard.status import GuardPhase, ObservedGuard
 from cmkms.core.membership.rules import RosterError, max_false_statements, starting_watermark
 from cmkms.core.membership.signed_statements import (
     APPROVED_SECONDS,
-    Agreement,
     Approval,
     ApprovedPlan,
+    Body,
     JoinStatement,
     Machine,
-    MembershipVote,
-    Promise,
     Sign,
     SignedStatement,
     approvals_needed,
@@ -49,7 +45,6 @@ from cmkms.signing.last_signature import Signatures
 from cmkms.signing.shares.shamir import usual_threshold
 from cmkms.signing.shares.sharing import Sharing
 
-_Kind = TypeVar("_Kind", Approval, JoinStatement, Promise, Agreement, MembershipVote)
 UNUSABLE: Final = {GuardPhase.REFUSED, GuardPhase.DISABLED}
 
 
@@ -403,7 +398,7 @@ def _start_dealing(sharing: Sharing, approval: Approval) -> Problem:
     return sharing.deal_to_list() or DealingShares()
 
 
-def read_if_valid(signed: SignedStatement, kind: type[_Kind], roster: Roster) -> _Kind | None:
+def read_if_valid[Kind: Body](signed: SignedStatement, kind: type[Kind], roster: Roster) -> Kind | None:
     """Return the statement, or None if it is invalid, of another kind or about another roster."""
     try:
         return read(signed, kind, roster.id.hash)

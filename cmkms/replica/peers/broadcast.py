@@ -1,7 +1,5 @@
 """Broadcast this replica's view of the leader, its guards and its nodes whenever they change."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Final

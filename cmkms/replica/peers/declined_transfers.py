@@ -4,8 +4,6 @@ Placement is reconsidered five times a second, so a reason is logged only when i
 the reason at will, so the entries are also rate-limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import StrEnum
 from typing import Final, NamedTuple

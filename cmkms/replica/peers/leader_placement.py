@@ -12,8 +12,6 @@ counts, and a replica that is handed the leadership back does not give way again
 declined, the leader stays, and `declined_transfers.py` logs the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from math import inf
 from typing import Final

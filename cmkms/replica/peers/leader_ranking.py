@@ -1,7 +1,5 @@
 """Rank the peers by how good a leader each would be, according to their latest reports."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from math import inf

@@ -3,8 +3,6 @@
 The signers count their requests by the replica that received them. Each check consumes those counts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple

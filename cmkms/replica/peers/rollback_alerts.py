@@ -1,7 +1,5 @@
 """Respond to a peer's rollback or duplicate process: stop counting its guard, log it, and send it the proof."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from cmkms.cluster.other_replicas import OtherReplica

@@ -3,8 +3,6 @@
 Any member can write to the replicated state, so a signature is accepted only if it verifies under its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -7,8 +7,6 @@ file proves a rollback. Such a statement from the current process also proves a 
 along with its memory. The same mechanism stops one of two duplicate processes that share an identity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

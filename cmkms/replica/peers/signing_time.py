@@ -1,7 +1,5 @@
 """Estimate and publish how long a signature would take if this replica led (docs/design/adr/0012)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from operator import attrgetter

@@ -3,8 +3,6 @@
 Followers compare too, so that a slow replica that wins an election can give way at once.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

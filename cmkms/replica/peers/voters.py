@@ -1,7 +1,5 @@
 """Keep the election's voters and the peer connections in step with the rosters."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from itertools import zip_longest

@@ -10,8 +10,6 @@
 4. A single member's report is enough to discard a pending key, because that only stops the key from being offered.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Write rotated keys to the home directory or a key store, and their states to `keys.json`. These calls block."""
 
-from __future__ import annotations
-
 import re
 import time
 from typing import Final

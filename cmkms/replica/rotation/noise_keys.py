@@ -11,8 +11,6 @@ A settled identity is never replaced, so no peer can lock a working replica out 
 as authenticated by mTLS.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

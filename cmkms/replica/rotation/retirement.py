@@ -9,8 +9,6 @@ keep the key indefinitely, so it may follow the other members instead, once its 
 the set.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -4,8 +4,6 @@ The replica on which the command runs creates the key. `exchange.py` distributes
 `retirement.py` retires the old key. Every step is idempotent, so an interrupted command can simply be run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """A snapshot of a validator's keys on one chain."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final

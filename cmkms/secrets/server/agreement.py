@@ -5,8 +5,6 @@ served, since one server's revocation may be outvoted. A server that is online b
 it never counts against an application.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -4,8 +4,6 @@ An error is a JSON object that holds a one-sentence message. The key server sign
 header, and encrypts secrets to the client's key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Mapping, Sequence
@@ -13,7 +11,7 @@ from contextlib import asynccontextmanager, contextmanager
 from functools import lru_cache, partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Annotated, Any, Final, TypeVar, cast
+from typing import Annotated, Any, Final, cast
 
 import msgspec
 from msgspec import Meta, Struct, to_builtins
@@ -530,10 +528,7 @@ async def _read_body(request: Request, limit: int) -> bytes:
     return data
 
 
-_T = TypeVar("_T", bound=Struct)
-
-
-def _parse_json(form: type[_T], data: bytes) -> _T:
+def _parse_json[T: Struct](form: type[T], data: bytes) -> T:
     """Parse a client's JSON, or raise `ProofError`."""
     try:
         return msgspec.json.decode(data, type=form)

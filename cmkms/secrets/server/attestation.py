@@ -4,8 +4,6 @@ Every proof is bound to the RSA key that the response will be encrypted to. Othe
 to the others with its own RSA key.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import time
@@ -60,7 +58,7 @@ class SealingKey:
         try:
             pem = from_base64(text)
             key = load_pem_public_key(pem)
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             raise ProofError(
                 400,
                 "rsa_pubkey_tmp: expected a base64-encoded PEM public key; check that it is not truncated or a "
@@ -163,7 +161,7 @@ async def _verified_claims(rules: TokenRules, keys: TokenKeys, attestation: byte
         )
     except UnavailableError as error:
         raise ProofError(503, str(error)) from None
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         raise ProofError(401, "attestation: a header field or a standard claim has an unexpected type") from None
     except (jwt.InvalidAudienceError, jwt.InvalidIssuerError) as error:
         raise ProofError(

@@ -1,7 +1,5 @@
 """Compare what the key servers serve with an operator's file, for `check`, `wait` and `doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 

@@ -11,13 +11,11 @@ A server that has just started may have missed a revocation, so it holds applica
 with every other server. A threshold would not do, because those may have been offline or restored too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import httpx
 import msgspec
@@ -42,8 +40,6 @@ _START_SECONDS: Final = 10.0
 """How long a starting server waits for the others. Clients wait for 30 s, so one offline server fails no request."""
 _GRACE_SECONDS: Final = 5.0
 """How long this server may be behind before that is a problem. It covers a few rounds."""
-
-_T = TypeVar("_T")
 
 
 class _PeerState(NamedTuple):
@@ -116,7 +112,7 @@ class CatchUp:
         local = versions_in_effect(self._published.logs)
         return {peer.id for peer, state in self._peers.items() if versions_in_effect(state.logs) != local}
 
-    def _vouched_for(self, items: Callable[[_PeerState], Iterable[_T]]) -> set[_T]:
+    def _vouched_for[T](self, items: Callable[[_PeerState], Iterable[T]]) -> set[T]:
         """Return the items that so many peers have that we may take their word."""
         states = {peer.id: state for peer, state in self._peers.items()}
         return {item for item, holders in servers_by_item(states, items).items() if self._can_vouch(holders)}

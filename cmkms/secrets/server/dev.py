@@ -4,8 +4,6 @@ It is an ordinary key server with a private identity. One generated key is both 
 and only the user who can read that key's file gets the secrets.
 """
 
-from __future__ import annotations
-
 import shlex
 import threading
 import time

@@ -1,7 +1,5 @@
 """Read-only diagnostics that explain why the key servers are not serving applications."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping

@@ -5,8 +5,6 @@ README documents the client, and 048ad49600771f71571a0e94281773115ade9122. The f
 the second always does.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

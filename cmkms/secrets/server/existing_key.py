@@ -4,8 +4,6 @@ Servers that are all new, because every entry was replaced at once or no disk is
 they generated a key and reported success, the operators would discard the old disks, and with them every secret.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from pathlib import Path

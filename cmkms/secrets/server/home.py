@@ -1,7 +1,5 @@
 """A key server's home directory. Every command that writes to one opens it here, which checks its owner."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cmkms.config.files import is_missing

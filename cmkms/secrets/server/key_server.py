@@ -1,7 +1,5 @@
 """The key server process: its options, on-disk state, config reload and connections to the other key servers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math
@@ -380,7 +378,7 @@ class Server:
         try:
             listed = read_json(read_bounded(self._home.key_servers_file, _MAX_KNOWN_BYTES))
             return {server_id: Operator(server_id, url, bytes.fromhex(key)) for server_id, (url, key) in listed.items()}
-        except (OSError, ValueError, TypeError, AttributeError, CmkmsError):
+        except OSError, ValueError, TypeError, AttributeError, CmkmsError:
             return {}
 
     def _save_known_operators(self) -> None:
@@ -553,7 +551,7 @@ class Server:
     async def _fetch_status(self, operator: Operator) -> ServerStatus | None:
         try:
             return read_json_as(await self._fetch("GET", f"{operator.url}/status"), ServerStatus)
-        except (CmkmsError, ValueError):
+        except CmkmsError, ValueError:
             return None
 
     # ------------------------------------------------------------------------------------------------ other key servers

@@ -4,8 +4,6 @@ Requests and responses are signed, and each response is bound to one request, so
 in order. After an interruption, both servers start a new link.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections import deque

@@ -3,8 +3,6 @@
 This reuses the protocol for a validator's key shares (`cmkms.signing.shares.sharing`) on a different curve.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Application IDs are never used as labels, because the metrics are public.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from http import HTTPStatus

@@ -9,14 +9,12 @@ The newest publication is served, unless the application has left `[developers]`
 server learns of that from its peers.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -39,8 +37,6 @@ It also remembers those of superseded publications, and any that are missing fro
 """
 _MAX_BYTES: Final = 64 * 1024 * 1024
 
-_P = TypeVar("_P")
-_T = TypeVar("_T")
 _log: Final = Log()
 
 
@@ -283,7 +279,7 @@ def _credible_changes(
     return changes
 
 
-def _read_file(path: Path, form: type[dict[str, _T]]) -> dict[str, _T]:
+def _read_file[T](path: Path, form: type[dict[str, T]]) -> dict[str, T]:
     try:
         return read_json_as(read_bounded(path, _MAX_BYTES), form)
     except FileNotFoundError:
@@ -300,9 +296,9 @@ def _log_revocation(log: PublicationLog) -> None:
     _log.warning("a publication has been revoked", app=log.newest.app_id, number=log.newest.number)
 
 
-def servers_by_item(peers: Mapping[str, _P], items: Callable[[_P], Iterable[_T]]) -> dict[_T, set[str]]:
+def servers_by_item[P, T](peers: Mapping[str, P], items: Callable[[P], Iterable[T]]) -> dict[T, set[str]]:
     """Return the key servers that have each item. `items` lists them in what one server has sent."""
-    holders = defaultdict[_T, set[str]](set)
+    holders = defaultdict[T, set[str]](set)
     for server, sent in peers.items():
         for item in items(sent):
             holders[item].add(server)

@@ -11,8 +11,6 @@ A revocation is stored, and only a newer publication replaces it. One peer's wor
 that this server is already serving.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from cmkms.secrets.config import Service

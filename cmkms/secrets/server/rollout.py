@@ -4,8 +4,6 @@ Applications run `wait` too, with a copy that lists nothing but the key servers.
 a copy cannot be their file, so it is not compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from cmkms.diagnosis.doctor import Finding

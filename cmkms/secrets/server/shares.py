@@ -1,7 +1,5 @@
 """Open a key server's optionally encrypted shares, and recover the shares of lost servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cmkms.config.files import is_missing

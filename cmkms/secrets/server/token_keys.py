@@ -1,7 +1,5 @@
 """The token issuer's public keys (JWKS), without which a key server cannot verify any attestation token."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

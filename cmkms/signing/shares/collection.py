@@ -5,8 +5,6 @@ new attempt with fresh commitments. It verifies the aggregate signature and, onl
 individual shares to identify the faulty replica. This module performs no I/O.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
@@ -178,7 +176,7 @@ class ShareCollection:
             )
         except ValueError:
             return ()
-        return signatures if all(map(self._verify, self.messages, signatures)) else ()
+        return signatures if all(map(self._verify, self.messages, signatures, strict=True)) else ()
 
     def _has_valid_contribution(self, attempt: Attempt, member: str) -> bool:
         """Return True if a signer's shares are valid or, if they cannot be checked, its commitments are."""

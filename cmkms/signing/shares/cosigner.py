@@ -5,8 +5,6 @@ they are used. A repeated request gets the stored response. Each pair is reserve
 session.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

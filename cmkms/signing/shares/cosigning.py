@@ -5,8 +5,6 @@ is already signed. Raw bytes are signed only if the local configuration allows t
 key shares are passed in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Final, Protocol

@@ -18,8 +18,6 @@ because any other replica may be compromised.
    limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

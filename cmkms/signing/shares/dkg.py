@@ -14,13 +14,11 @@ authenticates their sender. A failed session changes nothing, because the old ep
 no I/O, and the caller enforces the timeout.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from msgspec import Struct
 from nacl.exceptions import CryptoError
@@ -37,7 +35,6 @@ MAX_ELEMENT_BYTES: Final = 96
 _DIGEST_BYTES: Final = 32
 _BOX_KEY_BYTES: Final = 32
 
-_T = TypeVar("_T")
 _Replica = Annotated[str, plain(64)]
 _Index = Annotated[int, U32]
 _ENCODED: Final = Sized[bytes]("B", MAX_ELEMENT_BYTES)
@@ -317,7 +314,7 @@ class DealingSession:
             case _Blame(who=culprit, why=reason):
                 self._end(Failed(culprit, reason, sender))
 
-    def _record(self, received: dict[str, _T], sender: str, message: _T) -> bool:
+    def _record[T](self, received: dict[str, T], sender: str, message: T) -> bool:
         """Store a sender's message for one step, and return True if it is the first."""
         if sender in received and received[sender] != message:
             self._blame(sender, "it sent two different messages, possibly because it restarted")

@@ -3,8 +3,6 @@
 The key is the same in every epoch, so resharing makes shares stolen from an earlier epoch worthless.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -167,7 +165,7 @@ def decode_epoch(group: Group, data: bytes) -> Epoch:
             public_shares=_decode_public_shares(group, body.public_shares),
             last_index=body.last_index,
         )
-    except (ValueError, KeyError, TypeError, ValidationError):
+    except ValueError, KeyError, TypeError, ValidationError:
         raise ValueError("corrupt: checksum mismatch") from None
 
 

@@ -4,8 +4,6 @@ Each signer commits to a pair of nonces before it sees the message. Using one pa
 reveals the signer's key share, which `cosigner.py` prevents.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -8,8 +8,6 @@ multiplies the generator, but not when it multiplies two scalars. The operations
 libsodium operates on secrets in constant time.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Final, NewType, Protocol
@@ -135,7 +133,7 @@ def _element(function: Callable[..., bytes], *operands: bytes) -> Element:
     """Call a libsodium function that returns a point. Raise `ValueError` if it fails or returns the identity."""
     try:
         result = function(*operands)
-    except (CryptoError, RuntimeError):
+    except CryptoError, RuntimeError:
         raise ValueError(INVALID_ELEMENT) from None
     if result == _IDENTITY:  # libsodium's multiplication rejects this result, but its addition does not.
         raise ValueError(INVALID_ELEMENT)

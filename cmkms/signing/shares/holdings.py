@@ -15,8 +15,6 @@ itself. These rules tolerate as many malicious replicas as lost shares:
 This module only reads the store; `sharing.py` writes to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The peer messages for key share management: state announcements, DKG and resharing."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Struct

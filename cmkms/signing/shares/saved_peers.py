@@ -3,8 +3,6 @@
 Peers' lists are used only to predict whether they would take part in a session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

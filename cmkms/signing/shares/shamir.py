@@ -4,8 +4,6 @@ The secret is a polynomial's value at 0, and a share is its value at the holder'
 `coefficients` are scalars, starting with the secret, and `commitments` are their public counterparts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from functools import reduce
 

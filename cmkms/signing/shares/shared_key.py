@@ -5,8 +5,6 @@ leader retries or asks other replicas. The quorum decides whether a vote may be 
 own share. This module performs no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial

@@ -5,8 +5,6 @@ provides the transport: the peer connections for consensus keys, or HTTP between
 (`cmkms/secrets/server/master_key.py`).
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The status of a key's shares, as reported by the control socket and the key servers."""
 
-from __future__ import annotations
-
 from msgspec import Struct, field
 
 from cmkms.core.votes.names import KeyId

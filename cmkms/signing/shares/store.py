@@ -4,8 +4,6 @@ An epoch is staged until all of its holders have stored it. The marker should be
 because the backups of enough hosts would contain the whole key.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress
@@ -62,7 +60,7 @@ def read_key_marker(home: Home, key_id: KeyId) -> KeyMarker | None:
         return KeyMarker(bytes.fromhex(document["key"]), int(document["threshold"]), str(document["why"]))
     except FileNotFoundError:
         return None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise OperatorError(
             f"{path} is corrupt; restore it from your backup, or copy it from another replica"
         ) from None
@@ -259,7 +257,7 @@ def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
     """Return the other replicas' shares that the recovery key decrypts. Raises `OperatorError` or `DiskError`."""
     try:
         box = SealedBox(PrivateKey(bytes.fromhex(read_secret(key_file, _MAX_KEY_BYTES).decode())))
-    except (ValueError, CryptoError):
+    except ValueError, CryptoError:
         raise OperatorError(
             f"{key_file} is not a recovery key; expected a file written by `cmkms shares recovery-key`"
         ) from None

@@ -5,8 +5,6 @@ Each case is an instance of quorum.pml or takeover.pml, which define the rules t
 
 # ruff: noqa: INP001 - a script's helper module, not part of a package
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum

@@ -6,8 +6,6 @@ incomplete search is always an error, never a result.
 
 # ruff: noqa: INP001, T201, S603 - a script that prints its results and runs the tools that spin.py locates
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

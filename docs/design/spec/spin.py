@@ -5,8 +5,6 @@ apt uses the host's configured repositories and verifies the download as usual. 
 
 # ruff: noqa: INP001, S603 - a script's helper module, which runs only the tools that it locates
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -3,9 +3,9 @@
 import os
 import platform
 import shutil
-import subprocess
 import sys
 import tarfile
+from pathlib import Path
 
 import pytest
 
@@ -17,7 +17,7 @@ from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
 from tests.support.guard_records import SIGNERS
 from tests.support.packaging.installation import REPOSITORY, run
 
-_PYTHON_VERSION = "import ensurepip, sys; print('%d.%d' % sys.version_info[:2])"
+_SYSTEM_PYTHON = "import sys; print('%d.%d' % sys.version_info[:2])"
 
 
 @pytest.fixture(scope="session")
@@ -25,11 +25,12 @@ def build_archive(tmp_path_factory):
     """Return a function that builds a commit for the servers' platform, or with `newer`, an empty commit after it."""
     if reason := why_unavailable():
         pytest.skip(f"no servers to deploy to: {reason}")
-    python = subprocess.run(["/usr/bin/python3", "-c", _PYTHON_VERSION], capture_output=True, text=True, check=False)
-    if python.stdout.strip() not in {"3.11", "3.12", "3.13", "3.14"}:
-        pytest.skip("the servers need a supported /usr/bin/python3 with its venv module")
+    if not any(Path(prefix, "bin/python3.14").exists() for prefix in ("/usr", "/usr/local")):
+        pytest.skip("the servers need Python 3.14 in /usr or /usr/local")
     cache = os.environ.get("CMKMS_TEST_CACHE", REPOSITORY / ".cache")
-    variables = (f"PYTHONS={python.stdout.strip()}", f"PROCESSORS={platform.machine()}", f"CMKMS_TEST_CACHE={cache}")
+    # Only the previous release reads PYTHONS. It runs on the servers' default Python.
+    pythons = run("/usr/bin/python3", "-c", _SYSTEM_PYTHON).strip()
+    variables = (f"PYTHONS={pythons}", f"PROCESSORS={platform.machine()}", f"CMKMS_TEST_CACHE={cache}")
     git = ("git", "-c", "user.name=tester", "-c", "user.email=tester@localhost", "-c", "commit.gpgsign=false")
 
     def build(commit="HEAD", *, newer=False):

@@ -18,8 +18,8 @@ echo 'deb [trusted=yes] file:/srv/packages ./' >/etc/apt/sources.list
 PUBLISH_PYTHON = """
 cd /srv/packages
 mkdir -p python/DEBIAN python/usr/bin
-cp /usr/bin/platform-python python/usr/bin/python3.11
-printf 'Package: python3.11-venv\\nVersion: 1\\nArchitecture: all\\nDescription: -\\n' >python/DEBIAN/control
+ln -s /usr/bin/hidden-python python/usr/bin/python3.14
+printf 'Package: python3.14-venv\\nVersion: 1\\nArchitecture: all\\nDescription: -\\n' >python/DEBIAN/control
 dpkg-deb -Znone --build python
 printf 'Filename: python.deb\\nSize: %s\\nSHA256: %.64s\\n' $(stat -c %s python.deb) "$(sha256sum python.deb)" |
     cat python/DEBIAN/control - >Packages
@@ -37,9 +37,10 @@ def test_each_host_gets_its_own_settings_and_python(site, chain):
         site.host_variables(name).update(cmkms_peer_port=9430 + number, cmkms_rpc=f"http://10.0.0.3{number}:26657")
         site[name].path("/etc/hosts").write_text(f"{'127.0.1.1' if name == 'kms-2' else '10.0.0.12'} kms-2\n")
     site.host_variables("kms-2")["cmkms_address"] = "kms-2"
+    site["kms-1"].run("sh", "-ec", "cp -P $(command -v python3.14) /usr/bin/hidden-python")
     site.pose_as("kms-1", ID="ubuntu", ID_LIKE="debian", VERSION_ID="22.04")
     site["kms-1"].run("sh", "-ec", EMPTY_REPOSITORY)
-    assert "kms-1 needs python3.11-venv, but the installation failed" in site.refusal()
+    assert "kms-1 needs python3.14-venv, but the installation failed" in site.refusal()
 
     site["kms-1"].run("sh", "-ec", PUBLISH_PYTHON)
     deployed = site.play()

@@ -63,17 +63,17 @@ def test_check_names_the_python_package_of_each_distribution(bare_site):
     bare_site.pose_as("kms-1", ID="rhel", ID_LIKE="fedora", VERSION_ID="9.6")
     bare_site.pose_as("validator", ID="amzn", ID_LIKE="fedora", VERSION_ID="2023")
     named = re.findall(r'\[(\S+)\] => {\s+"msg": \[\s+"(python3\.\S+) would be', bare_site.play("--check").output)
-    assert dict(named) == {"kms-0": "python3.11-venv", "kms-1": "python3.12", "validator": "python3.11"}
+    assert dict(named) == {"kms-0": "python3.14-venv", "kms-1": "python3.14", "validator": "python3.14"}
 
 
 @EITHER_MODE
 def test_unsuitable_hosts_are_reported_together(bare_site, mode):
-    bare_site.pose_as("kms-0", NAME="Debian", ID="debian", VERSION_ID="11")
+    bare_site.pose_as("kms-0", NAME="Arch Linux", ID="arch")
     bare_site["kms-1"].run("sh", "-ec", "mkdir /var/lib/cmkms; mount -t tmpfs tmpfs /var/lib/cmkms")
     bare_site["kms-2"].path("/etc/systemd/system/cmkms.service").write_text("[Service]\nExecStart=/bin/cometkms\n")
     bare_site["validator"].run("mount", "-t", "tmpfs", "-o", "size=10M", "tmpfs", "/opt")
     output = bare_site.refusal(*mode)
-    assert "kms-0 needs Python 3.11 to 3.14" in output
+    assert "Install Python 3.14 with its venv module in /usr or /usr/local on kms-0" in output
     assert "/var/lib/cmkms on kms-1 is on tmpfs" in output
     assert "cmkms.service on kms-2 starts a different program" in output
     assert "validator has 10 MiB free" in output

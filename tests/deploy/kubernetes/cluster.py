@@ -1,7 +1,5 @@
 """Access to the disposable Kubernetes cluster that the tests were given, and to no other."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

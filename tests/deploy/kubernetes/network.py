@@ -4,8 +4,6 @@ The sentries also hold 80% of the voting power, so the chain advances without th
 missed blocks. The pods set only what the README asks for, and so do not meet the restricted Pod Security Standard.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

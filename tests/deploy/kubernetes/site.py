@@ -1,7 +1,5 @@
 """An operator's copy of configs/kubernetes."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -59,32 +59,16 @@ def test_old_python_is_rejected_with_install_advice(tmp_path):
     old = program(tmp_path / "python3", "exit 1")
     done = run(VENV_SCRIPT, tmp_path / "venv", PYTHON=str(old))
     assert done.returncode == 1
-    assert "needs Python 3.11 or newer" in done.stderr
+    assert "needs Python 3.14 or newer" in done.stderr
     assert "apt install" in done.stderr
 
 
 def test_newer_python_is_found_when_python3_is_too_old(tmp_path):
     program(tmp_path / "bin" / "python3", "exit 1")
-    program(tmp_path / "bin" / "python3.13", f'test "$2" != venv || echo made > "{tmp_path}/made"')
+    program(tmp_path / "bin" / "python3.14", 'test "$2" != venv || mkdir "$3"')
     done = run(VENV_SCRIPT, tmp_path / "venv", path=tmp_path / "bin")
     assert done.returncode == 0, done.stderr
-    assert (tmp_path / "made").exists()
-
-
-@pytest.mark.parametrize(
-    ("is_unoptimized", "is_same_series", "is_named", "is_replaced"),
-    [(True, True, False, True), (False, True, False, False), (True, False, False, False), (True, True, True, False)],
-)
-def test_unoptimized_python_gives_way_to_the_distributions(
-    tmp_path, is_unoptimized, is_same_series, is_named, is_replaced
-):
-    if run("sh", "-c", "/usr/bin/python3 -c 'import ensurepip'").returncode:
-        pytest.skip("the distribution's python3-venv is not installed")
-    series = '/usr/bin/python3 "$@"' if is_same_series else "echo other"
-    answers = f'case "$2" in *CONFIG_ARGS*) echo {is_unoptimized};; *print*) {series};; esac'
-    python = program(tmp_path / "bin" / "python3", answers)
-    done = run(VENV_SCRIPT, tmp_path / "venv", path=python.parent, PYTHON=str(python) if is_named else "")
-    assert (done.returncode, (tmp_path / "venv").exists()) == (0, is_replaced)
+    assert (tmp_path / "venv").exists()
 
 
 GATE = {"venv", "test", "test-faults", "test-install", "--keep-going lint"}

@@ -179,25 +179,18 @@ def test_equivalent_and_unmanaged_settings_are_not_reported():
     assert not_applied(with_homes(hosts(variables), config)) == []
 
 
-def system(family="debian", version="12", **changes):
+def system(family="debian", **changes):
     usual = {"name": "kms0", "architecture": "x86_64", "glibc": "glibc 2.34", "free_mib": 9000, "missing_tools": ""}
-    return (
-        usual
-        | {"os_name": family, "os_family": family, "os_version": version, "python": "", "has_venv": False}
-        | changes
-    )
+    return usual | {"os_name": family, "os_family": family, "has_python": False} | changes
 
 
 @pytest.mark.parametrize(
     ("host", "manager", "packages"),
     [
-        (system(python="python3"), "apt-get", "python3-venv"),
-        (system("ubuntu debian", "22.04"), "apt-get", "python3.11-venv"),
-        (system("ubuntu debian", "22.04", python="python3.12"), "apt-get", "python3.12-venv"),
-        (system("rhel fedora", "9.2"), "dnf", "python3.11"),
-        (system("rocky rhel centos fedora", "9.10", missing_tools="tar "), "dnf", "tar python3.12"),
-        (system("centos rhel fedora", "9"), "dnf", "python3.12"),
-        (system("amzn fedora", "2023"), "dnf", "python3.11"),
+        (system(), "apt-get", "python3.14-venv"),
+        (system("ubuntu debian", has_python=True, missing_tools="gzip "), "apt-get", "gzip"),
+        (system("rocky rhel centos fedora", missing_tools="tar "), "dnf", "tar python3.14"),
+        (system("amzn fedora"), "dnf", "python3.14"),
     ],
 )
 def test_distribution_gets_its_packages(host, manager, packages):
@@ -212,11 +205,10 @@ def test_distribution_gets_its_packages(host, manager, packages):
 @pytest.mark.parametrize(
     ("host", "problem"),
     [
-        (system("ubuntu debian", "20.04"), "needs Python 3.11"),
-        (system("amzn centos rhel fedora", "2"), "needs Python 3.11"),
-        (system("arch", "", has_venv=True, missing_tools="tar"), "Install tar"),
-        (system(has_venv=True, architecture="armv7l"), "only on x86-64 and arm64"),
-        (system(has_venv=True, glibc=""), "needs glibc 2.28"),
+        (system("arch"), "Install Python 3.14"),
+        (system("arch", has_python=True, missing_tools="tar"), "Install tar"),
+        (system(has_python=True, architecture="armv7l"), "only on x86-64 and arm64"),
+        (system(has_python=True, glibc=""), "needs glibc 2.28"),
     ],
 )
 def test_unsupported_system_is_refused(host, problem):

@@ -1,4 +1,4 @@
-"""Supported Python versions: all files agree on the range, and `doctor` warns about an unsupported upgrade."""
+"""The supported Python: all files agree on the version, and `doctor` warns about an unsupported upgrade."""
 
 import re
 import sys
@@ -23,21 +23,25 @@ async def test_cluster_runs_on_python_without_memfd_create(tmp_path):
     await check_cluster((sys.executable, "-c", WITHOUT_OPTIONAL_CALLS), tmp_path)
 
 
-def test_all_files_agree_on_newest_supported_python():
-    major, minor = host.NEWEST_PYTHON
-    newest = f"{major}.{minor}"
-    wheels = re.search(
-        r"^pythons=\$\{PYTHONS:-(.*)\}$", (REPOSITORY / "release" / "build.sh").read_text(), re.MULTILINE
-    )
-    assert wheels[1].split()[-1] == newest
-    for script in ("release/install.sh", "configs/ansible/roles/cmkms/files/inspect.sh"):
-        assert f"sys.version_info < ({major}, {minor + 1})" in (REPOSITORY / script).read_text()
-    assert re.findall(r"Python :: (3\.\d+)", (REPOSITORY / "pyproject.toml").read_text())[-1] == newest
-    for page in ("README.md", "CONTRIBUTING.md", "docs/INSTALL.md"):
-        assert f"Python 3.11 to {newest}" in (REPOSITORY / page).read_text()
+def test_doctor_knows_the_pinned_python():
+    assert (REPOSITORY / ".python-version").read_text() == "{}.{}\n".format(*host.NEWEST_PYTHON)
 
 
-@pytest.mark.parametrize(("candidate", "warned"), [("3.11.2-1+b1", False), ("3.14.4-1", False), ("3.15.1-2", True)])
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("pyproject.toml", "Dockerfile", "Makefile", "requirements/venv.sh"),
+        *("release/build.sh", "release/install.sh", "release/debian/control", "release/debian/triggers"),
+        *(f"configs/ansible/roles/cmkms/{name}" for name in ("files/inspect.sh", "filter_plugins/prerequisites.py")),
+        *("README.md", "CONTRIBUTING.md", "docs/INSTALL.md", "docs/secrets/DEVELOPERS.md"),
+    ],
+)
+def test_file_names_only_the_supported_python(name):
+    named = re.findall(r"(?i)(?:python|version)\W*(3)\.(\d\d)\b", (REPOSITORY / name).read_text())
+    assert {(int(major), int(minor)) for major, minor in named} == {host.NEWEST_PYTHON}
+
+
+@pytest.mark.parametrize(("candidate", "warned"), [("3.11.2-1+b1", False), ("3.14.4-1", False), ("3.XV.1-2", True)])
 def test_doctor_warns_about_pending_upgrade_to_unsupported_python(tmp_path, monkeypatch, candidate, warned):
     apt = tmp_path / "apt-cache"
     apt.write_text(f"#!/bin/sh\necho 'python3:'\necho '  Installed: 3.11.2-1+b1'\necho '  Candidate: {candidate}'\n")

@@ -49,7 +49,7 @@ def test_text_from_a_release_is_shortened(content, text, tmp_path):
 
 
 @every_text
-@pytest.mark.parametrize("words", ["{}", "--{}", "status --{}", "status --watch={}", "import {}", "explain {}"])
+@pytest.mark.parametrize("words", ["{}", "--{}", "status --{}", "status --output={}", "import {}", "explain {}"])
 def test_text_from_the_command_line_is_shortened(words, text):
     printed = printed_by(*(word.format(text) for word in words.split()))
     assert ("…" in printed, "Traceback" in printed, len(printed) < 3000) == (True, False, True)

@@ -130,7 +130,9 @@ class Service:
 
         def attest(nonce):
             claims = {"iss": "https://issuer.example", "aud": "kms", "exp": int(time.time()) + 60, "eat_nonce": nonce}
-            return jwt.encode(claims | {"image_digest": digest}, self.issuer, "ES256", headers={"kid": "1"})
+            return jwt.encode(
+                claims | {"image_digest": digest}, jwt.Key.load(self.issuer, "ES256"), "ES256", headers={"kid": "1"}
+            )
 
         client = KMSClient(config=self.config, attest=attest, ca_file=self.authority)
         return client.retrieve_secrets("shop").env

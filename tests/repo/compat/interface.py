@@ -7,8 +7,6 @@ To record a release, run from the repository root:
     .venv/bin/python -m tests.repo.compat.interface COMMIT
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

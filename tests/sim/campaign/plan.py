@@ -4,8 +4,6 @@ Each seed uses only some kinds of faults, at its own rate (swarm testing). With 
 never make enough progress to expose subtle bugs.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 

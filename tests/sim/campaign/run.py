@@ -1,7 +1,5 @@
 """Run and check one seed. Errors in the code under test are reported as violations, never raised."""
 
-from __future__ import annotations
-
 import random as chance
 import traceback
 from collections import Counter

@@ -1,7 +1,5 @@
 """Shrink a failing seed to a shorter run with only the kinds of faults that are needed to reproduce it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from tests.sim.campaign.plan import ACTIVATION_SECONDS, CONFLICTS

@@ -3,8 +3,6 @@
 The totals depend only on the seeds and the code, not on timing or hardware.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import multiprocessing

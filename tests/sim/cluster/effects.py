@@ -126,7 +126,7 @@ def name_of(message):
         return name
     try:
         return f"{name}/{type(_INNER[name][1](message.data)).__name__}"
-    except (PeerError, ValueError):
+    except PeerError, ValueError:
         return name
 
 

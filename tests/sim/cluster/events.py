@@ -1,7 +1,5 @@
 """A discrete-event scheduler with virtual time and a deterministic order of events."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Implausibly large heights are left out, because other tests cover the guard's height limit.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 from msgspec.structs import replace
 

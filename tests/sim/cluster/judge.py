@@ -4,8 +4,6 @@ It tracks each guard's durable votes with the test suite's independent reader, a
 report.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ It sends one request at a time. If there is no response within 5 s, it disconnec
 refused request is not retried.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress

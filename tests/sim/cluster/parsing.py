@@ -3,8 +3,6 @@
 This module never uses the code under test, because a bug shared by both would go unnoticed.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 Every event goes through `Process.run`, where the process can crash, be paused or wait for a slow disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ It guarantees only what a kernel does. Data arrives in order or not at all, any 
 may still arrive, and separate connections are independent of each other.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections import deque
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The trace of a simulation run: faults, leader changes, requests, responses and signatures, in order."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, field
 

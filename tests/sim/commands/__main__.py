@@ -1,7 +1,5 @@
 """Search sequences of the real commands for a double-sign, or replay one. See README.md."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

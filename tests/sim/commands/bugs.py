@@ -1,7 +1,5 @@
 """Faults that cmkms once had. Each can be put back in this process, and the search must then find it."""
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The chain, and the endpoint in `rpc` that shows it to the replicas. The endpoint may lag or fail, but never lies."""
 
-from __future__ import annotations
-
 from types import MappingProxyType
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A host with a real home directory, and the replica that runs in it on the simulator's clock and network."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from contextlib import ExitStack, nullcontext

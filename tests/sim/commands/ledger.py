@@ -1,7 +1,5 @@
 """The ground truth: every vote that the key has signed on the current chain, whoever signed it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ Each sequence therefore draws on only a few kinds of incident (swarm testing). I
 signs, some incidents occur, and something then tries to exploit them.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

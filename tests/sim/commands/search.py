@@ -1,7 +1,5 @@
 """Run a plan, and shrink it if it fails."""
 
-from __future__ import annotations
-
 import traceback
 from pathlib import Path
 from tempfile import TemporaryDirectory

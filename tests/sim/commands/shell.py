@@ -4,8 +4,6 @@ Only its contacts with the operating system are replaced. A command that sleeps 
 socket leads to the simulated replica. It finds every RPC endpoint unreachable, so it can rely only on the guards.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

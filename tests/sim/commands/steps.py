@@ -7,8 +7,6 @@ The operator is careless but truthful. They run any command anywhere, and repeat
 shows to be true.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

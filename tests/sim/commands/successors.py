@@ -1,7 +1,5 @@
 """The signers that take over from an exported file. Each applies its own rules, and uses no cmkms code to read it."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """A validator's hosts, node and chain, with the basic operations from which the steps are built."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections import defaultdict

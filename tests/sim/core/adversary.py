@@ -119,7 +119,7 @@ class Adversary:
         except Killed:
             machine.stop()
             self.seen["kills"] += 1
-        except (CmkmsError, RosterError, OSError):
+        except CmkmsError, RosterError, OSError:
             pass
         return None
 

@@ -6,8 +6,6 @@ replayed forever, in any combination with others. A process may also forget its 
 from the production `next_step`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import cache
 from itertools import product

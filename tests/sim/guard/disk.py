@@ -6,8 +6,6 @@ the cache clean and leaves the disk in an arbitrary state (Linux since 4.13, kno
 torn, because drives write them atomically.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from dataclasses import dataclass, field

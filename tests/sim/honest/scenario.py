@@ -1,7 +1,5 @@
 """One seeded run with honest operators and hosts, including restarts, restores and migrations. See README.md."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

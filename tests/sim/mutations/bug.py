@@ -3,8 +3,6 @@
 A seeded bug patches cmkms temporarily and only in this process. It never patches the checkers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Search for a seed that exposes a seeded bug. If none does, the simulation is missing a check or a fault."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.sim.mutations.bug import BUGS

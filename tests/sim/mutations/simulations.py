@@ -1,7 +1,5 @@
 """The simulations that search for seeded bugs. Each takes a seed and returns an `Outcome` with any violations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

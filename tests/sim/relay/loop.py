@@ -4,8 +4,6 @@ The clock jumps from one timer to the next, so a simulated day takes minutes. A 
 test can stall a host's traffic to simulate a partition.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import errno

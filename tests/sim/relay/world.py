@@ -4,8 +4,6 @@ The relay and the replicas' connections run the production code. The node (with 
 responses and the network are simulated. An oracle checks every signing response that reaches the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import random
@@ -275,7 +273,7 @@ class Node:
                 try:
                     if await self._has_signer():
                         answer = await self.signer.ask(message)
-                except (TimeoutError, ConnectionError):
+                except TimeoutError, ConnectionError:
                     if self.signer is not None:
                         self.signer.transport.abort()
                         self.signer = None

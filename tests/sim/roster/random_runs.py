@@ -64,9 +64,9 @@ class Life:
         if chance < 0.2:
             self.place = min(self.place + self.random.choice((0, 0, 1)), len(ASKED) - 1)
             asked = self.random.choice(ASKED[self.place])
-            for member in self.force[-1].members:
+            for listed in self.force[-1].members:
                 if self.random.random() < 0.8:
-                    self.ask(self.accept, member.id, asked)
+                    self.ask(self.accept, listed.id, asked)
         elif chance < 0.21 and self.may_lose:
             self.mark_lost()
         else:

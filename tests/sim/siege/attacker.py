@@ -204,7 +204,7 @@ class Attacker:
             sign = self._cluster.process(self._name).open_key.roster_change._sign
             message = distorted(self._random.choice(self._heard), self._random, [*self._cluster.hosts], sign)
             encode(message)
-        except (CmkmsError, ValueError, TypeError, KeyError, OverflowError, AttributeError, struct.error):
+        except CmkmsError, ValueError, TypeError, KeyError, OverflowError, AttributeError, struct.error:
             return None
         return message
 

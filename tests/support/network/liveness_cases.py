@@ -3,8 +3,6 @@
 This module only defines the cases and does not measure anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

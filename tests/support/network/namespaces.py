@@ -4,8 +4,6 @@ The namespaces are anonymous, so the kernel removes them, with all their process
 exits. The real host's network is never modified.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

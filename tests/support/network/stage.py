@@ -4,8 +4,6 @@ Each host is a network namespace with real addresses, TLS between replicas and a
 replica's status is requested from within its own host, so a partition does not hide it from the test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

@@ -4,8 +4,6 @@ It can partition each direction separately, and can delay, drop, duplicate and r
 It never modifies a packet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Compose's own library resolves the files, and the structs below are the supporte
 there only once `Engine` gives it its effect, or its docstring says why a container cannot observe one.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Mapping, Sequence

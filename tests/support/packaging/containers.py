@@ -4,8 +4,6 @@ A container has its own mount, PID and UTS namespaces, and an overlay over an im
 networks exist only inside namespaces that the test created.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -20,7 +18,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from ipaddress import IPv4Interface
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -34,7 +32,6 @@ COMMAND_SECONDS = within(90.0)
 DEFAULT_CAPABILITIES = frozenset({"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_RAW", "SETGID", "SETUID"})
 """A subset of the capabilities that Docker grants by default."""
 _RESTART_SECONDS = 0.5
-_T = TypeVar("_T")
 
 
 class NotEmulatedError(Exception):
@@ -47,7 +44,7 @@ def why_no_containers() -> str:
     return why_not_here() or why_none() or (f"needs {', '.join(missing)}" if missing else "")
 
 
-def decode(document: object, schema: type[_T]) -> _T:
+def decode[T](document: object, schema: type[T]) -> T:
     """Convert a document to a schema, raising NotEmulatedError for any key or value that the schema lacks."""
     try:
         return msgspec.convert(document, schema)

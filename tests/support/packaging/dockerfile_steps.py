@@ -6,8 +6,6 @@ and a read-only root behave as they do in an image. It requires root. No image i
 real base image contains what the steps need.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -5,8 +5,6 @@ symlinks of `AtomicWriter` for a ConfigMap. A pod gets a new address each time t
 in for DNS.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -18,7 +16,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import count, cycle
 from pathlib import Path
-from typing import TypeVar
 
 import httpx
 
@@ -41,7 +38,6 @@ from tests.support.timeouts import within
 _KUBELET = "10.0.0.1"
 _VOLUME_MODES = (0o755, 0o777)
 """The modes used by the static local provisioner and by the local-path provisioner of k3s and kind."""
-_T = TypeVar("_T", bound=api.Manifest)
 
 
 @dataclass
@@ -125,7 +121,7 @@ class Cluster:
         unavailable = self._stateful_set.spec.replicas - sum(self._passes(p, self._main.readiness_probe) for p in pods)
         return max(0, budget.spec.max_unavailable - unavailable)
 
-    def _all(self, kind: type[_T]) -> list[_T]:
+    def _all[T: api.Manifest](self, kind: type[T]) -> list[T]:
         return [one for one in self._objects.values() if isinstance(one, kind)]
 
     @property

@@ -3,8 +3,6 @@
 A field belongs here only once the emulation gives it its effect, or a docstring says why a pod cannot observe one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Literal
 

@@ -1,7 +1,5 @@
 """Run a deployment recipe's instructions verbatim in a real shell, with an emulated `docker` or `kubectl`."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -4,8 +4,6 @@ It runs a cluster of real processes, each on its own drive, and a simulated node
 oracle checks the replies, and the harness inspects the guard files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

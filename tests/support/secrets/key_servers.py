@@ -1,7 +1,5 @@
 """In-process key servers that already hold shares of a master key and are served over HTTP."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """Fixtures for CLI tests: a clean environment and a temporary home directory."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

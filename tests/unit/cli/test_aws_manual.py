@@ -101,7 +101,7 @@ def test_printed_commands_restore_a_key_that_is_scheduled_for_deletion(model, us
 
 
 def test_printed_command_looks_up_the_arn_if_aws_does_not_name_it(model, user, kms):
-    kms.do("DisableKey", KeyId=ALIAS)
+    kms.do("DisableKey", KeyId=kms.describe(ALIAS)["Arn"])
     kms.fail("GetPublicKey", "DisabledException")
     command = advice(user)
     assert "describe-key" in command

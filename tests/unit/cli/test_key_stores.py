@@ -1,7 +1,5 @@
 """Key stores through the CLI (Vault, OpenBao, Infisical, Vault Transit, PKCS#11): moves, logins and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -354,10 +352,10 @@ def test_jwt_login_needs_no_stored_secret(ready, bao):
     file = ready.home / "jwt"
     now = int(time.time())
     times = {"iat": now, "exp": now + 600}
-    file.write_text(jwt.encode({"sub": "node-1"} | times, issuer, algorithm="EdDSA"))
+    file.write_text(jwt.encode({"sub": "node-1"} | times, jwt.Key.load(issuer, "EdDSA"), algorithm="EdDSA"))
     ready.append(vault(bao, login='role = "cmkms"\njwt_file = "jwt"\nauth_mount = "nomad/"'))
     assert f"the token in {file} is not accepted" in move(ready).failed
-    file.write_text(jwt.encode({"sub": "node-0"} | times, issuer, algorithm="EdDSA"))
+    file.write_text(jwt.encode({"sub": "node-0"} | times, jwt.Key.load(issuer, "EdDSA"), algorithm="EdDSA"))
     assert move(ready).code == 0
 
 
@@ -501,7 +499,7 @@ def test_missing_or_wrong_pkcs11_settings_are_reported(ready, softhsm):
     assert "the PIN was rejected" in ready.refused(*move)
     ready.edit('"wrong"', f'"{SECRET}"')
     ready.edit('"cmkms"', '"other"')
-    assert "tokens created by other users are not visible" in ready.at_home(*move).failed
+    assert f"the tokens visible to user {os.geteuid()} are" in ready.at_home(*move).failed
     ready.edit('"other"', '"twin"')
     ran = ready.at_home(*move)
     assert (ran.code, "several tokens have this label" in ran.err, ready.key_file.exists()) == (2, True, True)

@@ -1,7 +1,5 @@
 """Recovery advice: for every guard problem, following the suggested commands makes the replica start again."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

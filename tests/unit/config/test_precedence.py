@@ -1,7 +1,5 @@
 """Configuration precedence (flag, `CMKMS_*`, `COMETKMS_*`, file, default) for every setting and combination."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import chain, combinations

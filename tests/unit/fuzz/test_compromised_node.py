@@ -4,8 +4,6 @@ The attacker can request signatures and gets those that are safe to issue. It mu
 crash the signer, exhaust its memory or flood its log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time
@@ -74,7 +72,7 @@ class Signer:
         """Send a well-formed vote request and return True if it was signed."""
         try:
             await self.node.sign_vote(asked, chain_id=CHAIN)
-        except (RemoteSignerError, NodeSideError):
+        except RemoteSignerError, NodeSideError:
             return False
         return True
 

@@ -1,7 +1,5 @@
 """Builders for guard files, written from the documented layout, to test the judge's guard checks."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from dataclasses import dataclass

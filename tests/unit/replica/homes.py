@@ -1,7 +1,5 @@
 """Builders for the home of an activated cluster member that has lost its guard file but kept its marker."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from pathlib import Path

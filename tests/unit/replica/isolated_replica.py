@@ -1,7 +1,5 @@
 """Harness for one of three replicas in isolation. The test records what it sends and fakes what it receives."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from contextlib import nullcontext

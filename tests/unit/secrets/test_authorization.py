@@ -54,7 +54,7 @@ def token(nonce, issuer=ISSUER, **changes):
     submods = {"container": {"image_digest": DIGEST}, "gce": {"project_id": "shop-1"}}
     claims = {"iss": "https://issuer.example", "aud": "kms", "exp": int(time.time()) + 3600}
     claims |= {"eat_nonce": nonce, "dbgstat": "disabled-since-boot", "submods": submods}
-    return jwt.encode(claims | changes, issuer, "ES256", headers={"kid": "1"})
+    return jwt.encode(claims | changes, jwt.Key.load(issuer, "ES256"), "ES256", headers={"kid": "1"})
 
 
 @pytest.fixture(scope="module")

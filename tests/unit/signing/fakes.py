@@ -1,7 +1,5 @@
 """Test doubles for the signer: a manually driven quorum and clock, and a key that records what it signs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Harness for a quorum of in-memory guards. The test delivers every message and may reply in a guard's place."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Harness for request forwarding: a signer whose routes and peer messages the test controls."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ height at which signing starts. `cutover.py` takes over if the home remembers it
 chain is already active.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The options of `cmkms cluster activate`, which its several procedures share."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from cmkms.core.votes.hrs import HRS

@@ -4,8 +4,6 @@ Each command rewrites the local replica's peer list as needed and approves the c
 addresses, and the guards then agree on the new roster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -185,7 +183,7 @@ def _would_rejoin(client: ReplicaClient, name: str) -> bool:
     """Return whether a member has a new guard that a membership change could admit."""
     try:
         return name in client.call(PlanChange(members=[f"+{name}"])).new
-    except (OperatorError, UnavailableError):
+    except OperatorError, UnavailableError:
         return False
 
 

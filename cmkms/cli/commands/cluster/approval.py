@@ -5,8 +5,6 @@ the old members. All keys are approved as early as possible, because a threshold
 hosts, and a new host receives the other keys only after it has joined the roster of the key in use.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Sequence
 from functools import cache

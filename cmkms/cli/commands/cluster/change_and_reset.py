@@ -3,8 +3,6 @@
 These commands only record an approval. The replicas carry out the change once enough operators have approved it.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """The `cmkms cluster` command group, and its `init`, `wait` and `handover` commands."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import time
@@ -311,7 +309,7 @@ def _describe_newer_states(home: str | None, status: NodeStatus) -> list[str]:
     """Describe any state files in this home that are unreadable or ahead of the guards, which could double-sign."""
     try:
         config = load_config(Flags(home=home), os.environ)
-    except (ConfigError, OSError):
+    except ConfigError, OSError:
         # The settings may be flags to `cmkms start`, or the home may be on another host or owned by another user.
         return []
     reasons: list[str] = []

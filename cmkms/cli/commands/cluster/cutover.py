@@ -7,8 +7,6 @@ the key aside. Each step looks at what is true now, which is why an interrupted 
 None of this is proof for the guards, which apply the proof rule as after any other activation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """`cmkms cluster history`: show a chain's membership history and verify its proofs."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Annotated, Any, Final, NamedTuple
 

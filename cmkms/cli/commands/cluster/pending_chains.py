@@ -1,9 +1,7 @@
 """Take many chains through the stages of `cmkms cluster activate` together, leaving out those that have a problem."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.open_chains import unopened_keys
@@ -17,8 +15,6 @@ from cmkms.replica.control.replies import KeyHistory
 from cmkms.replica.control.requests import GetKeyHistory
 
 _RESUME: Final = "Run the command again to resume, with a longer --timeout if necessary"
-
-_Result = TypeVar("_Result")
 
 
 def ask_history(replica: ReplicaClient, chain: str, *, exact: bool = False) -> KeyHistory:
@@ -91,9 +87,9 @@ class PendingChains:
         """The keys that have not been skipped because of a problem."""
         return [key_id for key_id in self.histories if key_id not in self.problems]
 
-    def apply_to_ready(self, action: Callable[[KeyHistory], _Result]) -> dict[KeyId, _Result]:
+    def apply_to_ready[Result](self, action: Callable[[KeyHistory], Result]) -> dict[KeyId, Result]:
         """Call `action` for every ready chain, skipping any for which it raises OperatorError."""
-        results: dict[KeyId, _Result] = {}
+        results: dict[KeyId, Result] = {}
 
         def apply_to_remaining() -> None:
             remaining = [key_id for key_id in self.ready if key_id not in results]
@@ -161,6 +157,6 @@ class PendingChains:
 def _satisfies(history: KeyHistory, require: Callable[[KeyHistory], None]) -> bool:
     try:
         require(history)
-    except (NotYetError, OperatorError):
+    except NotYetError, OperatorError:
         return False
     return True

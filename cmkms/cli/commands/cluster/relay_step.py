@@ -1,7 +1,5 @@
 """The step that follows a membership change behind a relay, which accepts only the replicas that it lists."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import typer

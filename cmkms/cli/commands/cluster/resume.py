@@ -3,8 +3,6 @@
 Scripts repeat the command after a timeout, so it never confirms that a height is unsigned.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote

@@ -1,7 +1,5 @@
 """`cmkms cluster change --shares`: convert a chain's whole keys into key shares on a running cluster."""
 
-from __future__ import annotations
-
 from functools import partial
 from shlex import quote
 from typing import Final

@@ -9,8 +9,6 @@
 4. If an RPC endpoint responds, no options are needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What becomes of a whole key's files when it is split: the replica erases those in its home, given a backup."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

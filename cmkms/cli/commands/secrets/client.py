@@ -3,8 +3,6 @@
 Requires the `cmkms[secrets]` extra.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -231,7 +229,7 @@ def hand_over(
     """
     try:
         successor = bytes(VerifyKey(from_base64(to)))
-    except (ValueError, CryptoError):
+    except ValueError, CryptoError:
         raise OperatorError(f"--to {to}: expected a 32-byte Ed25519 public key in base64") from None
     name = json.dumps(app_id)
     signature = signed_hand_over(app_id, read_key(key_file), successor)

@@ -1,7 +1,5 @@
 """Options shared by `cmkms kms-server` and `cmkms kms-client`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any, Final

@@ -3,8 +3,6 @@
 Requires the `cmkms[secrets]` extra.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time
@@ -66,7 +64,8 @@ class _Server(TyperGroup):
     """A command group that runs the server when given no arguments, since all options can come from the environment."""
 
     def __init__(self, **attributes: Any) -> None:
-        super().__init__(**attributes | {"no_args_is_help": False})
+        super().__init__(**attributes)
+        self.no_args_is_help = False
 
 
 kms_server = typer.Typer(cls=_Server)

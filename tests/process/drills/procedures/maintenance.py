@@ -92,7 +92,7 @@ async def raw_bytes(site):
         reply = await site.main.node.send_raw(b"\x4a" + request) or b""
         try:
             VerifyKey(site.main.key.public).verify(b"COMET::RAW_BYTES::SIGN" + request, reply[-64:])
-        except (BadSignatureError, ValueError):
+        except BadSignatureError, ValueError:
             return f"raw bytes are not signed by the key in use: {reply!r}"
         return ""
 

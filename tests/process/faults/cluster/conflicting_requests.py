@@ -3,8 +3,6 @@
 The simulated nodes retry like real ones. This module only records outcomes; the oracle checks them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, replace
 from enum import Enum
@@ -52,7 +50,7 @@ async def play(nodes, rng, first_height):
                 messages = contradict(rng, kind, height, round_, len(nodes))
                 if before and rng.random() < _LAGGING:
                     await ask(rng.choice(nodes), rng.choice(before))
-                yield StepOutcomes(height, tuple(await asyncio.gather(*map(ask, nodes, messages))))
+                yield StepOutcomes(height, tuple(await asyncio.gather(*map(ask, nodes, messages, strict=True))))
                 before = messages
         height += 1
 
@@ -67,7 +65,7 @@ async def ask(node, message):
                 await node.sign_proposal(message)
     except RemoteSignerError:
         return Outcome.REFUSED
-    except (NodeSideError, TimeoutError):
+    except NodeSideError, TimeoutError:
         return Outcome.NOTHING
     return Outcome.SIGNED
 

@@ -1,7 +1,5 @@
 """Fault isolation between two chains on one cluster, which share a leader but have separate guards and quorums."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import AsyncExitStack

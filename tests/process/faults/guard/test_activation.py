@@ -145,7 +145,7 @@ def start(files):
     """Return the outcome of starting up, and the verdict on a conflicting vote at 50/0/3."""
     try:
         opened = open_offline(files, DISK, clocks=CLOCKS)
-    except (GuardRefusedError, StateFileError, ExpectedGuardError):
+    except GuardRefusedError, StateFileError, ExpectedGuardError:
         return Outcome.REFUSED, None
     with closing(opened):
         if kind_of(opened) == UNBORN:

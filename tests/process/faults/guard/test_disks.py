@@ -21,6 +21,7 @@ from cmkms.replica.home.file_system import untrusted_file_system
 from tests.process.faults.guard.homes import DISK, OTHER, STORED, accept, ask, started
 from tests.support.guard_homes import open_offline
 from tests.support.guard_records import CLOCKS, make_guard_files, precommit
+from tests.support.markdown import repository
 
 HOLDS_A_GUARD = """
 import sys
@@ -29,6 +30,16 @@ from cmkms.core.guard.disk_operations import Disk
 file = Disk().open_locked(Path(sys.argv[1]))
 print("held", flush=True)
 sys.stdin.read()
+"""
+DIES_HOLDING_THE_LOCKS = """
+import os, sys
+from pathlib import Path
+from cmkms.config.home import HomeLock
+from tests.process.faults.guard.homes import started
+from tests.support.guard_records import make_guard_files
+files = make_guard_files(Path(sys.argv[1]))
+held = HomeLock(files.home, "killed"), started(files, never_signed=True)
+os.kill(os.getpid(), 9)
 """
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root")
@@ -105,14 +116,8 @@ class TestLocking:
 
     def test_killed_process_leaves_no_stale_lock(self, tmp_path):
         files = make_guard_files(tmp_path)
-
-        if (child := os.fork()) == 0:
-            try:
-                HomeLock(files.home, "killed")
-                started(files, never_signed=True)
-            finally:
-                os.kill(os.getpid(), 9)
-        os.waitpid(child, 0)
+        killed = subprocess.run([sys.executable, "-c", DIES_HOLDING_THE_LOCKS, tmp_path], cwd=repository(), check=False)
+        assert killed.returncode == -9
         HomeLock(files.home, "next").close()
         started(files).close()
 

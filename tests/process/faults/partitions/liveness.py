@@ -4,8 +4,6 @@ Usage: `python -m tests.process.faults.partitions.liveness`. One node with reali
 separate hosts. `--show` also prints the replicas' logs and status. The results are in docs/design/proof/README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -4,8 +4,6 @@ It shares no code with the guard. It works on structured requests instead of sig
 request instead of only the last.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

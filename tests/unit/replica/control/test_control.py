@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 import stat
+import sys
 
 import pytest
 
@@ -114,22 +115,24 @@ async def test_missing_or_stale_socket_reports_that_no_replica_is_running(tmp_pa
         call(tmp_path / "@control", Reopen())
 
 
+ASK_AS_NOBODY = """
+import contextlib, os, socket, sys
+os.chdir(os.path.dirname(sys.argv[1]))
+os.chmod(".", 0o711)
+os.setuid(65534)
+with socket.socket(socket.AF_UNIX) as sock:
+    sock.connect(os.path.basename(sys.argv[1]))
+    with contextlib.suppress(ConnectionError):
+        sock.sendall(b"{}\\n")
+        assert not sock.recv(100)
+"""
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 async def test_another_user_is_not_answered(served):
     served.path.chmod(0o666)
-    pid = os.fork()
-    if pid == 0:
-        os.setuid(65534)
-        with socket.socket(socket.AF_UNIX) as sock:
-            try:
-                sock.connect(str(served.path))
-                sock.sendall(b"{}\n")
-                got = sock.recv(100)
-            except OSError:
-                got = b""
-        os._exit(1 if got else 0)
-    _, status = await asyncio.to_thread(os.waitpid, pid, 0)
-    assert os.waitstatus_to_exitcode(status) == 0
+    asking = await asyncio.create_subprocess_exec(sys.executable, "-c", ASK_AS_NOBODY, served.path)
+    assert await asking.wait() == 0
     assert served.asked == []
 
 

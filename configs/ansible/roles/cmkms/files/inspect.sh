@@ -55,11 +55,10 @@ relay_state() {
     fi
 }
 
-# Print the first supported Python that has the given module, in the order in which install.sh tries them.
-python_with() {
-    for python in /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do
-        "$python" -c "import $1, sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))" 2>/dev/null &&
-            basename "$python" && return
+# Try the same Pythons as install.sh.
+has_python() {
+    for python in /usr/bin/python3.14 /usr/local/bin/python3.14 python3.14 python3; do
+        "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 14))' 2>/dev/null && return
     done
 }
 
@@ -95,14 +94,12 @@ describe_host() {
     json_text machine "$(machine)"
     json_text os_name "${NAME:-$ID} $VERSION_ID"
     json_text os_family "$ID $ID_LIKE"
-    json_text os_version "$VERSION_ID"
     json_text architecture "$(uname -m)"
     json_text glibc "$(getconf GNU_LIBC_VERSION)"
     json_value free_mib "$(least_free_mib)"
     json_text file_system "$(home_file_system)"
     json_text missing_tools "$(missing_tools)"
-    json_text python "$(python_with os)"
-    json_test has_venv python_with ensurepip
+    json_test has_python has_python
     json_test has_node_user id -- "$node_user"
 }
 

@@ -25,6 +25,7 @@ _APT = (
     "apt-get update; DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -o DPkg::Lock::Timeout=120 install -y"
 )
 _DNF = "dnf install -y"
+_PYTHON_PACKAGES = {_APT: "python3.14-venv", _DNF: "python3.14"}
 
 
 def prerequisites(host: Facts) -> dict[str, object]:
@@ -35,30 +36,12 @@ def prerequisites(host: Facts) -> dict[str, object]:
     problems = list(_platform_problems(host))
     if packages and not manager:
         problems.append(f"Install {' and '.join(packages)} on {host['name']}.")
-    if not host["has_venv"]:
-        if package := _python_package(host, manager):
-            packages.append(package)
+    if not host["has_python"]:
+        if manager:
+            packages.append(_PYTHON_PACKAGES[manager])
         else:
-            problems.append(
-                f"{host['name']} needs Python 3.11 to 3.14 with its venv module, and the playbook knows no such "
-                f"package for {host['os_name']}. Install one in /usr or /usr/local, or upgrade the operating system."
-            )
+            problems.append(f"Install Python 3.14 with its venv module in /usr or /usr/local on {host['name']}.")
     return {"packages": packages, "command": " ".join([manager, *packages]), "problems": problems}
-
-
-def _python_package(host: Facts, manager: str) -> str | None:
-    family = host["os_family"].split()
-    version = _numbers(host["os_version"])
-    if manager == _APT and host["python"]:
-        return f"{host['python']}-venv"
-    if "ubuntu" in family and version == (22, 4):
-        return "python3.11-venv"
-    if "amzn" in family:
-        return "python3.11" if version == (2023,) else None
-    if manager == _DNF and version[:1] == (9,):
-        # CentOS Stream has no minor version.
-        return "python3.12" if version == (9,) or version >= (9, 4) else "python3.11"
-    return None
 
 
 def _platform_problems(host: Facts) -> Iterator[str]:
