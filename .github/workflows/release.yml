@@ -34,6 +34,10 @@ jobs:
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
         with: {go-version: "1.27", check-latest: true, cache: false}
+      - uses: actions/setup-python@v6
+        with: {python-version-file: .python-version}
+      - name: Let the installer find that Python
+        run: sudo ln -s "$(command -v "python$(cat .python-version)")" /usr/local/bin
       - name: Free disk space for the Go builds
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: sudo -E env "PATH=$PATH" make test-all
