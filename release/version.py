@@ -48,7 +48,7 @@ def _git(*arguments: str) -> str | None:
     command = ("git", "--git-dir=.git", "--work-tree=.", "--no-optional-locks", *arguments)
     try:
         return subprocess.run(command, cwd=_ROOT, capture_output=True, text=True, check=True).stdout.strip()
-    except FileNotFoundError, subprocess.CalledProcessError:
+    except (FileNotFoundError, subprocess.CalledProcessError):
         return None
 
 

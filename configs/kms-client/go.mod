@@ -1,10 +1,7 @@
 module cmkms.example/kms-client
 
-go 1.27
+go 1.27.5
 
-require github.com/consensys/gnark-crypto v0.19.2
+require github.com/consensys/gnark-crypto v0.23.0
 
-require (
-	github.com/bits-and-blooms/bitset v1.20.0 // indirect
-	golang.org/x/sys v0.30.0 // indirect
-)
+require golang.org/x/sys v0.51.0 // indirect

@@ -225,8 +225,7 @@ func (o operator) ask(ctx context.Context, body []byte, nonce string) answer {
 		found := answer{from: o.url}
 		found.err = o.call(ctx, http.MethodPost, "/secrets", body, nonce, &found.part)
 		pause := time.Second
-		var wanted busy
-		if errors.As(found.err, &wanted) {
+		if wanted, ok := errors.AsType[busy](found.err); ok {
 			// Add jitter, because many applications start together and are given the same delay.
 			pause = wanted.after + time.Duration(mathrand.Int64N(int64(wanted.after)))
 		} else if !errors.Is(found.err, errPasses) {
