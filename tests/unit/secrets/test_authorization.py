@@ -282,7 +282,9 @@ def test_unauthenticated_and_malformed_requests_are_refused(tmp_path):
         stranger = httpx.post(f"{urls[0]}/dkg/share", content=bytes(100), trust_env=False)
         assert (stranger.status_code, "only for key servers" in stranger.text) == (401, True)
         nested = httpx.post(f"{urls[0]}/secrets", content=b'{"a":' + b"[" * 200_000, trust_env=False)
-        assert (nested.status_code, nested.json()["error"]) == (400, "the request is nested too deeply")
+        # The size of the stack decides whether the parser reaches the end.
+        assert nested.status_code == 400
+        assert nested.json()["error"].endswith(("nested too deeply", "was truncated"))
         # A single server cannot vouch for the master public key.
         with pytest.raises(CmkmsError, match="2 are needed"):
             KMSClient(urls[:1]).get_pubkey()
