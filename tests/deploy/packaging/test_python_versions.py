@@ -41,6 +41,11 @@ def test_file_names_only_the_supported_python(name):
     assert {(int(major), int(minor)) for major, minor in named} == {host.NEWEST_PYTHON}
 
 
+@pytest.mark.parametrize("script", ["release/install.sh", "configs/ansible/roles/cmkms/files/inspect.sh"])
+def test_script_accepts_only_the_supported_python(script):
+    assert f"sys.version_info[:2] != {host.NEWEST_PYTHON}" in (REPOSITORY / script).read_text()
+
+
 @pytest.mark.parametrize(("candidate", "warned"), [("3.11.2-1+b1", False), ("3.14.4-1", False), ("3.15.1-2", True)])
 def test_doctor_warns_about_pending_upgrade_to_unsupported_python(tmp_path, monkeypatch, candidate, warned):
     apt = tmp_path / "apt-cache"

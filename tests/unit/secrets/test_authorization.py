@@ -275,16 +275,22 @@ def test_dishonest_server_is_tolerated_and_identified(tmp_path):
             client.retrieve_secrets("test-app")
 
 
-def test_unauthenticated_and_malformed_requests_are_refused(tmp_path):
+@pytest.fixture
+def small_stacks():
+    """Fix the stack size of new threads, which decides how deeply a server can parse."""
+    usual = threading.stack_size(1 << 20)
+    yield
+    threading.stack_size(usual)
+
+
+def test_unauthenticated_and_malformed_requests_are_refused(tmp_path, small_stacks):
     with pytest.raises(CmkmsError, match="cannot authenticate the key servers"):
         KMSClient(["https://kms.example"])
     with served(holders(tmp_path)) as urls:
         stranger = httpx.post(f"{urls[0]}/dkg/share", content=bytes(100), trust_env=False)
         assert (stranger.status_code, "only for key servers" in stranger.text) == (401, True)
         nested = httpx.post(f"{urls[0]}/secrets", content=b'{"a":' + b"[" * 200_000, trust_env=False)
-        # The size of the stack decides whether the parser reaches the end.
-        assert nested.status_code == 400
-        assert nested.json()["error"].endswith(("nested too deeply", "was truncated"))
+        assert (nested.status_code, nested.json()["error"]) == (400, "the request is nested too deeply")
         # A single server cannot vouch for the master public key.
         with pytest.raises(CmkmsError, match="2 are needed"):
             KMSClient(urls[:1]).get_pubkey()
