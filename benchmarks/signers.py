@@ -158,8 +158,7 @@ class DirectCluster:
         self._address = address
         try:
             pub_key = self._cluster.initialize()
-            for member in self._cluster.members:
-                self._cluster.replica(member).program = self.release.command
+            _run_release(self._cluster, self.release)
             self._cluster.start_all()
         except BaseException:
             self._cluster.close()
@@ -241,8 +240,10 @@ class RelayedCluster:
     _relays: list[Relay]
     _cleanup: contextlib.ExitStack
 
-    def __init__(self, *, two_nodes: bool) -> None:
-        self.name = "x3 two relays" if two_nodes else "x3 relay"
+    def __init__(self, *, two_nodes: bool, release: Release = CHECKOUT) -> None:
+        kind = "x3 two relays" if two_nodes else "x3 relay"
+        self.name = f"{kind} {release.commit}".strip()
+        self.release = release
         self._two_nodes = two_nodes
 
     def start(self, directory: Path, address: str) -> bytes:
@@ -253,12 +254,13 @@ class RelayedCluster:
                 node_addresses.append(self.second_node.address)
             # The simulated nodes have no RPC endpoint, and the default address could belong to a real node.
             self._relays = [
-                Relay(directory / f"relay-{number}", node_address, node_rpc="none")
+                Relay(directory / f"relay-{number}", node_address, node_rpc="none", program=self.release.command)
                 for number, node_address in enumerate(node_addresses)
             ]
             relay_addresses = [relay.address for relay in self._relays]
             self._cluster = cleanup.enter_context(CmkmsCluster(directory, CHAIN_ID, relay_addresses))
             pub_key = self._cluster.initialize()
+            _run_release(self._cluster, self.release)
             for relay in self._relays:
                 self._set_up(relay)
                 relay.start()
@@ -305,6 +307,11 @@ class RelayedCluster:
 
     def stop(self) -> None:
         self._cleanup.close()
+
+
+def _run_release(cluster: CmkmsCluster, release: Release) -> None:
+    for member in cluster.members:
+        cluster.replica(member).program = release.command
 
 
 def _sibling_address(address: str) -> str:
