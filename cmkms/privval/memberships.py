@@ -7,8 +7,8 @@ from typing import Final
 from msgspec import Struct
 
 from cmkms.core.votes.errors import WireFormatError
-from cmkms.core.votes.wire import WireReader, chunk_field, varint_field
-from cmkms.privval.message_reader import delimit, read_fields
+from cmkms.core.votes.wire import chunk_field, read_chunk, read_fields, varint_field
+from cmkms.privval.message_reader import delimit
 
 MAX_MEMBERSHIPS: Final = 16
 """Upper bound on the entries in one message. A connection serves two chains at a hard fork, each with a few keys."""
@@ -42,11 +42,12 @@ def encode_memberships(memberships: Sequence[KeyMembership]) -> bytes:
 
 def decode_memberships(encoded: bytes) -> tuple[KeyMembership, ...]:
     """Decode the entries up to the first malformed one. A missing entry only means that its number is unknown."""
-    reader = WireReader(encoded)
+    offset = 0
     memberships: list[KeyMembership] = []
     with suppress(WireFormatError, UnicodeDecodeError):
-        while not reader.at_end and len(memberships) < MAX_MEMBERSHIPS:
-            memberships.append(_decode_entry(reader.chunk()))
+        while offset < len(encoded) and len(memberships) < MAX_MEMBERSHIPS:
+            entry, offset = read_chunk(encoded, offset)
+            memberships.append(_decode_entry(entry))
     return tuple(memberships)
 
 

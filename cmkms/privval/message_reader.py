@@ -3,7 +3,7 @@
 An oversized message is rejected as soon as its length is read, without waiting for its contents.
 """
 
-from cmkms.core.votes.wire import MAX_UVARINT_BYTES, UINT64_MASK, WireReader, encode_uvarint
+from cmkms.core.votes.wire import MAX_UVARINT_BYTES, UINT64_MASK, encode_uvarint
 from cmkms.privval.errors import FramingError
 
 MAX_REQUEST_BYTES = 11 * 1024 * 1024 // 10
@@ -12,18 +12,6 @@ MAX_REQUEST_BYTES = 11 * 1024 * 1024 // 10
 
 def delimit(message: bytes) -> bytes:
     return encode_uvarint(len(message)) + message
-
-
-def read_fields(message: bytes) -> dict[int, int | bytes]:
-    """Return a protobuf message's fields by number, keeping the last of any duplicates. Raises `WireFormatError`."""
-    reader = WireReader(message)
-    fields = dict[int, int | bytes]()
-    while not reader.at_end:
-        tag = reader.uvarint()  # A tag is the field number, followed by three bits for the wire type.
-        number = tag >> 3
-        wire_type = tag & 7
-        fields[number] = reader.value(wire_type)
-    return fields
 
 
 class MessageReader:
@@ -48,7 +36,7 @@ class MessageReader:
 
         Raises `FramingError` on a bad length.
         """
-        if self._length is None:
+        if self._length is None and self._buffer:
             self._length = self._read_length()
         length = self._length
         if length is None or len(self._buffer) < length:

@@ -31,17 +31,20 @@ from cmkms.core.votes.values import (
     Vote,
 )
 from cmkms.core.votes.wire import (
-    WireReader,
     WireType,
     block_id_field,
     chunk_field,
     message_field,
+    read_chunk,
+    read_fields,
+    read_uvarint,
+    read_value,
     timestamp_field,
     varint_field,
 )
 from cmkms.privval.errors import RequestKind, UndecodableRequestError
 from cmkms.privval.memberships import KeyMembership, decode_memberships, encode_memberships
-from cmkms.privval.message_reader import delimit, read_fields
+from cmkms.privval.message_reader import delimit
 from cmkms.privval.pb import privval_pb2, types_pb2
 
 MAX_DESCRIPTION_BYTES = 200
@@ -54,6 +57,8 @@ _MAX_ADDRESS_BYTES = 64
 """Upper bound on a validator address (20 bytes, or 32 on some forks), which we echo in a response of limited size."""
 
 _KINDS = {kind.value: kind for kind in RequestKind}
+_RESPONSE_FIELDS = {kind: privval_pb2.Message.DESCRIPTOR.fields_by_number[kind + 1].name for kind in RequestKind}
+"""The name of each response in a `Message`, where its field follows that of its request."""
 _SIGN_VOTE = RequestKind.SIGN_VOTE
 _SIGN_PROPOSAL = RequestKind.SIGN_PROPOSAL
 _VOTE_TYPES = {int(kind): kind for kind in (SignedMsgType.PREVOTE, SignedMsgType.PRECOMMIT)}
@@ -200,7 +205,7 @@ def decode_request(message: bytes) -> Request:
             case RequestKind.SIGN_VOTE:
                 return _sign_vote_request(privval_pb2.SignVoteRequest.FromString(body))
             case RequestKind.SIGN_PROPOSAL:
-                return _sign_proposal_request(privval_pb2.SignProposalRequest.FromString(body), body)
+                return _sign_proposal_request(privval_pb2.SignProposalRequest.FromString(body))
             case RequestKind.PUB_KEY:
                 return _pub_key_request(privval_pb2.PubKeyRequest.FromString(body), body)
             case RequestKind.SIGN_RAW_BYTES:
@@ -249,10 +254,10 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
     kind: RequestKind | None = None
     unknown_kind: int | None = None
     body = b""
-    reader = WireReader(message)
+    offset = 0
     try:
-        while not reader.at_end:
-            tag = reader.uvarint()
+        while offset < len(message):
+            tag, offset = read_uvarint(message, offset)
             number = tag >> 3
             wire_type = tag & 7
             field_kind = _KINDS.get(number)
@@ -260,9 +265,9 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
                 kind = field_kind
                 if wire_type != WireType.CHUNK:
                     raise WireFormatError(f"it has wire type {wire_type}")  # noqa: TRY301 - handled below with the rest
-                body = reader.chunk()
+                body, offset = read_chunk(message, offset)
                 continue
-            value = reader.value(wire_type)
+            value, offset = read_value(message, offset, wire_type)
             if tag == _NODE_INFO_ID and isinstance(value, bytes) and _NODE_ID.fullmatch(value):
                 raise UndecodableRequestError(
                     None, "this is the node's P2P port; use the port from its priv_validator_laddr instead"
@@ -295,10 +300,10 @@ def _sign_vote_request(wire: privval_pb2.SignVoteRequest) -> SignVoteRequest:
     return SignVoteRequest(wire.chain_id, _vote(sent), wire.skip_extension_signing, address, sent.validator_index)
 
 
-def _sign_proposal_request(wire: privval_pb2.SignProposalRequest, body: bytes) -> SignProposalRequest:
+def _sign_proposal_request(wire: privval_pb2.SignProposalRequest) -> SignProposalRequest:
     if not wire.HasField("proposal"):
         raise UndecodableRequestError(RequestKind.SIGN_PROPOSAL, "the request contains no proposal")
-    return SignProposalRequest(wire.chain_id, _proposal(wire.proposal), _bytes_fields(body).get(_VALIDATOR, b""))
+    return SignProposalRequest(wire.chain_id, _proposal(wire.proposal), wire.validator)
 
 
 def _vote(wire: types_pb2.Vote) -> Vote:
@@ -464,36 +469,31 @@ def encode_signed_raw_bytes_response(signature: bytes) -> bytes:
 
 def decode_response(kind: RequestKind, message: bytes) -> Response:
     """Decode a signer's response to a request of this kind, without its length prefix. Raises `WireFormatError`."""
-    response = _bytes_fields(message).get(kind + 1)  # A response's field follows its request's.
-    if response is None:
-        raise WireFormatError(f"it is not a response to a {_describe(kind)}")
     try:
-        # In every kind of response, field 1 is the result and field 2 is the error.
-        body = _bytes_fields(response)
-        encoded_error = body.get(2)
-        if encoded_error is not None:
-            refusal = privval_pb2.RemoteSignerError.FromString(encoded_error)
-            return Response(error=refusal.description, error_code=refusal.code)
-        payload = body.get(1, b"")
-        match kind:
-            case RequestKind.PUB_KEY:
-                key = types_pb2.PublicKey.FromString(payload)
-                field = key.WhichOneof("sum")
-                return Response(pub_key=getattr(key, field) if field else b"")
-            case RequestKind.SIGN_VOTE:
-                vote = types_pb2.Vote.FromString(payload)
-                timestamp = Timestamp(vote.timestamp.seconds, vote.timestamp.nanos)
-                return Response(
-                    signature=vote.signature, extension_signature=vote.extension_signature, timestamp=timestamp
-                )
-            case RequestKind.SIGN_PROPOSAL:
-                return Response(signature=types_pb2.Proposal.FromString(payload).signature)
-            case RequestKind.SIGN_RAW_BYTES:
-                return Response(signature=payload)
-            case RequestKind.PING:
-                return Response(memberships=decode_memberships(body.get(_MEMBERSHIPS, b"")))
+        wire = privval_pb2.Message.FromString(message)
     except DecodeError as error:
         raise WireFormatError(f"the response to a {_describe(kind)} is not valid protobuf") from error
+    field = _RESPONSE_FIELDS[kind]
+    if wire.WhichOneof("sum") != field:
+        raise WireFormatError(f"it is not a response to a {_describe(kind)}")
+    response = getattr(wire, field)
+    if kind is not RequestKind.PING and response.HasField("error"):
+        return Response(error=response.error.description, error_code=response.error.code)
+    match kind:
+        case RequestKind.SIGN_VOTE:
+            vote = response.vote
+            time = vote.timestamp
+            timestamp = Timestamp(time.seconds, time.nanos)
+            return Response(signature=vote.signature, extension_signature=vote.extension_signature, timestamp=timestamp)
+        case RequestKind.SIGN_PROPOSAL:
+            return Response(signature=response.proposal.signature)
+        case RequestKind.SIGN_RAW_BYTES:
+            return Response(signature=response.signature)
+        case RequestKind.PUB_KEY:
+            key_field = response.pub_key.WhichOneof("sum")
+            return Response(pub_key=getattr(response.pub_key, key_field) if key_field else b"")
+        case RequestKind.PING:
+            return Response(memberships=decode_memberships(response.memberships))
 
 
 def _bytes_fields(message: bytes) -> dict[int, bytes]:

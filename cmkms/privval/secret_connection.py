@@ -34,6 +34,8 @@ DATA_BYTES = 1024
 """The maximum payload of a frame (`dataMaxSize` in Go)."""
 
 _LENGTH = struct.Struct("<I")
+_NONCE = struct.Struct("<4xQ")
+"""Four zero bytes, and then the frame's number."""
 _FRAME_BYTES = _LENGTH.size + DATA_BYTES
 _TAG_BYTES = 16
 
@@ -107,11 +109,12 @@ class CountingCipher:
             raise CipherError("cannot decrypt a frame: it was modified or is out of order") from None
 
     def _next_nonce(self) -> bytes:
-        """Count a frame and return its nonce: four zero bytes, and then its number in 64 little-endian bits."""
+        """Count a frame and return its nonce."""
         if self._frames >= MAX_FRAMES:
             raise CipherError("this direction of the connection has exhausted its nonces")
+        nonce = _NONCE.pack(self._frames)
         self._frames += 1
-        return bytes(4) + (self._frames - 1).to_bytes(8, "little")
+        return nonce
 
 
 class FrameSealer(CountingCipher):

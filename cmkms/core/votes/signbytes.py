@@ -29,11 +29,13 @@ from cmkms.core.votes.values import (
 )
 from cmkms.core.votes.wire import (
     ONE_BYTE,
-    WireReader,
     WireType,
     block_id_field,
     chunk_field,
     encode_uvarint,
+    read_chunk,
+    read_fields,
+    read_uvarint,
     timestamp_field,
     varint_field,
 )
@@ -129,6 +131,7 @@ def encode_sign_bytes(message: CanonicalMessage) -> bytes:
     return encode_uvarint(len(body)) + body
 
 
+@lru_cache(maxsize=16)  # With two nodes, the leader compares the same two votes several times.
 def parse_sign_bytes(data: bytes) -> CanonicalMessage:
     """Parse the length-prefixed sign-bytes of a vote or proposal.
 
@@ -148,10 +151,9 @@ def parse_sign_bytes(data: bytes) -> CanonicalMessage:
 
 def is_vote(data: bytes) -> bool:
     """Return True if the bytes could be a vote or proposal, meaning that the type field follows the length prefix."""
-    reader = WireReader(data)
     try:
-        reader.uvarint()  # Skip the length prefix.
-        first_tag = reader.uvarint()
+        _length, body_start = read_uvarint(data, 0)
+        first_tag, _ = read_uvarint(data, body_start)
     except WireFormatError:
         return False
     return first_tag == _TYPE_TAG
@@ -193,13 +195,7 @@ class _Fields:
     __slots__ = ("_values",)
 
     def __init__(self, data: bytes) -> None:
-        self._values: dict[int, int | bytes] = {}
-        reader = WireReader(data)
-        while not reader.at_end:
-            tag = reader.uvarint()
-            number = tag >> 3
-            wire_type = tag & 0b111
-            self._values[number] = reader.value(wire_type)
+        self._values = read_fields(data)
 
     def number(self, field: int) -> int:
         """Return an unsigned varint field, or 0 if it is absent."""
@@ -233,7 +229,7 @@ class _Fields:
 
 def _parse_leniently(data: bytes) -> CanonicalMessage:
     """Parse sign-bytes, tolerating unknown fields, any field order and trailing bytes. The caller rejects those."""
-    body = WireReader(data).chunk()  # Strip the length prefix.
+    body, _ = read_chunk(data, 0)  # Strip the length prefix.
     fields = _Fields(body)
     layout = _VOTE
     pol_round = 0

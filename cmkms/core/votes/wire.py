@@ -1,4 +1,4 @@
-"""Minimal protobuf primitives for the signing hot path: varints, fields and a message reader.
+"""Minimal protobuf primitives for the signing hot path: encoders and readers for varints and fields.
 
 A field starts with its tag, the varint `field number << 3 | wire type`. A varint holds seven bits per byte, lowest
 first, and sets the top bit of every byte but the last.
@@ -18,6 +18,7 @@ MAX_UVARINT_BYTES: Final = 10
 
 UINT64_MASK: Final = 0xFFFF_FFFF_FFFF_FFFF
 
+_TOO_LONG: Final = "a varint is longer than 64 bits"
 _CONTINUED: Final = 0x80
 ONE_BYTE: Final = tuple(bytes([value]) for value in range(_CONTINUED))
 """The varint encodings of 0 to 127, which include the tags of fields 1 to 15."""
@@ -38,6 +39,8 @@ class WireType(IntEnum):
 
 # A module constant is faster to look up than an enum member, so the signing hot path uses them, here and elsewhere.
 _CHUNK: Final = WireType.CHUNK
+_VARINT: Final = WireType.VARINT
+_FIXED_BYTES: Final[dict[int, int]] = {WireType.FIXED64: 8, WireType.FIXED32: 4}
 
 
 def encode_uvarint(value: int) -> bytes:
@@ -89,62 +92,60 @@ def timestamp_field(number: int, time: Timestamp) -> bytes:
     return message_field(number, varint_field(1, time.seconds) + varint_field(2, time.nanos))
 
 
-class WireReader:
-    """A sequential reader for one encoded message. Every method raises `WireFormatError` on truncated input."""
+# The readers take an offset into a complete message, and return a value and the offset after it. They raise
+# `WireFormatError` on truncated input.
 
-    __slots__ = ("_data", "_position")
 
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._position = 0
+def read_uvarint(data: bytes, start: int) -> tuple[int, int]:
+    """Read a varint of at most 64 bits. Like Go, accept encodings that are longer than necessary."""
+    offset = start
+    value = 0
+    shift = 0
+    try:
+        while (byte := data[offset]) >= _CONTINUED:
+            value |= (byte & 0x7F) << shift
+            shift += 7
+            offset += 1
+            if offset - start == MAX_UVARINT_BYTES:
+                raise WireFormatError(_TOO_LONG)
+    except IndexError:
+        raise WireFormatError("the message ends in the middle of a varint") from None
+    value |= byte << shift
+    if value > UINT64_MASK:
+        raise WireFormatError(_TOO_LONG)
+    return value, offset + 1
 
-    @property
-    def at_end(self) -> bool:
-        return self._position >= len(self._data)
 
-    def uvarint(self) -> int:
-        """Read a varint of at most 64 bits. Like Go, accept encodings that are longer than necessary."""
-        data = self._data
-        position = self._position
-        value = 0
-        shift = 0
-        try:
-            while (byte := data[position]) >= _CONTINUED:
-                value |= (byte & 0x7F) << shift
-                shift += 7
-                position += 1
-        except IndexError:
-            raise WireFormatError("the message ends in the middle of a varint") from None
-        value |= byte << shift
-        end = position + 1
-        if value > UINT64_MASK or end - self._position > MAX_UVARINT_BYTES:
-            raise WireFormatError("a varint is longer than 64 bits")
-        self._position = end
-        return value
+def read_value(data: bytes, start: int, wire_type: int) -> tuple[int | bytes, int]:
+    """Read a field's value: an integer for a varint, or bytes for any other wire type."""
+    if wire_type == _CHUNK:
+        return read_chunk(data, start)
+    if wire_type == _VARINT:
+        return read_uvarint(data, start)
+    if wire_type not in _FIXED_BYTES:
+        raise WireFormatError(f"a field has wire type {wire_type}, which does not exist in proto3")
+    return _take(data, start, _FIXED_BYTES[wire_type])
 
-    def take(self, length: int) -> bytes:
-        """Read exactly `length` bytes."""
-        end = self._position + length
-        if end > len(self._data):
-            raise WireFormatError(f"a field of {length} bytes runs past the end of the message")
-        taken = self._data[self._position : end]
-        self._position = end
-        return taken
 
-    def chunk(self) -> bytes:
-        """Read a length-delimited value."""
-        return self.take(self.uvarint())
+def read_chunk(data: bytes, start: int) -> tuple[bytes, int]:
+    """Read a length-delimited value."""
+    length, value_start = read_uvarint(data, start)
+    return _take(data, value_start, length)
 
-    def value(self, wire_type: int) -> int | bytes:
-        """Read a field's value: an integer for a varint, or bytes for any other wire type."""
-        match wire_type:
-            case WireType.VARINT:
-                return self.uvarint()
-            case WireType.CHUNK:
-                return self.chunk()
-            case WireType.FIXED64:
-                return self.take(8)
-            case WireType.FIXED32:
-                return self.take(4)
-            case _:
-                raise WireFormatError(f"a field has wire type {wire_type}, which does not exist in proto3")
+
+def _take(data: bytes, start: int, length: int) -> tuple[bytes, int]:
+    end = start + length
+    if end > len(data):
+        raise WireFormatError(f"a field of {length} bytes runs past the end of the message")
+    return data[start:end], end
+
+
+def read_fields(message: bytes) -> dict[int, int | bytes]:
+    """Return a message's fields by number, keeping the last of any duplicates."""
+    fields: dict[int, int | bytes] = {}
+    offset = 0
+    size = len(message)
+    while offset < size:
+        tag, offset = read_uvarint(message, offset)
+        fields[tag >> 3], offset = read_value(message, offset, wire_type=tag & 7)
+    return fields

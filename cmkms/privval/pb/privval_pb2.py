@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from cmkms.privval.pb import types_pb2 as cmkms_dot_privval_dot_pb_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63mkms/privval/pb/privval.proto\x12\rcmkms.privval\x1a\x1c\x63mkms/privval/pb/types.proto\"6\n\x11RemoteSignerError\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\"!\n\rPubKeyRequest\x12\x10\n\x08\x63hain_id\x18\x01 \x01(\t\"\x99\x01\n\x0ePubKeyResponse\x12)\n\x07pub_key\x18\x01 \x01(\x0b\x32\x18.cmkms.privval.PublicKey\x12/\n\x05\x65rror\x18\x02 \x01(\x0b\x32 .cmkms.privval.RemoteSignerError\x12\x15\n\rpub_key_bytes\x18\x03 \x01(\x0c\x12\x14\n\x0cpub_key_type\x18\x04 \x01(\t\"f\n\x0fSignVoteRequest\x12!\n\x04vote\x18\x01 \x01(\x0b\x32\x13.cmkms.privval.Vote\x12\x10\n\x08\x63hain_id\x18\x02 \x01(\t\x12\x1e\n\x16skip_extension_signing\x18\x03 \x01(\x08\"h\n\x12SignedVoteResponse\x12!\n\x04vote\x18\x01 \x01(\x0b\x32\x13.cmkms.privval.Vote\x12/\n\x05\x65rror\x18\x02 \x01(\x0b\x32 .cmkms.privval.RemoteSignerError\"R\n\x13SignProposalRequest\x12)\n\x08proposal\x18\x01 \x01(\x0b\x32\x17.cmkms.privval.Proposal\x12\x10\n\x08\x63hain_id\x18\x02 \x01(\t\"t\n\x16SignedProposalResponse\x12)\n\x08proposal\x18\x01 \x01(\x0b\x32\x17.cmkms.privval.Proposal\x12/\n\x05\x65rror\x18\x02 \x01(\x0b\x32 .cmkms.privval.RemoteSignerError\"M\n\x13SignRawBytesRequest\x12\x10\n\x08\x63hain_id\x18\x01 \x01(\t\x12\x11\n\traw_bytes\x18\x02 \x01(\x0c\x12\x11\n\tunique_id\x18\x03 \x01(\t\"\r\n\x0bPingRequest\"\x0e\n\x0cPingResponse\"\xfe\x03\n\x07Message\x12\x37\n\x0fpub_key_request\x18\x01 \x01(\x0b\x32\x1c.cmkms.privval.PubKeyRequestH\x00\x12\x39\n\x10pub_key_response\x18\x02 \x01(\x0b\x32\x1d.cmkms.privval.PubKeyResponseH\x00\x12;\n\x11sign_vote_request\x18\x03 \x01(\x0b\x32\x1e.cmkms.privval.SignVoteRequestH\x00\x12\x41\n\x14signed_vote_response\x18\x04 \x01(\x0b\x32!.cmkms.privval.SignedVoteResponseH\x00\x12\x43\n\x15sign_proposal_request\x18\x05 \x01(\x0b\x32\".cmkms.privval.SignProposalRequestH\x00\x12I\n\x18signed_proposal_response\x18\x06 \x01(\x0b\x32%.cmkms.privval.SignedProposalResponseH\x00\x12\x32\n\x0cping_request\x18\x07 \x01(\x0b\x32\x1a.cmkms.privval.PingRequestH\x00\x12\x34\n\rping_response\x18\x08 \x01(\x0b\x32\x1b.cmkms.privval.PingResponseH\x00\x42\x05\n\x03sumb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x63mkms/privval/pb/privval.proto\x12\rcmkms.privval\x1a\x1c\x63mkms/privval/pb/types.proto\"6\n\x11RemoteSignerError\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\"!\n\rPubKeyRequest\x12\x10\n\x08\x63hain_id\x18\x01 \x01(\t\"\x99\x01\n\x0ePubKeyResponse\x12)\n\x07pub_key\x18\x01 \x01(\x0b\x32\x18.cmkms.privval.PublicKey\x12/\n\x05\x65rror\x18\x02 \x01(\x0b\x32 .cmkms.privval.RemoteSignerError\x12\x15\n\rpub_key_bytes\x18\x03 \x01(\x0c\x12\x14\n\x0cpub_key_type\x18\x04 \x01(\t\"f\n\x0fSignVoteRequest\x12!\n\x04vote\x18\x01 \x01(\x0b\x32\x13.cmkms.privval.Vote\x12\x10\n\x08\x63hain_id\x18\x02 \x01(\t\x12\x1e\n\x16skip_extension_signing\x18\x03 \x01(\x08\"h\n\x12SignedVoteResponse\x12!\n\x04vote\x18\x01 \x01(\x0b\x32\x13.cmkms.privval.Vote\x12/\n\x05\x65rror\x18\x02 \x01(\x0b\x32 .cmkms.privval.RemoteSignerError\"f\n\x13SignProposalRequest\x12)\n\x08proposal\x18\x01 \x01(\x0b\x32\x17.cmkms.privval.Proposal\x12\x10\n\x08\x63hain_id\x18\x02 \x01(\t\x12\x12\n\tvalidator\x18\xea\x07 \x01(\x0c\"t\n\x16SignedProposalResponse\x12)\n\x08proposal\x18\x01 \x01(\x0b\x32\x17.cmkms.privval.Proposal\x12/\n\x05\x65rror\x18\x02 \x01(\x0b\x32 .cmkms.privval.RemoteSignerError\"M\n\x13SignRawBytesRequest\x12\x10\n\x08\x63hain_id\x18\x01 \x01(\t\x12\x11\n\traw_bytes\x18\x02 \x01(\x0c\x12\x11\n\tunique_id\x18\x03 \x01(\t\"\\\n\x16SignedRawBytesResponse\x12\x11\n\tsignature\x18\x01 \x01(\x0c\x12/\n\x05\x65rror\x18\x02 \x01(\x0b\x32 .cmkms.privval.RemoteSignerError\"\r\n\x0bPingRequest\"$\n\x0cPingResponse\x12\x14\n\x0bmemberships\x18\xed\x07 \x01(\x0c\"\x90\x05\n\x07Message\x12\x37\n\x0fpub_key_request\x18\x01 \x01(\x0b\x32\x1c.cmkms.privval.PubKeyRequestH\x00\x12\x39\n\x10pub_key_response\x18\x02 \x01(\x0b\x32\x1d.cmkms.privval.PubKeyResponseH\x00\x12;\n\x11sign_vote_request\x18\x03 \x01(\x0b\x32\x1e.cmkms.privval.SignVoteRequestH\x00\x12\x41\n\x14signed_vote_response\x18\x04 \x01(\x0b\x32!.cmkms.privval.SignedVoteResponseH\x00\x12\x43\n\x15sign_proposal_request\x18\x05 \x01(\x0b\x32\".cmkms.privval.SignProposalRequestH\x00\x12I\n\x18signed_proposal_response\x18\x06 \x01(\x0b\x32%.cmkms.privval.SignedProposalResponseH\x00\x12\x32\n\x0cping_request\x18\x07 \x01(\x0b\x32\x1a.cmkms.privval.PingRequestH\x00\x12\x34\n\rping_response\x18\x08 \x01(\x0b\x32\x1b.cmkms.privval.PingResponseH\x00\x12\x44\n\x16sign_raw_bytes_request\x18\t \x01(\x0b\x32\".cmkms.privval.SignRawBytesRequestH\x00\x12J\n\x19signed_raw_bytes_response\x18\n \x01(\x0b\x32%.cmkms.privval.SignedRawBytesResponseH\x00\x42\x05\n\x03sumb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -43,15 +43,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SIGNEDVOTERESPONSE']._serialized_start=430
   _globals['_SIGNEDVOTERESPONSE']._serialized_end=534
   _globals['_SIGNPROPOSALREQUEST']._serialized_start=536
-  _globals['_SIGNPROPOSALREQUEST']._serialized_end=618
-  _globals['_SIGNEDPROPOSALRESPONSE']._serialized_start=620
-  _globals['_SIGNEDPROPOSALRESPONSE']._serialized_end=736
-  _globals['_SIGNRAWBYTESREQUEST']._serialized_start=738
-  _globals['_SIGNRAWBYTESREQUEST']._serialized_end=815
-  _globals['_PINGREQUEST']._serialized_start=817
-  _globals['_PINGREQUEST']._serialized_end=830
-  _globals['_PINGRESPONSE']._serialized_start=832
-  _globals['_PINGRESPONSE']._serialized_end=846
-  _globals['_MESSAGE']._serialized_start=849
-  _globals['_MESSAGE']._serialized_end=1359
+  _globals['_SIGNPROPOSALREQUEST']._serialized_end=638
+  _globals['_SIGNEDPROPOSALRESPONSE']._serialized_start=640
+  _globals['_SIGNEDPROPOSALRESPONSE']._serialized_end=756
+  _globals['_SIGNRAWBYTESREQUEST']._serialized_start=758
+  _globals['_SIGNRAWBYTESREQUEST']._serialized_end=835
+  _globals['_SIGNEDRAWBYTESRESPONSE']._serialized_start=837
+  _globals['_SIGNEDRAWBYTESRESPONSE']._serialized_end=929
+  _globals['_PINGREQUEST']._serialized_start=931
+  _globals['_PINGREQUEST']._serialized_end=944
+  _globals['_PINGRESPONSE']._serialized_start=946
+  _globals['_PINGRESPONSE']._serialized_end=982
+  _globals['_MESSAGE']._serialized_start=985
+  _globals['_MESSAGE']._serialized_end=1641
 # @@protoc_insertion_point(module_scope)

@@ -51,12 +51,14 @@ class SignedVoteResponse(_message.Message):
     def __init__(self, vote: _Optional[_Union[_types_pb2.Vote, _Mapping[str, object]]] = ..., error: _Optional[_Union[RemoteSignerError, _Mapping[str, object]]] = ...) -> None: ...
 
 class SignProposalRequest(_message.Message):
-    __slots__ = ("proposal", "chain_id")
+    __slots__ = ("proposal", "chain_id", "validator")
     PROPOSAL_FIELD_NUMBER: _ClassVar[int]
     CHAIN_ID_FIELD_NUMBER: _ClassVar[int]
+    VALIDATOR_FIELD_NUMBER: _ClassVar[int]
     proposal: _types_pb2.Proposal
     chain_id: str
-    def __init__(self, proposal: _Optional[_Union[_types_pb2.Proposal, _Mapping[str, object]]] = ..., chain_id: _Optional[str] = ...) -> None: ...
+    validator: bytes
+    def __init__(self, proposal: _Optional[_Union[_types_pb2.Proposal, _Mapping[str, object]]] = ..., chain_id: _Optional[str] = ..., validator: _Optional[bytes] = ...) -> None: ...
 
 class SignedProposalResponse(_message.Message):
     __slots__ = ("proposal", "error")
@@ -76,16 +78,26 @@ class SignRawBytesRequest(_message.Message):
     unique_id: str
     def __init__(self, chain_id: _Optional[str] = ..., raw_bytes: _Optional[bytes] = ..., unique_id: _Optional[str] = ...) -> None: ...
 
+class SignedRawBytesResponse(_message.Message):
+    __slots__ = ("signature", "error")
+    SIGNATURE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    signature: bytes
+    error: RemoteSignerError
+    def __init__(self, signature: _Optional[bytes] = ..., error: _Optional[_Union[RemoteSignerError, _Mapping[str, object]]] = ...) -> None: ...
+
 class PingRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class PingResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("memberships",)
+    MEMBERSHIPS_FIELD_NUMBER: _ClassVar[int]
+    memberships: bytes
+    def __init__(self, memberships: _Optional[bytes] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("pub_key_request", "pub_key_response", "sign_vote_request", "signed_vote_response", "sign_proposal_request", "signed_proposal_response", "ping_request", "ping_response")
+    __slots__ = ("pub_key_request", "pub_key_response", "sign_vote_request", "signed_vote_response", "sign_proposal_request", "signed_proposal_response", "ping_request", "ping_response", "sign_raw_bytes_request", "signed_raw_bytes_response")
     PUB_KEY_REQUEST_FIELD_NUMBER: _ClassVar[int]
     PUB_KEY_RESPONSE_FIELD_NUMBER: _ClassVar[int]
     SIGN_VOTE_REQUEST_FIELD_NUMBER: _ClassVar[int]
@@ -94,6 +106,8 @@ class Message(_message.Message):
     SIGNED_PROPOSAL_RESPONSE_FIELD_NUMBER: _ClassVar[int]
     PING_REQUEST_FIELD_NUMBER: _ClassVar[int]
     PING_RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    SIGN_RAW_BYTES_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    SIGNED_RAW_BYTES_RESPONSE_FIELD_NUMBER: _ClassVar[int]
     pub_key_request: PubKeyRequest
     pub_key_response: PubKeyResponse
     sign_vote_request: SignVoteRequest
@@ -102,4 +116,6 @@ class Message(_message.Message):
     signed_proposal_response: SignedProposalResponse
     ping_request: PingRequest
     ping_response: PingResponse
-    def __init__(self, pub_key_request: _Optional[_Union[PubKeyRequest, _Mapping[str, object]]] = ..., pub_key_response: _Optional[_Union[PubKeyResponse, _Mapping[str, object]]] = ..., sign_vote_request: _Optional[_Union[SignVoteRequest, _Mapping[str, object]]] = ..., signed_vote_response: _Optional[_Union[SignedVoteResponse, _Mapping[str, object]]] = ..., sign_proposal_request: _Optional[_Union[SignProposalRequest, _Mapping[str, object]]] = ..., signed_proposal_response: _Optional[_Union[SignedProposalResponse, _Mapping[str, object]]] = ..., ping_request: _Optional[_Union[PingRequest, _Mapping[str, object]]] = ..., ping_response: _Optional[_Union[PingResponse, _Mapping[str, object]]] = ...) -> None: ...
+    sign_raw_bytes_request: SignRawBytesRequest
+    signed_raw_bytes_response: SignedRawBytesResponse
+    def __init__(self, pub_key_request: _Optional[_Union[PubKeyRequest, _Mapping[str, object]]] = ..., pub_key_response: _Optional[_Union[PubKeyResponse, _Mapping[str, object]]] = ..., sign_vote_request: _Optional[_Union[SignVoteRequest, _Mapping[str, object]]] = ..., signed_vote_response: _Optional[_Union[SignedVoteResponse, _Mapping[str, object]]] = ..., sign_proposal_request: _Optional[_Union[SignProposalRequest, _Mapping[str, object]]] = ..., signed_proposal_response: _Optional[_Union[SignedProposalResponse, _Mapping[str, object]]] = ..., ping_request: _Optional[_Union[PingRequest, _Mapping[str, object]]] = ..., ping_response: _Optional[_Union[PingResponse, _Mapping[str, object]]] = ..., sign_raw_bytes_request: _Optional[_Union[SignRawBytesRequest, _Mapping[str, object]]] = ..., signed_raw_bytes_response: _Optional[_Union[SignedRawBytesResponse, _Mapping[str, object]]] = ...) -> None: ...
