@@ -23,11 +23,10 @@ always gets that long.
 
 from collections import deque
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cmkms.common.timer import Handle, Timer
@@ -57,6 +56,8 @@ HEDGE_SECONDS: Final = 0.01
 A signature takes 1 ms within one site. Over longer distances every replica is asked, and those that already have the
 signature simply repeat it.
 """
+HEDGE_SECONDS_PER_BYTE: Final = 0.05 / 2**20
+"""The time added for a large request. Copies of a 1 MiB vote extension would only slow down the first replica."""
 LONE_REFUSAL_SECONDS: Final = 3.0
 """How long to hold a refusal from a minority of replicas. A node waits 5 s for a response."""
 STUCK_SECONDS: Final = 1.0
@@ -123,8 +124,7 @@ class NodeState(Struct, frozen=True):
     memberships: SavedReports = SavedReports()
 
 
-@dataclass(eq=False, slots=True)
-class _Call:
+class _Call(Struct, eq=False):
     """A request from the node. `respond` is None while the node is disconnected; it may still retry the request."""
 
     request: Request
@@ -146,8 +146,7 @@ class _Call:
             timer.cancel()
 
 
-@dataclass(eq=False, slots=True)
-class _PendingAnswer:
+class _PendingAnswer(Struct, eq=False):
     """A response that the relay is waiting for. `call` is None for a ping."""
 
     call: _Call | None
@@ -258,7 +257,8 @@ class Dispatcher:
         # Ask the first replica that is not stuck.
         for connection in tuple(self._connections):
             if self._send_to(call, connection):
-                call.timers.append(self._timer(HEDGE_SECONDS, lambda: self._hedge(call)))
+                patience = HEDGE_SECONDS + HEDGE_SECONDS_PER_BYTE * len(call.message)
+                call.timers.append(self._timer(patience, partial(self._hedge, call)))
                 break
         # If the node has used a key before, it can keep that one should the replicas not agree in time.
         if isinstance(request, PubKeyRequest) and self._node_key.was_used:
@@ -455,9 +455,9 @@ class Dispatcher:
         is_preferred = next(iter(self._connections)) is connection
         if not is_preferred:  # Move it to the front.
             self._connections = {connection: self._connections.pop(connection)} | self._connections
-        self._observer.answered(connection.name, self._clock() - call.since)
         call.answer = answer
         self._finish_call(call, answer)
+        self._observer.answered(connection.name, call.wait_seconds)
 
     def _count_refusal(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
         """Refuse the node's request once a majority has. Until then, give the other replicas some time to sign it."""
