@@ -1,7 +1,7 @@
 """Types for replicas' reports on nodes, requests and keys, shared by the peer protocol and monitoring."""
 
 from enum import StrEnum
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -125,7 +125,7 @@ class Stage(StrEnum):
     NODE_LINK = "node-link"
 
 
-class Stall(NamedTuple):
+class Stall(Struct, frozen=True):
     """The stage that is holding up a chain's votes, with specifics such as the replicas or the sentry concerned."""
 
     stage: Stage

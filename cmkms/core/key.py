@@ -43,12 +43,13 @@ class Granted(Struct, frozen=True):
         member_files = _guard_file_ids(roster)
         if not member_files:
             return False  # The roster is unsound, so its quorum size could even be zero.
+        roster_id = roster.id
         digest = digest_of(self.sign_bytes)
         # Count guard files instead of responses, so that a repeated response counts only once.
         accepted_by = {
             answer.file_id
             for answer in self.answers
-            if isinstance(answer.decision, Accepted) and answer.roster_id == roster.id and answer.digest == digest
+            if isinstance(answer.decision, Accepted) and answer.roster_id == roster_id and answer.digest == digest
         }
         return len(accepted_by & member_files) >= roster.needed
 

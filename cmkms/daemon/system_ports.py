@@ -4,6 +4,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from cmkms.cluster.peers.journal import PeerJournal
@@ -26,10 +27,8 @@ from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.ports import Environment, KeyHome, NetworkSetup, NodeView, Ports
 from cmkms.replica.rotation.files import retired_addresses
 
-
-def boottime() -> float:
-    """Return the seconds since boot, including time spent suspended. Leader leases use this clock."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+boottime: Final = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+"""Returns the seconds since boot, including time spent suspended. Leader leases use this clock."""
 
 
 class Schedule:
@@ -133,7 +132,7 @@ def system_ports(  # noqa: PLR0913 - one argument per collaborator
 
     def synced(chain_id: ChainId, seconds: float) -> None:
         services.recent.record_write(chain_id, seconds)
-        loop.call_soon(metrics.guard_fsync, chain_id, seconds)  # Deferred, so that the waiting vote is answered first.
+        metrics.guard_fsync(chain_id, seconds)
 
     return Ports(
         environment=Environment(boottime, time.time, loop.call_later, loop.call_soon, log),

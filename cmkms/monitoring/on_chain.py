@@ -58,7 +58,7 @@ class Block(NamedTuple):
     is_hearsay: bool = False
 
 
-class Tip(NamedTuple):
+class Tip(Struct, frozen=True):
     """A height that a chain has reached, and the Unix time of that block if it is known."""
 
     height: int = 0

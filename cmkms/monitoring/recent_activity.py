@@ -100,6 +100,8 @@ class RecentActivity:
 
     def record_write(self, chain_id: ChainId, seconds: float) -> None:
         self.writes.record_local(seconds)
+        if seconds < _REPORTED_SECONDS:
+            return  # So short a write explains no delay.
         if seconds < SLOW_SYNC_SECONDS:
             self.record_span(chain_id, Stall(Stage.DISK), seconds)
         else:  # A write blocks the event loop.

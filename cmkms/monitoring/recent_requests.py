@@ -1,13 +1,11 @@
 """A bounded record of the sign requests that all replicas have recently completed."""
 
-from collections import deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from math import inf
-from operator import attrgetter
 from typing import Final
 
 from cmkms.core.votes.names import ChainId
-from cmkms.monitoring.eviction import to_evict
 from cmkms.monitoring.timeline import CompletedRequest
 
 _VOTING_SECONDS: Final = 2.0
@@ -26,6 +24,8 @@ class RecentRequests:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._requests: dict[ChainId, deque[CompletedRequest]] = {}
+        self._counts = defaultdict[ChainId, Counter[str]](Counter)
+        """How many of each chain's requests are from each replica. Counting them anew would delay the next vote."""
         self._evicted_until: dict[ChainId, float] = {}
         self._unanswered: dict[ChainId, tuple[float, float]] = {}
         """The times of the first and last unanswered requests since the last signature, by chain."""
@@ -50,16 +50,24 @@ class RecentRequests:
             self._unanswered.pop(chain_id, None)
         requests = self._requests.setdefault(chain_id, deque())
         requests.append(request)
+        self._counts[chain_id][request.at] += 1
         if len(requests) > _MAX_REQUESTS:
             self._evict(chain_id)
 
     def _evict(self, chain_id: ChainId) -> None:
         """Drop the oldest request if it has expired, or else the oldest from the replica that has the most."""
         requests = self._requests[chain_id]
+        counts = self._counts[chain_id]
         now = self._clock()
-        is_oldest_expired = now - requests[0].when > _PROTECTED_SECONDS
-        evicted = requests[0] if is_oldest_expired else to_evict(requests, attrgetter("at"))
+        most = max(counts.values())
+        evicted = requests[0]
+        is_protected = counts[evicted.at] < most and now - evicted.when <= _PROTECTED_SECONDS
+        if is_protected:
+            evicted = next(request for request in requests if counts[request.at] == most)
         requests.remove(evicted)
+        counts[evicted.at] -= 1
+        if not counts[evicted.at]:
+            del counts[evicted.at]
         evicted_until = max(evicted.when, self.evicted_until(chain_id))
         self._evicted_until[chain_id] = min(evicted_until, now)  # A peer could report a time in the future.
 

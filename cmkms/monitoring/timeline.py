@@ -9,6 +9,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from cmkms.common.reports import SignEvent, Stage
 from cmkms.monitoring.eviction import to_evict
 from cmkms.monitoring.times import short_duration
@@ -34,7 +37,7 @@ class Period(NamedTuple):
     end: float
 
 
-class Span(NamedTuple):
+class Span(Struct, frozen=True):
     """A period spent in one stage. `detail` names the replicas, node or sentry concerned."""
 
     stage: Stage
@@ -82,10 +85,10 @@ def _merge(new: Span, old: Span) -> Span:
     """Return a span that covers both, with the detail of whichever has one."""
     # Rank first by having a detail, and then by being local, because a peer's text is shown as a quotation.
     described = max(new, old, key=lambda span: (bool(span.detail), span.is_local))
-    return described._replace(start=min(new.start, old.start), end=max(new.end, old.end))
+    return replace(described, start=min(new.start, old.start), end=max(new.end, old.end))
 
 
-class CompletedRequest(NamedTuple):
+class CompletedRequest(Struct, frozen=True):
     """A completed sign request.
 
     Attributes:

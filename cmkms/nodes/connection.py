@@ -131,7 +131,7 @@ class NodeConnection(asyncio.Protocol):
     """
 
     def __init__(self, address: ValidatorAddress, caller: Connector) -> None:
-        self.address = address
+        self.use_address(address)
         self._caller = caller
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
@@ -241,9 +241,9 @@ class NodeConnection(asyncio.Protocol):
         """The remote ID if it outlasts a restart, as a relay's or a pinned one does, or else None."""
         return self.remote_id if self.relay or self.address.node_id else None
 
-    @property
-    def _name(self) -> str:
-        return str(self.address)
+    def use_address(self, address: ValidatorAddress) -> None:
+        self.address = address
+        self._name = str(address)
 
     def hang_up(self) -> None:
         """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""

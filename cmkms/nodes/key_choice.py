@@ -11,6 +11,7 @@ from cmkms.keys.ed25519 import ADDRESS_BYTES
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.privval.messages import PubKeyRequest, Request, SignProposalRequest, SignVoteRequest
 
+_KEY_NAMING_REQUESTS: Final = (SignVoteRequest, SignProposalRequest, PubKeyRequest)
 _UNUSED_HEIGHTS: Final = 3
 """After this many heights without a vote, the RPC result is assumed wrong. A slow node misses only one height."""
 
@@ -20,7 +21,7 @@ def named_key(request: Request) -> bytes | None:
 
     Some forks identify a validator in a vote by something other than the hash of its key.
     """
-    if not isinstance(request, PubKeyRequest | SignVoteRequest | SignProposalRequest):
+    if not isinstance(request, _KEY_NAMING_REQUESTS):
         return None
     address = request.validator
     is_key_hash = len(address) == ADDRESS_BYTES and any(address)

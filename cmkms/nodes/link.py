@@ -169,7 +169,7 @@ class NodeLink:
         self.address = address
         self._name = str(address)
         if self.connection is not None:
-            self.connection.address = address
+            self.connection.use_address(address)
 
     def seen(self, chain_id: ChainId) -> NodeSeen:
         """The node's state, as reported to other replicas."""

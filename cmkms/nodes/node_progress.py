@@ -26,6 +26,12 @@ class NodeProgress:
     def follow(self, request: Request) -> None:
         """Update the progress from one of the node's requests."""
         match request:
+            case SignVoteRequest():
+                self.height = request.vote.height
+                self.unvoted = 0
+            case SignProposalRequest():
+                self.height = request.proposal.height
+                self.unvoted = 0
             case PubKeyRequest(height=height, unvoted=unvoted, validator=validator) if unvoted or validator:
                 # Only a relay fills in these fields. It sees all of the node's requests, so adopt its counts.
                 self.height = height
@@ -35,9 +41,3 @@ class NodeProgress:
                 if self.height > 0:
                     self.height += 1
                 self.unvoted += 1
-            case SignVoteRequest():
-                self.height = request.vote.height
-                self.unvoted = 0
-            case SignProposalRequest():
-                self.height = request.proposal.height
-                self.unvoted = 0

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Protocol
 
 from msgspec import Struct
@@ -185,17 +186,17 @@ class SignerEndpoint(NodeConnection):
             self._key_choice.address = named_address.hex().upper()
         self._current_key = self._key_of(self._key_choice.address)
         match request:
+            case SignVoteRequest():
+                self._submit(request)
+            case SignProposalRequest():
+                self._with_node_key(request, partial(self._submit, request))
+            case SignRawBytesRequest():
+                self._with_node_key(request, partial(self._sign_raw_bytes, request))
             case PubKeyRequest(chain_id=chain_id, unvoted=0) if named_address:
                 # A relay has seen this address in a vote and needs exactly that key, so there is nothing to choose.
                 self._send_pub_key(chain_id)
             case PubKeyRequest(chain_id=chain_id):
                 self._choose_key(request, lambda: self._send_pub_key(chain_id))
-            case SignVoteRequest():
-                self._submit(request)
-            case SignProposalRequest():
-                self._with_node_key(request, lambda: self._submit(request))
-            case SignRawBytesRequest():
-                self._with_node_key(request, lambda: self._sign_raw_bytes(request))
 
     def _select_chain(self, chain_id: ChainId) -> bool:
         """Switch to the chain that a request names, if this replica serves it at the node's address.
@@ -232,12 +233,8 @@ class SignerEndpoint(NodeConnection):
 
     def _submit(self, request: SignVoteRequest | SignProposalRequest) -> None:
         self._update_complaint(request.chain_id)
-        pending = PendingRequest(
-            request,
-            lambda answer: self._send_answer(pending, answer),
-            self._close_because_cut_off,
-            node_id=self.node_id,
-        )
+        send_answer = partial(self._send_answer, request)
+        pending = PendingRequest(request, send_answer, self._close_because_cut_off, node_id=self.node_id)
         self._pending = pending
         self._current_key.signer.submit(pending)
 
@@ -325,10 +322,11 @@ class SignerEndpoint(NodeConnection):
             self._keys.log_if_changed(self.chain_id, self._name, self._current_key.key.address)
         self._send_message(answer)
 
-    def _send_answer(self, pending: PendingRequest, answer: Answer) -> None:
-        if self._pending is not pending:
+    def _send_answer(self, request: SignVoteRequest | SignProposalRequest, answer: Answer) -> None:
+        pending = self._pending
+        if not isinstance(pending, PendingRequest) or pending.request is not request:
             raise BrokenInvariantError("received an answer to a request that is not pending")
-        self._answer_pending(encode_answer(pending.request, pending.sign_bytes, answer))
+        self._answer_pending(encode_answer(request, pending.sign_bytes, answer))
         # The loop sends the response before it runs this callback, so the node never waits for logging.
         self._loop.call_soon(self._current_key.observer.signed, self._sign_event(pending, answer))
         self._handle_queued()

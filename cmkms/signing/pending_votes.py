@@ -2,16 +2,15 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from cmkms.common.reports import Stage
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.decide import Blocked, Conflict, Decision, Refused, RefusedBecause, Regression, TimestampDiffers
 from cmkms.core.guard.messages import Accept, Answered, Peeked, digest_of
 from cmkms.core.key import Granted
-from cmkms.core.votes.hrs import HRS, MAX_ROUND, Step, end_of
+from cmkms.core.votes.hrs import HRS, MAX_ROUND, NEVER, Step, end_of
 from cmkms.core.votes.signbytes import differ_only_in_timestamp, proposal_sign_bytes, vote_sign_bytes
 from cmkms.core.votes.values import BlockID
 from cmkms.privval.messages import SignVoteRequest
@@ -44,8 +43,7 @@ def _no_redirect() -> None:
     """Do nothing."""
 
 
-@dataclass(eq=False, slots=True)
-class PendingRequest:
+class PendingRequest(Struct, eq=False):
     """A sign request awaiting its answer, from either a local node or the peer named in `forwarded_by`.
 
     `answer` is called at most once. `redirect` tells the node or peer to try another replica. A request is waiting for
@@ -59,8 +57,9 @@ class PendingRequest:
     forwarded_by: str = ""
     node_id: str | None = None
     """The lasting ID of the node or its relay, or None if it has none."""
-    hrs: HRS = field(init=False)
-    sign_bytes: bytes = field(init=False)
+    hrs: HRS = NEVER
+    sign_bytes: bytes = b""
+    """Like `hrs`, this is derived from the request."""
     vote: PendingVote | None = None
     route: ViaPeer | None = None
     forward_ids: list[int] = field(default_factory=list)
@@ -78,8 +77,7 @@ class PendingRequest:
         return request.vote.block_id if isinstance(request, SignVoteRequest) else request.proposal.block_id
 
 
-@dataclass(eq=False, slots=True)
-class PendingVote:
+class PendingVote(Struct, eq=False):
     """The request to the guards for one HRS, and the responses that `MajorityQuorum` has counted.
 
     `on_decided` is called once with the result.
@@ -91,7 +89,7 @@ class PendingVote:
     waiting: list[PendingRequest] = field(default_factory=list)
     conflicting_requests: list[PendingRequest] = field(default_factory=list)
     """Requests for a different vote at the same HRS. They are tried once this vote is decided."""
-    sign_bytes: bytes = field(init=False)
+    sign_bytes: bytes = b""
     """The bytes that the guards are asked to accept: the requested ones, or a variant that a guard already has."""
     accept_request: Accept | None = None
     """The in-flight request to the guards, or None."""

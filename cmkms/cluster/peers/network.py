@@ -281,8 +281,7 @@ class PeerNetwork:
 
     # ------------------------------------------------------------------------------------------- called by the sessions
 
-    def clock(self) -> float:
-        return time.perf_counter()
+    clock = staticmethod(time.perf_counter)
 
     def hello(self) -> Hello:
         return self._handlers.hello()

@@ -57,6 +57,8 @@ _TICK_SECONDS: Final = 0.2
 _KEEPALIVE_SECONDS: Final = 0.1
 """The idle time after which the next tick sends a heartbeat."""
 
+_SESSION_MESSAGES: Final = frozenset({Hello, Declined, Echo, Goodbye})
+"""The messages that concern the session itself."""
 _MAX_ECHOES: Final = 8
 """Upper bound on unanswered echoes. One is sent on every tick."""
 
@@ -248,21 +250,18 @@ class Session(asyncio.Protocol):
 
     def _handle_next_event(self) -> bool:
         """Handle the next frame or, after the last one, the loss of the connection. Return True if more may remain."""
-        unread_before = self._frames.unread
-        if unread_before and not self.end_reason:
-            self._run_callback(self._handle_next_frame)
-        has_consumed_frame = self._frames.unread < unread_before
-        if has_consumed_frame:
-            return self._is_connection_lost or self._frames.unread > 0
+        try:
+            frame = None if self.end_reason else self._frames.next_frame()
+            if frame is not None:
+                self._call_handler(self._handle_message if self.is_established else self._handle_handshake, frame)
+                return self._is_connection_lost or self._frames.unread > 0
+        except Exception as error:  # noqa: BLE001 - the event loop would swallow it
+            self._fail(error)
         if self._is_connection_lost:
             if not self.over.done():
                 self.over.set_result(None)
             self._run_callback(self.end, self._explain_end(self._connection_error))
         return False
-
-    def _handle_next_frame(self) -> None:
-        if (frame := self._frames.next_frame()) is not None:
-            self._call_handler(self._handle_message if self.is_established else self._handle_handshake, frame)
 
     def _call_handler[Input](self, handler: Callable[[Input], None], argument: Input) -> None:
         """Call a handler. An error drops the message or, before the hellos are exchanged, ends the session.
@@ -284,9 +283,14 @@ class Session(asyncio.Protocol):
                 self.end("internal error in cmkms")
 
     def _handle_message(self, frame: bytes) -> None:
-        match message := decode(frame):
-            case None:
-                pass  # This is an optional message that we do not know.
+        message = decode(frame)
+        if type(message) in _SESSION_MESSAGES:
+            self._handle_session_message(message)
+        elif message is not None:  # None stands for an optional message that we do not know.
+            self._owner.received(self, message)
+
+    def _handle_session_message(self, message: Message | None) -> None:
+        match message:
             case Hello():
                 raise PeerProtocolError("received a second hello in the same session")
             case Declined(reason=reason):
@@ -297,8 +301,6 @@ class Session(asyncio.Protocol):
                 self._record_round_trip()
             case Goodbye():
                 self.has_said_goodbye = True
-                self._owner.received(self, message)
-            case _:
                 self._owner.received(self, message)
 
     def _record_round_trip(self) -> None:
@@ -435,11 +437,15 @@ class Session(asyncio.Protocol):
         return f"the connection was lost: {getattr(error, 'strerror', None) or error}"
 
     def _run_callback(self, callback: Callable[..., None], *args: object) -> None:
-        """Run an event loop callback. A `PeerError` ends this session, and any other error terminates the process."""
         try:
             callback(*args)
-        except PeerError as error:
-            self.end(str(error))
         except Exception as error:  # noqa: BLE001 - the event loop would swallow it
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        """End this session. Any error but a `PeerError` also terminates the process."""
+        if isinstance(error, PeerError):
+            self.end(str(error))
+        else:
             self.end("internal error in cmkms")
             self._owner.fatal(error)

@@ -16,16 +16,16 @@ request's height/round/step (HRS):
 This module performs no I/O and reads no clock. `guard.py` calls it and writes the record.
 """
 
-from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from cmkms.core.guard.custody import Holder
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.roster_id import RosterId
-from cmkms.core.votes.hrs import HRS, chain_and_hrs_of, end_of
+from cmkms.core.votes.hrs import HRS, NEVER, chain_and_hrs_of, end_of
 from cmkms.core.votes.names import number_of, signs_for
 from cmkms.core.votes.signbytes import differ_only_in_timestamp
 
@@ -48,24 +48,23 @@ class RefusedBecause(Enum):
     CEILING = "too far ahead"
 
 
-@dataclass(frozen=True, slots=True)
-class AcceptRequest:
+class AcceptRequest(Struct, frozen=True):
     """A leader's request that a guard accept `sign_bytes`, which are canonical and length-prefixed.
 
-    The chain ID and HRS are parsed from these bytes, so a request cannot claim one height and sign another. The
+    The chain ID and HRS are always parsed from these bytes, so a request cannot claim one height and sign another. The
     constructor raises `SignBytesError` if `chain_and_hrs_of` rejects them.
     """
 
     key_hash: bytes
     roster_id: RosterId
     sign_bytes: bytes
-    chain_id: str = field(init=False)
-    hrs: HRS = field(init=False)
+    chain_id: str = ""
+    hrs: HRS = NEVER
 
     def __post_init__(self) -> None:
         chain_id, hrs = chain_and_hrs_of(self.sign_bytes)
-        object.__setattr__(self, "chain_id", chain_id)  # A frozen dataclass rejects plain assignment.
-        object.__setattr__(self, "hrs", hrs)
+        force_setattr(self, "chain_id", chain_id)
+        force_setattr(self, "hrs", hrs)
 
 
 class Accepted(Struct, frozen=True):

@@ -58,7 +58,7 @@ class OpenFile:
 
     def __init__(self, path: Path, descriptor: int) -> None:
         """Lock the file. Raises `AlreadyLockedError` if it is in use, or `OSError` if it is not a regular file."""
-        self._path = path
+        self._path = str(path)  # A `Path` would have to be converted after every write.
         self._descriptor = descriptor
         try:
             # Use flock() because an fcntl() lock is dropped as soon as the process closes any descriptor for the file.

@@ -60,8 +60,10 @@ class LivenessMarker:
     def write(self, record: GuardRecord, now: float) -> None:
         """Vouch for `record`. Call this only while the guard is known to have lost no votes."""
         if self._file is not None:
-            with suppress(OSError):
+            try:  # noqa: SIM105 - `suppress` would add three calls to every vote
                 os.pwrite(self._file, _LAYOUT.pack(record.sequence, now, state_digest(record)), 0)
+            except OSError:
+                pass
 
     def close(self) -> None:
         """Close the marker, leaving it in place for the next process that opens this guard."""

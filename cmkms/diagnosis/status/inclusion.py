@@ -95,13 +95,13 @@ def evaluate_inclusion(seen: Observations, now: float) -> Inclusion:
 
 
 def _is_inclusion_recent(seen: Observations, now: float) -> bool:
-    height, included_at = seen.blocks.included
-    if included_at is None or now - included_at > seen.max_age:
+    included = seen.blocks.included
+    if included.time is None or now - included.time > seen.max_age:
         return False
     if seen.last_vote is None or not seen.last_vote.is_signed:
         return True
     # A lagging sentry keeps showing blocks that are new to it, so their age is also measured in the node's heights.
-    blocks_behind = seen.last_vote.height - height - MAX_LAG_BLOCKS
+    blocks_behind = seen.last_vote.height - included.height - MAX_LAG_BLOCKS
     return blocks_behind * seen.blocks.block_seconds <= seen.max_age
 
 

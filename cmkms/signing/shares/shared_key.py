@@ -6,10 +6,10 @@ own share. This module performs no I/O.
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cmkms.common.timer import Handle, Timer
@@ -45,8 +45,7 @@ _NO_ATTEMPT: Final = 0
 """The attempt number of a request that asks only for new commitments."""
 
 
-@dataclass(eq=False, slots=True)
-class _SigningSession:
+class _SigningSession(Struct, eq=False):
     """Signatures that are produced together: a vote or proposal with any extension, or a single other message."""
 
     hrs: HRS
