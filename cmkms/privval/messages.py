@@ -37,7 +37,7 @@ from cmkms.core.votes.wire import (
     message_field,
     read_chunk,
     read_fields,
-    read_uvarint,
+    read_tag,
     read_value,
     timestamp_field,
     varint_field,
@@ -91,7 +91,7 @@ MAX_CHAIN_STATE_BYTES = 1024
 """Upper bound on the encoded chain state, which is a few numbers and a chain ID."""
 _REPLICA_ID = re.compile(rb"[A-Za-z0-9._-]{1,32}")
 
-_NODE_INFO_ID = 2 << 3 | WireType.CHUNK
+_NODE_INFO_ID = 2
 _NODE_ID = re.compile(rb"[0-9a-f]{40}")
 """Matches a node ID, which lets us detect that we dialed the node's P2P port by mistake.
 
@@ -255,11 +255,11 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
     unknown_kind: int | None = None
     body = b""
     offset = 0
+    count = 0
     try:
         while offset < len(message):
-            tag, offset = read_uvarint(message, offset)
-            number = tag >> 3
-            wire_type = tag & 7
+            count += 1
+            number, wire_type, offset = read_tag(message, offset, count)
             field_kind = _KINDS.get(number)
             if field_kind is not None:
                 kind = field_kind
@@ -268,7 +268,7 @@ def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
                 body, offset = read_chunk(message, offset)
                 continue
             value, offset = read_value(message, offset, wire_type)
-            if tag == _NODE_INFO_ID and isinstance(value, bytes) and _NODE_ID.fullmatch(value):
+            if number == _NODE_INFO_ID and isinstance(value, bytes) and _NODE_ID.fullmatch(value):
                 raise UndecodableRequestError(
                     None, "this is the node's P2P port; use the port from its priv_validator_laddr instead"
                 )

@@ -16,6 +16,9 @@ from cmkms.core.votes.values import BlockID, Timestamp
 MAX_UVARINT_BYTES: Final = 10
 """Enough for 64 bits at seven per byte. Go's `binary.ReadUvarint` and all protobuf decoders use this limit."""
 
+MAX_FIELDS: Final = 100
+"""Upper bound on the fields of one message. Real ones have a few, and a megabyte of them would stall every chain."""
+
 UINT64_MASK: Final = 0xFFFF_FFFF_FFFF_FFFF
 
 _TOO_LONG: Final = "a varint is longer than 64 bits"
@@ -116,6 +119,14 @@ def read_uvarint(data: bytes, start: int) -> tuple[int, int]:
     return value, offset + 1
 
 
+def read_tag(data: bytes, start: int, position: int) -> tuple[int, int, int]:
+    """Read the number and the wire type of a field, which is at this `position` in its message, counting from 1."""
+    if position > MAX_FIELDS:
+        raise WireFormatError(f"it has more than {MAX_FIELDS} fields")
+    tag, end = read_uvarint(data, start)
+    return tag >> 3, tag & 7, end
+
+
 def read_value(data: bytes, start: int, wire_type: int) -> tuple[int | bytes, int]:
     """Read a field's value: an integer for a varint, or bytes for any other wire type."""
     if wire_type == _CHUNK:
@@ -144,8 +155,9 @@ def read_fields(message: bytes) -> dict[int, int | bytes]:
     """Return a message's fields by number, keeping the last of any duplicates."""
     fields: dict[int, int | bytes] = {}
     offset = 0
-    size = len(message)
-    while offset < size:
-        tag, offset = read_uvarint(message, offset)
-        fields[tag >> 3], offset = read_value(message, offset, wire_type=tag & 7)
+    count = 0
+    while offset < len(message):
+        count += 1
+        number, wire_type, offset = read_tag(message, offset, count)
+        fields[number], offset = read_value(message, offset, wire_type)
     return fields

@@ -6,9 +6,11 @@ import pytest
 
 from cmkms.nodes.relay.dispatcher import HEDGE_SECONDS, LONE_REFUSAL_SECONDS, MAX_RESPONSE_SECONDS
 from cmkms.nodes.relay.listener import MAX_UNKNOWN_CALLERS
-from judge.wire import ErrorReply, PubKeyReply, PubKeyRequest, decode_reply
+from judge.chain import block_id
+from judge.values import MessageType, Time, Vote
+from judge.wire import ErrorReply, PubKeyReply, PubKeyRequest, SignVoteRequest, decode_reply
 from tests.sim.relay.loop import on
-from tests.sim.relay.world import CHAIN, KEY, LIES, LISTEN, Replica, hold, refuse, sign, simulated
+from tests.sim.relay.world import ADDRESS, CHAIN, KEY, LIES, LISTEN, Replica, hold, refuse, sign, simulated
 
 SIGNED = 0.005
 """The signing deadline in the absence of faults, in seconds."""
@@ -34,6 +36,24 @@ async def test_partitioned_replica_delays_signing_by_ten_milliseconds(world):
     for first, *others in took:
         assert HEDGE_SECONDS <= first < HEDGE_SECONDS + SIGNED
         assert max(others) < SIGNED
+
+
+@pytest.mark.parametrize(("extension_bytes", "copies"), [(32, 3), (2**20, 1)])
+@simulated
+async def test_large_request_gets_more_time_before_every_replica_is_asked(world, extension_bytes, copies):
+    await up(world)
+    received = []
+    for replica in world.replicas:
+        replica.seconds = 3 * HEDGE_SECONDS
+        replica.answer = lambda request: received.append(request) or sign(request)
+    vote = Vote(
+        MessageType.PRECOMMIT, 2, 0, block_id(2, 0), Time(1_700_000_002), ADDRESS, extension=bytes(extension_bytes)
+    )
+
+    answer, _ = await world.node.ask(SignVoteRequest(CHAIN, vote))
+
+    assert not isinstance(decode_reply(answer), ErrorReply)
+    assert len(received) == copies
 
 
 @simulated

@@ -3,9 +3,10 @@
 import pytest
 
 from cmkms.core.votes.values import GO_ZERO_TIME, SignedMsgType, Timestamp, Vote
+from cmkms.core.votes.wire import MAX_FIELDS, chunk_field, message_field
 from cmkms.privval.errors import RequestKind, UndecodableRequestError
 from cmkms.privval.message_reader import MAX_REQUEST_BYTES
-from cmkms.privval.messages import SignVoteRequest, decode_request, encode_request
+from cmkms.privval.messages import PingRequest, SignVoteRequest, decode_request, encode_request
 from cmkms.privval.pb import privval_pb2 as pb
 from cmkms.privval.pb import types_pb2
 from tests.support.privval_vectors import BLOCK, MESSAGES, TIME
@@ -174,6 +175,29 @@ def test_malformed_request_gets_error_of_matching_type(kind, rest):
 @pytest.mark.parametrize("field", [2, 4, 6, 8, 10])
 def test_non_request_message_cannot_be_answered(field):
     assert refusal(nested(field, b"")).kind is None
+
+
+UNKNOWN_FIELD = b"\x78\x00"
+ENDLESS_VARINT = b"\xff" * 2**20
+COUNTLESS_FIELDS = UNKNOWN_FIELD * 2**19
+
+
+@pytest.mark.parametrize(
+    ("flood", "limit"), [(ENDLESS_VARINT, "64 bits"), (COUNTLESS_FIELDS, "100 fields")], ids=["varint", "fields"]
+)
+def test_reading_stops_at_the_limit_and_not_at_the_end_of_the_message(flood, limit):
+    assert limit in refusal(flood).reason
+    assert limit in refusal(MESSAGES["vote_request"] + flood).reason
+    assert limit in str(refusal(message_field(RequestKind.PUB_KEY, chunk_field(1003, flood))).__cause__)
+    # An invalid ping cannot be refused, so its contents are ignored.
+    assert decode_request(message_field(RequestKind.PING, flood + chunk_field(1000, b"kms-0"))) == PingRequest()
+
+
+def test_request_with_the_most_fields_allowed_is_decoded():
+    request = MESSAGES["vote_request"]
+
+    assert decode_request(UNKNOWN_FIELD * (MAX_FIELDS - 1) + request) == decode_request(request)
+    assert "fields" in refusal(UNKNOWN_FIELD * MAX_FIELDS + request).reason
 
 
 def test_p2p_port_is_recognized():
