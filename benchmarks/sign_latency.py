@@ -101,12 +101,16 @@ class Measurement:
         for number, step in enumerate(steps):
             if per_second:
                 time.sleep(max(0.0, started_at + number / per_second - time.monotonic()))
-            exchanges = _request_together(step, self.pub_key)
-            self.observations += exchanges
-            self.waits.append(exchanges[-1].answered_at - exchanges[0].asked_at)
+            self.waits.append(self.time_step(step))
         self.seconds += time.monotonic() - started_at
         self.cpu_seconds += cpu_seconds(*pids) - cpu_before
         self.memory = max(map(resident_megabytes, pids))
+
+    def time_step(self, step: Step) -> float:
+        """Request one signature, keep the exchanges for `verify`, and return the seconds until every node has it."""
+        exchanges = _request_together(step, self.pub_key)
+        self.observations += exchanges
+        return exchanges[-1].answered_at - exchanges[0].asked_at
 
     def verify(self) -> None:
         """Exit unless every request got a valid signature."""
@@ -162,7 +166,7 @@ def _measure(contenders: list[Contender], transport: str, options: argparse.Name
     with ExitStack() as stack:
         for contender in contenders:
             with ThreadPoolExecutor(1) as pool:
-                starting = pool.submit(_start, contender, transport, stack)
+                starting = pool.submit(start, contender, transport, stack)
                 while wait([starting], PING_SECONDS).not_done:
                     _ping(measurements)
             measurements.append(starting.result())
@@ -178,7 +182,7 @@ def _measure(contenders: list[Contender], transport: str, options: argparse.Name
     return measurements
 
 
-def _start(contender: Contender, transport: str, stack: ExitStack) -> Measurement:
+def start(contender: Contender, transport: str, stack: ExitStack) -> Measurement:
     """Start a signer in a new home and warm it up. It runs until `stack` is closed."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cmkms-bench-")))
     address = "tcp://127.0.0.1:0" if transport == "tcp" else f"unix://{directory}/node.sock"
@@ -199,11 +203,11 @@ def _ping(measurements: list[Measurement]) -> None:
             node.request(encode_request(PingRequest()))
 
 
-def table(measurements: list[Measurement], title: str) -> Table:
+def table(measurements: list[Measurement], title: str, earlier_commit: str) -> Table:
     """Return a table with a row per signer and transport, including its p50 relative to baselines."""
     out = Table(title=title, title_justify="left", header_style="bold", box=box.SIMPLE_HEAD, padding=(0, 0, 0, 1))
     out.add_column("signer", no_wrap=True)
-    for heading in ("p50", "p90", "p99", "max", "sig/s", "CPU", "RSS", "/go", "/x1", "/x3"):
+    for heading in ("p50", "p90", "p99", "max", "sig/s", "CPU", "RSS", "/go", "/x1", "/x3", "/old"):
         out.add_column(heading, justify="right", no_wrap=True)
     for measurement in measurements:
         latency = measurement.latency
@@ -217,13 +221,14 @@ def table(measurements: list[Measurement], title: str) -> Table:
             _ratio(measurement, measurements, REFERENCE),
             _ratio(measurement, measurements, Standalone.name),
             _ratio(measurement, measurements, _baseline_name(measurement.contender)),
+            _ratio(measurement, measurements, f"{measurement.contender.name} {earlier_commit}"),
         )
     return out
 
 
 def _baseline_name(contender: Contender) -> str:
     """Return the name of the three-replica baseline, which runs the same release as `contender`."""
-    release = contender.release if isinstance(contender, DirectCluster) else CHECKOUT
+    release = contender.release if isinstance(contender, DirectCluster | RelayedCluster) else CHECKOUT
     return DirectCluster(at_leader=True, release=release).name
 
 
@@ -279,7 +284,7 @@ def parse_arguments(argv: list[str]) -> argparse.Namespace:
     )
     parser.add_argument("--without-go", action="store_true", help=f"skip {REFERENCE}")
     parser.add_argument("--tmkms", type=Path, metavar="FILE", help="also measure this tmkms executable")
-    parser.add_argument("--against", metavar="COMMIT", help="also measure three replicas of this earlier commit")
+    parser.add_argument("--against", metavar="COMMIT", help="also measure the clusters of this earlier commit")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to this file")
     return parser.parse_args(argv)
 
@@ -297,7 +302,9 @@ def compare(options: argparse.Namespace, releases: list[Release]) -> None:
     """Measure the signers in turn and print the results."""
     console = wide_console()
     reference = [] if options.without_go else reference_signer(options.with_go, console)
-    contenders: list[Contender] = [RelayedCluster(two_nodes=False), RelayedCluster(two_nodes=True)]
+    contenders: list[Contender] = []
+    for two_nodes in (False, True):
+        contenders += [RelayedCluster(two_nodes=two_nodes, release=release) for release in releases]
     for shares in (False, True):
         contenders += [DirectCluster(at_leader=True, shares=shares, release=release) for release in releases]
     contenders += [DirectCluster(at_leader=False), Standalone(), *reference]
@@ -308,13 +315,15 @@ def compare(options: argparse.Namespace, releases: list[Release]) -> None:
         for transport in options.transport or ["tcp", "unix"]:
             measurements += measure(contenders, transport, options)
     pace = f"{options.paced:g} per second" if options.paced else "back to back"
-    console.print(table(measurements, f"{options.rounds} rounds of {options.heights * 3} signatures, {pace}"))
+    title = f"{options.rounds} rounds of {options.heights * 3} signatures, {pace}"
+    console.print(table(measurements, title, options.against or ""))
     for note in (
         "x3: three cmkms replicas, with the node connected to the leader or to a follower. x1: one replica.",
         "x3 shares: like x3 at leader, but with 2-of-3 key shares.",
         "x3 relay: three replicas behind a relay. x3 two relays: two nodes, timed until both have the signature.",
         "Latency and total CPU in ms per signature, RSS in MB.",
         f"/go, /x1, /x3: p50 relative to {REFERENCE}, one replica and x3 at leader of the same release.",
+        "/old: p50 relative to the same setup on the commit in --against.",
     ):
         console.print(note, style="dim", highlight=False)
     if options.json:

@@ -88,15 +88,19 @@ def durations(stamps: Stamps, asked_at: float, answered_at: float) -> Iterator[t
     yield "Total", answered_at - asked_at
 
 
-def measure(directory: Path, heights: int) -> dict[str, list[float]]:
-    """Return the durations of each stage, for `heights` back-to-back heights."""
+def measure(directory: Path, heights: int, pause: float) -> dict[str, list[float]]:
+    """Return the durations of each stage, for `heights` heights with `pause` seconds after each signature."""
     command = sys.executable, "-m", "benchmarks.timeline", AS_REPLICA, str(directory)
     cluster = DirectCluster(at_leader=True, release=Release("", command))
     with BlockingNode("tcp://127.0.0.1:0") as node:
         cluster.start(directory, node.address)
         try:
             cluster.serve(node)
-            exchanges = [node.request(message)[1:] for message in [*requests(1, WARM_UP_HEIGHTS + heights)]]
+            exchanges = []
+            for message in [*requests(1, WARM_UP_HEIGHTS + heights)]:
+                exchanges.append(node.request(message)[1:])
+                if pause:
+                    time.sleep(pause)
             cluster.confirm()
             cluster.shut_down()
         finally:
@@ -115,9 +119,10 @@ def main() -> None:
     """Print the median duration of each stage."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--heights", type=int, default=1000, help="heights, three signatures each (default: 1,000)")
-    heights = parser.parse_args().heights
+    parser.add_argument("--pause", type=float, default=0.0, help="seconds between signatures (default: none)")
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder:
-        for name, seconds in measure(Path(folder), heights).items():
+        for name, seconds in measure(Path(folder), options.heights, options.pause).items():
             print(f"{statistics.median(seconds) * 1000:5.2f} ms  {name}")
 
 
