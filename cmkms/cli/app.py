@@ -21,6 +21,7 @@ import typer
 from typer.main import get_command, get_group
 
 from cmkms import __version__
+from cmkms.cli.conversion import convert_without_pydantic
 from cmkms.cli.help import SectionedGroup, complete_help
 from cmkms.cli.terminal import EXIT_FAILED, EXIT_OPERATOR, CommandPrefix, printable
 from cmkms.common.retries import needs_operator
@@ -81,6 +82,7 @@ class _Commands(SectionedGroup):
 
     def main(self, *args: Any, **more: Any) -> Any:
         """Run the command line, reporting operating system errors such as a full disk in one line."""
+        convert_without_pydantic(self)
         try:
             return super().main(*args, **more)
         except OSError as error:
@@ -210,8 +212,9 @@ def _load(name: str) -> Any:
 
 
 def _extend_command(command: Any, name: str) -> None:
-    """Add the help text, `--json` and the `--home` check to a command and its subcommands."""
+    """Add the help text, the conversion, `--json` and the `--home` check to a command and its subcommands."""
     complete_help(command, name)
+    convert_without_pydantic(command)
     for subname, subcommand in getattr(command, "commands", {}).items():
         _extend_command(subcommand, f"{name} {subname}")
     has_output_option = any(item.name == "output" and item.default == "text" for item in command.params)
