@@ -50,8 +50,8 @@ from cmkms.problems.configuration import IdentityOfOtherReplica, WrongOwnFingerp
 MAX_REPLICAS: Final = 9
 """Upper bound on the cluster size. Nine replicas tolerate four failures, and more would only add latency."""
 
-MAX_CHAIN_TABLES: Final = 2048
-"""Upper bound on the tables in one file, which take about a second to examine. A cluster's key limit is lower."""
+MAX_CHAINS: Final = 2048
+"""Upper bound on the chains in one file, which take about a second to examine. A cluster's key limit is lower."""
 
 _STANDALONE_ADDR: Final = HostPort("127.0.0.1", 9430)
 """A standalone replica's peer address. It has no peers, so the address only needs to be valid and local."""
@@ -86,10 +86,9 @@ def resolve_config(
     check_variables(environ, reader.problems)
     reader.record(settings.HOME, (str(home.path),), home_source)
     given_peers = reader.given(settings.PEER)
-    chain_tables = table.get(CHAIN_TABLE)
-    if given_peers and not skip_faulty and isinstance(chain_tables, list):
+    if given_peers and not skip_faulty:
         # Check this early too, because examining thousands of tables is slow.
-        check_key_limit(len(chain_tables), len(given_peers.texts))
+        check_key_limit(_count_chains(table), len(given_peers.texts))
     config = read_values(reader, home)
     raise_problems(reader.problems)
 
@@ -381,16 +380,24 @@ def fingerprint_problem(peers: tuple[Peer, ...], own: Peer, pin: str) -> Problem
 # ---------------------------------------------------------------------------------------------------------- chains
 
 
+def _count_chains(table: Mapping[str, object]) -> int:
+    """Count the chains in a file without examining them: one for each table, and one for a top-level `chain_id`."""
+    tables = table.get(CHAIN_TABLE)
+    in_tables = len(tables) if isinstance(tables, list) else 0
+    at_top_level = 1 if settings.CHAIN_ID.key in table else 0
+    return in_tables + at_top_level
+
+
 def _read_chains(reader: Reader, home: Home) -> tuple[ChainConfig, ...]:
     """Read all chains. The top-level settings, flags and variables define one chain, and each table another."""
     tables = reader.table.get(CHAIN_TABLE, [])
     if not isinstance(tables, list):
         reader.refuse_key(CHAIN_TABLE, f"expected [[{CHAIN_TABLE}]] tables, one for each chain")
         tables = []
-    if len(tables) > MAX_CHAIN_TABLES:
+    if (count := _count_chains(reader.table)) > MAX_CHAINS:
         raise ConfigError(
-            f"{reader.file} has {len(tables):,} [[{CHAIN_TABLE}]] tables, but a standalone replica serves at most "
-            f"{MAX_CHAIN_TABLES:,} chains, and a cluster {MAX_CLUSTER_KEYS}; move the rest to another home"
+            f"{reader.file} has {count:,} chains, but a standalone replica serves at most "
+            f"{MAX_CHAINS:,} chains, and a cluster {MAX_CLUSTER_KEYS}; move the rest to another home"
         )
     if not tables:
         return (_read_chain(reader, settings.CHAIN_SETTINGS, home, has_own_directory=False),)

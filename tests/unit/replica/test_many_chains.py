@@ -154,6 +154,16 @@ def test_too_many_tables_are_refused_without_being_examined(tmp_path, peers, tab
     assert "is missing" not in str(refusal.value)
 
 
+@pytest.mark.parametrize(
+    ("peers", "tables", "error"),
+    [(CLUSTER, 256, "257 consensus keys are configured"), (ALONE, 2048, "2,049 chains, .* at most 2,048 chains")],
+)
+def test_top_level_chain_counts_toward_the_limit(tmp_path, peers, tables, error):
+    text = 'chain_id = "first"\n' + config_text((), peers) + "[[chain]]\n" * tables
+    with pytest.raises(ConfigError, match=error):
+        resolve_config(Flags(home=str(tmp_path)), {}, text)
+
+
 def isolated_with(tmp_path, count):
     """Return a replica with `count` inactive chains that is connected to one peer."""
     home = Home(tmp_path)
