@@ -447,7 +447,7 @@ class History:
         self._unwritten_topics = set()
         temporary = self.path.with_name(f"{self.path.name}.new")
         try:
-            temporary.write_bytes(b"".join(json.encode(entry) + b"\n" for entry in self._log.entries()))
+            temporary.write_bytes(json.Encoder().encode_lines(self._log.entries()))
             temporary.chmod(PRIVATE_FILE_MODE)
             temporary.replace(self.path)
         except OSError:
@@ -456,19 +456,21 @@ class History:
         self._writes.spend(tuple(changed), self._clock())
 
 
-def read_history(path: Path) -> list[HistoryEntry]:
-    """Read the entries, oldest first. Raises `OperatorError` if the file has no valid line."""
+def read_history(path: Path, last: int = MAX_ENTRIES) -> list[HistoryEntry]:
+    """Read the `last` entries, oldest first. Raises `OperatorError` if the file has no valid line."""
     try:
         lines = read_bounded(path, MAX_FILE_BYTES).splitlines()
     except FileNotFoundError:
         return []
     found: list[HistoryEntry] = []
-    for line in lines:
+    for line in reversed(lines):
+        if len(found) == last:
+            break
         with suppress(ValueError):
             found.append(read_json_as(line, HistoryEntry))
     if lines and not found:
         raise OperatorError(f"{path} is corrupt; it holds only the event history, so it is safe to delete")
-    return found
+    return found[::-1]
 
 
 # -------------------------------------------------------------------------------------------------------------- changes

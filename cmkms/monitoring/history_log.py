@@ -119,8 +119,8 @@ class HistoryLog:
         self._topics.get(topic, {}).pop(position, None)
 
     def prepend(self, earlier: Sequence[HistoryEntry]) -> None:
-        """Insert entries before all others. Any excess is evicted when their topic gets a new entry."""
-        kept = earlier[-MAX_ENTRIES:]
+        """Insert entries before all others, leaving out the oldest ones that exceed a limit."""
+        kept = _newest_within_limits(earlier)
         self._first -= len(kept)
         topics = defaultdict[Topic, dict[int, HistoryEntry]](dict)
         for position, entry in enumerate(kept, self._first):
@@ -130,8 +130,7 @@ class HistoryLog:
 
     def _trim(self, topic: Topic) -> None:
         """Enforce this topic's limit, and then the joint limit of all topics about peers."""
-        limit = _MAX_PER_FIXED_TOPIC if topic in _FIXED_TOPICS else _MAX_PER_PEER_TOPIC
-        while len(self._topics[topic]) > limit:
+        while len(self._topics[topic]) > _limit_of(topic):
             self._evict(topic)
         about_peers = {name: entries for name, entries in tuple(self._topics.items()) if name not in _FIXED_TOPICS}
         excess = sum(map(len, about_peers.values())) - _MAX_ABOUT_PEERS
@@ -152,6 +151,27 @@ class HistoryLog:
         del entries[last_of_day]
         if not entries:
             del self._topics[topic]
+
+
+def _limit_of(topic: Topic) -> int:
+    return _MAX_PER_FIXED_TOPIC if topic in _FIXED_TOPICS else _MAX_PER_PEER_TOPIC
+
+
+def _newest_within_limits(entries: Sequence[HistoryEntry]) -> list[HistoryEntry]:
+    """Apply all limits in one pass. Each eviction scans a topic, so evicting thousands would delay votes by seconds."""
+    counts = Counter[Topic]()
+    about_peers = 0
+    kept = []
+    for entry in reversed(entries):
+        if counts[entry.topic] == _limit_of(entry.topic):
+            continue
+        if entry.topic not in _FIXED_TOPICS:
+            if about_peers == _MAX_ABOUT_PEERS:
+                continue
+            about_peers += 1
+        counts[entry.topic] += 1
+        kept.append(entry)
+    return kept[::-1]
 
 
 class WriteBudget:

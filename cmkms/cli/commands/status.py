@@ -117,7 +117,12 @@ def can_sign_sentence(snapshot: NodeStatus) -> str:
     """Return a one-line summary of the cluster's chains and its leader."""
     chains = name_some(snapshot.chain_ids)
     lease = snapshot.lease
-    leadership = f"{lease.leader} is the leader (term {lease.epoch})" if lease else f"{snapshot.id} is standalone"
+    if lease:
+        leadership = f"{lease.leader} is the leader (term {lease.epoch})"
+    elif snapshot.peers:  # An election has ended while the replica was building the status.
+        leadership = "the leader has just changed"
+    else:
+        leadership = f"{snapshot.id} is standalone"
     return printable(f"{chains}; {leadership}")
 
 
@@ -131,7 +136,7 @@ def history(
     Events include missed blocks and leader changes with their causes, refused votes, and guard changes. They are read
     from the home directory, so the replica does not have to be running.
     """
-    entries = read_history(home_at(home).history_file)[-last:]
+    entries = read_history(home_at(home).history_file, last)
     if output is OutputFormat.JSON:
         print_json([asdict(entry) for entry in entries])
         return

@@ -13,6 +13,7 @@ from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import LeaseStatus
 from cmkms.monitoring.timeline import CompletedRequest
 from cmkms.problems import Verbatim
+from tests.support.call_counts import count_calls
 from tests.support.statuses import CHAIN, STATUS, found, judged, peer
 
 
@@ -173,6 +174,26 @@ class TestMaintenance:
         for announced, until in ((self.NOW + 3600, self.NOW + 7200), (self.NOW, self.NOW + 25 * 3600)):
             history.maintain(Maintenance(announced, until))
             assert not history.maintained_until
+
+
+@pytest.mark.parametrize("topic", ["local", "reports kms-1", "reports kms-{}"])
+def test_first_entry_after_loading_an_oversized_file_is_cheap(tmp_path, topic):
+    """An entry is added on the event loop, so a backlog of evictions would delay votes."""
+    path = tmp_path / "history"
+    line = '{{"time": "2026-01-01T00:00:00.000Z", "kind": "note", "text": "{}", "topic": "{}"}}\n'
+    path.write_text("".join(line.format(number, topic.format(number)) for number in range(4000)))
+    history = History(path)
+    history.load()
+    assert count_calls(lambda: history.note("note", "new", topic.format(0))) < 10_000
+    history.write()
+    assert kept(path)[-2:] == ["3999", "new"]
+
+
+def test_last_entries_are_read_despite_a_corrupt_line_among_them(tmp_path):
+    path = tmp_path / "history"
+    line = '{{"time": "2026-01-01T00:00:00.000Z", "kind": "note", "text": "{}"}}\n'
+    path.write_text(line.format("a") + line.format("b") + "[[[\n" + line.format("c"))
+    assert [entry.text for entry in read_history(path, last=2)] == ["b", "c"]
 
 
 def test_corrupt_line_is_ignored_and_file_size_is_bounded(tmp_path):
