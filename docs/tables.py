@@ -7,13 +7,13 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from cmkms.config import settings
-from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.nodes.relay.monitor import RelayMonitor
+from tests.support.reports import scrape
 from tests.support.statuses import CHAIN, MISSING, STATUS, peer
 
 
@@ -79,12 +79,12 @@ def _scrape_replica() -> bytes:
     metrics = Metrics([chain.chain_id])
     metrics.connection(ConnectionEvent(chain.chain_id, node.address, "dialling", "refused"))
     metrics.raw_bytes(RawBytesEvent(chain.chain_id, "compactBlock", 1, node.address, "signed"))
-    return metrics.expose(status_gauges(replace(STATUS, chains=(chain,), peers=(peer("b"),))))
+    return scrape(metrics, replace(STATUS, chains=(chain,), peers=(peer("b"),)))
 
 
-def _metrics_table(scrape: bytes) -> str:
+def _metrics_table(page: bytes) -> str:
     rows = []
-    for family in text_string_to_metric_families(scrape.decode()):
+    for family in text_string_to_metric_families(page.decode()):
         if not family.samples:
             raise ValueError(f"the labels of {family.name} are unknown; give it a sample in docs/tables.py")
         name = family.name + ("_total" if family.type == "counter" else "")

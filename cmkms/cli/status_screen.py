@@ -122,7 +122,7 @@ def _chain_lines(status: NodeStatus) -> Iterator[_Line]:
         for detail in chain_details(status.chains[0], time.time()):
             yield _Line(detail.text, detail.tone, detail.priority, f"{detail.label:13}")
         return
-    rows = chain_rows(status, time.time())
+    rows = [*chain_rows(status, time.time())]
     header, *texts = aligned(("chain", "state", "last signed", "nodes", "missed"), map(_chain_cells, rows))
     yield _Line(header)
     for index, (text, row) in enumerate(zip(texts, rows, strict=True)):

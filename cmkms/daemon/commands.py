@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from cmkms.common.steps import Steps
 from cmkms.config.ids import chain_named
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError
@@ -43,7 +44,7 @@ class Commands:
         lifecycle: Lifecycle,
         history: History,
         faults: Faults,
-        status: Callable[[], NodeStatus],
+        status: Callable[[], Steps[NodeStatus]],
     ) -> None:
         self.history = history
         self._replica, self.network = assembly
@@ -61,7 +62,7 @@ class Commands:
     def config(self) -> NodeConfig:
         return self._live_config.at_start
 
-    def answer(self, request: AnyRequest) -> Struct:
+    def answer(self, request: AnyRequest) -> Struct | Steps[Struct]:
         return dispatch(Context(self._replica, self), request)
 
     def failed(self, request: AnyRequest, error: Exception) -> CmkmsError:

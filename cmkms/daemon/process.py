@@ -17,6 +17,7 @@ import uvloop
 
 from cmkms import __version__
 from cmkms.common.hardening import harden_process
+from cmkms.common.steps import paced
 from cmkms.common.systemd import notify, start_watchdog, suspend_watchdog
 from cmkms.config.home import HomeLock
 from cmkms.config.model import NodeConfig
@@ -251,8 +252,8 @@ class _Daemon:
         tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]
 
         await lifecycle.started.wait()
-        # These objects live until exit, so freeze them to keep garbage collection pauses from delaying votes.
-        gc.collect()
+        # These objects live until exit, so freeze them to keep garbage collection pauses from delaying votes. Votes
+        # are already being signed, so do not collect first: that takes tens of milliseconds, and finds next to nothing.
         gc.freeze()
         gc.enable()
         keys = self._replica.keys
@@ -308,7 +309,7 @@ class _Daemon:
     async def _remind(self) -> None:
         while True:
             await asyncio.sleep(REMINDER_SECONDS)
-            self._reporter.log_reminders()
+            await paced(self._reporter.log_reminders())
 
     def _record_missed_block(self, chain_id: ChainId, miss: MissRun) -> None:
         self._ports.metrics.missed_block(chain_id, miss.cause)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
+from cmkms.common.steps import Steps, paced
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.guard.status import GuardPhase
 from cmkms.core.votes.names import ChainId, KeyId, number_of
@@ -117,9 +118,9 @@ class ServedChains:
     @property
     def in_use(self) -> tuple[OpenKey, ...]:
         """Each chain's current key, meaning the key that signed most recently."""
-        return tuple(self._key_in_use(nodes.served) for nodes in self._nodes.values() if nodes.served)
+        return tuple(self.key_in_use(nodes.served) for nodes in self._nodes.values() if nodes.served)
 
-    def _key_in_use(self, keys: Sequence[OpenKey]) -> OpenKey:
+    def key_in_use(self, keys: Sequence[OpenKey]) -> OpenKey:
         # Fast path: every status and command calls this for every chain, and most chains have only one key.
         return keys[0] if len(keys) == 1 else ValidatorKeys(keys, self._ports.keys.stored).in_use
 
@@ -162,8 +163,12 @@ class ServedChains:
             await asyncio.sleep(seconds)
             if recent.clock() - due_at >= STALL_SECONDS:  # The event loop was blocked or the process was paused.
                 recent.pause = Period(due_at, recent.clock())
-            for chain_id, watch in self._watches.items():
-                self._tick_watch(chain_id, watch)
+            await paced(self._tick_watches())
+
+    def _tick_watches(self) -> Steps[None]:
+        for chain_id, watch in tuple(self._watches.items()):
+            self._tick_watch(chain_id, watch)
+            yield
 
     def _tick_watch(self, chain_id: ChainId, watch: ChainWatch) -> None:
         nodes = self._nodes[chain_id]
@@ -171,7 +176,7 @@ class ServedChains:
         if not keys:
             return
         try:
-            watch.tick(self._ports.recent.clock(), self._key_in_use(keys), keys, nodes.links, len(self._watches))
+            watch.tick(self._ports.recent.clock(), self.key_in_use(keys), keys, nodes.links, len(self._watches))
         except Exception as error:  # noqa: BLE001 - keep watching the other chains
             self._services.faults.report(chain_id, error)
 

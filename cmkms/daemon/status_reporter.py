@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from cmkms import __version__
 from cmkms.common.binary import quoted
 from cmkms.common.reports import KeyState
+from cmkms.common.steps import Steps
 from cmkms.core.errors import CmkmsError
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of
 from cmkms.daemon.faults import Faults
@@ -22,7 +23,7 @@ from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.peers import own_stall, peer_statuses
 from cmkms.diagnosis.status.rotation import key_statuses, missing_key, rotation_note
 from cmkms.diagnosis.status.standby import on_standby, running_instead, siblings_of
-from cmkms.diagnosis.verdict import conclude
+from cmkms.diagnosis.verdict import conclude_chain, with_host_problems
 from cmkms.monitoring.chain_status import ChainStatus, OwnGuardStatus, PubKey
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus
@@ -65,8 +66,12 @@ class StatusReporter:
         self._periods = Periods(ports.recent.blocks, ports.environment.wall)
         self._started = time.monotonic()
 
-    def status(self) -> NodeStatus:
-        """Return this replica's state and its view of the peers. A standalone replica is its own leader."""
+    def status(self) -> Steps[NodeStatus]:
+        """Return this replica's state and its view of the peers. A standalone replica is its own leader.
+
+        Each chain is examined and judged within one step, so its status is consistent, but may be slightly newer than
+        that of the replica.
+        """
         config = self._config.at_start
         replica = self._replica
         stall = own_stall(replica.others, self._ports.recent)
@@ -83,7 +88,19 @@ class StatusReporter:
             status = self._with_cluster(status, is_stalled=bool(stall))
         latency_problem = None if stall else replica.latency_problem  # A stall inflates every round trip.
         host_problems = [problem for problem in (stall, *self._local_problems(), latency_problem) if problem]
-        return self._periods.observe(conclude(status, host_problems, self._findings()))
+        status = with_host_problems(status, host_problems)
+
+        load_errors = self._load_errors()
+        served = [key.chain_id for key in self._chains.in_use]
+        # The configuration's order comes first, followed by any unlisted or misconfigured chains.
+        names = dict.fromkeys([*self._config.current.chain_ids, *served, *load_errors])
+        self._periods.keep_only(names)
+        chains = []
+        for name in names:
+            if found := self._findings(name) or load_errors.get(name):
+                chains.append(self._periods.observe(conclude_chain(status, host_problems, found)))
+            yield
+        return replace(status, chains=tuple(chains))
 
     def _with_cluster(self, status: NodeStatus, *, is_stalled: bool) -> NodeStatus:
         """Add the leader and the peers to a status. `is_stalled` means that this replica's own process is stalling."""
@@ -112,13 +129,15 @@ class StatusReporter:
             peers=tuple(map(self._with_guards_by_chain, peers)),
         )
 
-    def log_reminders(self) -> None:
+    def log_reminders(self) -> Steps[None]:
         """Log the reasons why chains cannot sign again, because an old log line is easily missed."""
         log = self._ports.environment.log
-        for chain in self.status().chains:
+        status = yield from self.status()
+        for chain in status.chains:
             if chain.address and not chain.can_sign:  # A chain without an address has failed to load, as logged below.
                 verdict = chain.verdict
                 log.warning("still waiting", chain=chain.chain_id, code=verdict.code, waiting_for=verdict.explanation)
+            yield
         if why := text_of(self._network.trouble):
             log.warning("the other replicas cannot connect to this one", reason=why)
         for key_id, error in self._errors.of_unserved_keys.items():
@@ -148,22 +167,23 @@ class StatusReporter:
         remaining_seconds = lease.until - now if lease is not None and lease.leader == leader else 0.0
         return LeaseStatus(leader, term, round(max(0.0, remaining_seconds), 3))
 
-    def _findings(self) -> list[Findings]:
-        """Return the findings about every chain in configuration order, followed by any misconfigured chains."""
-        found: dict[str, Findings] = {key.chain_id: self._findings_or_error(key) for key in self._chains.in_use}
-        # A key that failed to load gets a status of its own only if its chain has no working key.
-        load_errors = {
-            key_id: error for key_id, error in self._errors.of_unserved_keys.items() if chain_of(key_id) not in found
+    def _load_errors(self) -> dict[ChainId, Findings]:
+        """Return the findings about each key that failed to load, unless its chain has a working key."""
+        return {
+            self._shown_name(key_id): self._only_error(key_id, error)
+            for key_id, error in self._errors.of_unserved_keys.items()
+            if not self._chains.keys_of(chain_of(key_id))
         }
-        found |= {self._shown_name(key_id): self._only_error(key_id, error) for key_id, error in load_errors.items()}
-        names_in_order = dict.fromkeys([*self._config.current.chain_ids, *found])
-        return [found[name] for name in names_in_order if name in found]
 
-    def _findings_or_error(self, key: OpenKey) -> Findings:
+    def _findings(self, chain_id: ChainId) -> Findings | None:
+        """Return the findings about a chain, or None if it is not being served."""
+        if not (keys := self._chains.keys_of(chain_id)):
+            return None
+        key = self._chains.key_in_use(keys)
         try:
             return self._chain_findings(key)
         except Exception as error:  # noqa: BLE001 - keep showing the other chains
-            return self._only_error(key_id_of(key.chain_id, 1), self._faults.report(key.chain_id, error))
+            return self._only_error(key_id_of(chain_id, 1), self._faults.report(chain_id, error))
 
     def _only_error(self, key_id: KeyId, error: CmkmsError) -> Findings:
         """Return a placeholder that shows only the error, with an empty address and public key."""

@@ -14,7 +14,7 @@ class Case(Findings, frozen=True, kw_only=True):
     """A chain's findings, together with what concerns the whole replica.
 
     Attributes:
-        replica: The replica's status, without its chains' verdicts.
+        replica: The replica's status, without its chains.
         host_problems: The problems on this host, which the peers cannot see.
         guard_tasks: What an operator must do for guards that are active, such as dealing with a refused state file.
         has_node: Whether any replica is serving one of the chain's nodes.

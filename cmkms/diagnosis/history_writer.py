@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from cmkms import __version__
+from cmkms.common.steps import Steps, paced
 from cmkms.monitoring.history import History
 from cmkms.monitoring.history_log import LOCAL, reports_of
 from cmkms.monitoring.repeat_filter import RepeatFilter
@@ -32,7 +33,9 @@ _MIN_FREE_BYTES: Final = 8 * 1024 * 1024
 class HistoryWriter:
     """Records status changes in the history during one run of the replica."""
 
-    def __init__(self, history: History, replica: Replica, status: Callable[[], NodeStatus], ports: Ports) -> None:
+    def __init__(
+        self, history: History, replica: Replica, status: Callable[[], Steps[NodeStatus]], ports: Ports
+    ) -> None:
         self._history = history
         self._replica = replica
         self._status = status
@@ -57,7 +60,7 @@ class HistoryWriter:
             await asyncio.to_thread(sections, current_platform())
             history.note("note", f"{self._replica.others.me} started (cmkms {__version__})")
         while True:
-            self.sample(time.monotonic())
+            await paced(self.sample(time.monotonic()))
             disk_full, error = await asyncio.to_thread(self._write)
             if error is not None and reported.should_log(str(error), time.monotonic()):
                 self._log.warning("cannot write the history to disk", reason=str(error))
@@ -78,7 +81,7 @@ class HistoryWriter:
             return full, error
         return full, None
 
-    def sample(self, now: float) -> None:
+    def sample(self, now: float) -> Steps[None]:
         """Pass the status to the history. Building it is expensive, so skip that while nothing is changing."""
         history = self._history
         replica = self._replica
@@ -87,7 +90,7 @@ class HistoryWriter:
         chains = [(key.on_chain.penalties, key.nodes.is_served) for key in replica.keys.values()]
         state = replica.change_count, chains  # A cheap summary, which serves only to detect a change.
         if state != self._sampled_state or not history.is_written or now >= self._next_sample_at:
-            status = self._status()
+            status = yield from self._status()
             self._sampled_state = state
             history.record_changes(status, self._recent.writes.sync_seconds)
             self._next_sample_at = now + STEADY_HISTORY_SECONDS * replica.slowdown if history.is_steady else now

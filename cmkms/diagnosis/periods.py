@@ -3,14 +3,13 @@
 The replicas are still able to sign while the node is down or blocks are being missed, so the two periods differ.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec.structs import replace
 
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.missed_blocks import MissedBlocks
-from cmkms.monitoring.status import NodeStatus
 from cmkms.monitoring.times import rfc3339
 from cmkms.monitoring.verdict import Outcome
 
@@ -23,14 +22,17 @@ class Periods:
         self._wall = wall
         self._previous: dict[ChainId, ChainStatus] = {}
 
-    def observe(self, status: NodeStatus) -> NodeStatus:
-        """Begin or end each chain's periods, and return the status with their times filled in."""
-        now = rfc3339(self._wall())
-        chains = tuple(self._observe_chain(chain, now) for chain in status.chains)
-        self._previous = {chain.chain_id: chain for chain in chains}
-        return replace(status, chains=chains)
+    def observe(self, chain: ChainStatus) -> ChainStatus:
+        """Begin or end a chain's periods, and return its status with their times filled in."""
+        self._previous[chain.chain_id] = observed = self._with_periods(chain, rfc3339(self._wall()))
+        return observed
 
-    def _observe_chain(self, chain: ChainStatus, now: str) -> ChainStatus:
+    def keep_only(self, chain_ids: Iterable[ChainId]) -> None:
+        """Forget all other chains, so that one that is added again starts afresh."""
+        for chain_id in self._previous.keys() - chain_ids:
+            del self._previous[chain_id]
+
+    def _with_periods(self, chain: ChainStatus, now: str) -> ChainStatus:
         before = self._previous.get(chain.chain_id)
         since = before.since if before and before.can_sign == chain.can_sign else now
         if chain.verdict.outcome is not Outcome.CAN_SIGN:

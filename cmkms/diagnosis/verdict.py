@@ -61,28 +61,23 @@ Every other problem that concerns a node names it.
 """
 
 
-def conclude(replica: NodeStatus, host_problems: Sequence[Problem], findings: Sequence[Findings]) -> NodeStatus:
-    """Complete a replica's status with its host's problems, and with each chain and its verdict."""
-    findings = [replace(found, chain=_with_problems(found)) for found in findings]
-    replica = replace(
-        replica,
-        chains=tuple(found.chain for found in findings),
-        troubles=tuple(map(str, host_problems)),
-        problems=tuple(map(ProblemStatus.of, host_problems)),
+def with_host_problems(replica: NodeStatus, host_problems: Sequence[Problem]) -> NodeStatus:
+    troubles = tuple(map(str, host_problems))
+    return replace(replica, troubles=troubles, problems=tuple(map(ProblemStatus.of, host_problems)))
+
+
+def conclude_chain(replica: NodeStatus, host_problems: Sequence[Problem], found: Findings) -> ChainStatus:
+    """Return a chain's status with its verdict. `replica` is the replica's status, which need not have any chains."""
+    chain = _with_problems(found)
+    tasks = replace(replica, chains=(chain,)).restricted_to({chain.chain_id}).guard_tasks()
+    case = Case(
+        **asdict(replace(found, chain=chain)),
+        replica=replica,
+        host_problems=host_problems,
+        guard_tasks=tasks.get(chain.chain_id, ()),
+        has_node=chain.served > 0,
     )
-    tasks = replica.guard_tasks()
-    cases = (
-        Case(
-            **asdict(found),
-            replica=replica,
-            host_problems=host_problems,
-            guard_tasks=tasks.get(found.chain.chain_id, ()),
-            has_node=found.chain.served > 0,
-        )
-        for found in findings
-    )
-    chains = (replace(case.chain, verdict=_verdict(case), can_sign=_can_sign(case)) for case in cases)
-    return replace(replica, chains=tuple(chains))
+    return replace(chain, verdict=_verdict(case), can_sign=_can_sign(case))
 
 
 def _with_problems(found: Findings) -> ChainStatus:

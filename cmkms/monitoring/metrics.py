@@ -3,26 +3,18 @@
 Label values come only from the configuration and from fixed lists, so a peer cannot create new series.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
-from functools import lru_cache, partial
-from itertools import product
+from collections.abc import Iterable, Mapping
+from itertools import chain, product
 from typing import Final, get_args
 
-from prometheus_client import (
-    CollectorRegistry,
-    Counter,
-    Histogram,
-    Metric,
-    ProcessCollector,
-    disable_created_metrics,
-    generate_latest,
-)
-from prometheus_client.registry import Collector
+from prometheus_client import CollectorRegistry, Metric, ProcessCollector, disable_created_metrics
 
 from cmkms.common.reports import OTHER_NODE, SignEvent, SignKind, SignResult
+from cmkms.common.steps import Steps
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent, ForwardResult, RawBytesEvent
 from cmkms.monitoring.miss_causes import MissCause
+from cmkms.monitoring.series import Counters, Histograms, exposition, parts_of
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal", OTHER_NODE)
 """Reasons for refusing a conflicting or older vote. The last two are routine for a validator with several nodes."""
@@ -54,52 +46,50 @@ class Metrics:
         """Create the metrics, with series for the configured `chains`."""
         self._leader = ""
         self._registry = new_registry()
-        counter = partial(Counter, registry=self._registry)
-        histogram = partial(Histogram, registry=self._registry)
-        self._requests = counter("cmkms_sign_requests", "Sign requests, by result.", ["chain_id", "type", "result"])
-        self._sign_seconds = histogram(
+        self._requests = Counters("cmkms_sign_requests", "Sign requests, by result.", ["chain_id", "type", "result"])
+        self._sign_seconds = Histograms(
             "cmkms_sign_duration_seconds",
             "Latency from a sign request to its signature, unless the request was held on purpose.",
             ["type"],
-            buckets=_SIGN_BUCKETS,
+            bounds=_SIGN_BUCKETS,
         )
-        self._raw_bytes = counter(
+        self._raw_bytes = Counters(
             "cmkms_raw_bytes_requests",
             "Requests to sign raw bytes, by unique ID and result.",
             ["chain_id", "unique_id", "result"],
         )
-        self._prevented = counter(
+        self._prevented = Counters(
             "cmkms_double_sign_prevented",
             "Sign requests refused by double-sign protection, by reason.",
             ["chain_id", "reason"],
         )
-        self._missed_blocks = counter(
+        self._missed_blocks = Counters(
             "cmkms_missed_blocks", "Blocks without this validator's precommit, by cause.", ["chain_id", "cause"]
         )
-        self._fsync_seconds = histogram(
-            "cmkms_guard_fsync_seconds", "Latency of a guard's durable write.", ["chain_id"], buckets=_FSYNC_BUCKETS
+        self._fsync_seconds = Histograms(
+            "cmkms_guard_fsync_seconds", "Latency of a guard's durable write.", ["chain_id"], bounds=_FSYNC_BUCKETS
         )
-        self._reconnects = counter(
+        self._reconnects = Counters(
             "cmkms_privval_reconnects",
             "Validator connections that were lost or could not be established.",
             ["chain_id", "addr", "reason"],
         )
-        self._forwarded = counter(
+        self._forwarded = Counters(
             "cmkms_forwarded", "Sign requests forwarded to the leader, by result.", ["chain_id", "result"]
         )
-        self._quorum_seconds = histogram(
+        self._quorum_seconds = Histograms(
             "cmkms_quorum_seconds",
             "Time until a quorum of guards accepts a vote, measured on the leader.",
             ["chain_id"],
-            buckets=_SIGN_BUCKETS,
+            bounds=_SIGN_BUCKETS,
         )
-        self._leader_changes = counter("cmkms_raft_leader_changes", "Leader changes seen by this replica.")
+        self._leader_changes = Counters("cmkms_raft_leader_changes", "Leader changes seen by this replica.")
         self.begin_at_zero(*chains)
 
     def begin_at_zero(self, *chains: ChainId) -> None:
         """Initialize all known series to 0, because Prometheus's `increase` misses a series that starts at 1."""
         kinds = get_args(SignKind)
-        initial: Mapping[Counter | Histogram, Iterable[tuple[str, ...]]] = {
+        initial: Mapping[Counters | Histograms, Iterable[tuple[str, ...]]] = {
             self._requests: product(chains, kinds, get_args(SignResult)),
             self._prevented: product(chains, DOUBLE_SIGN_REASONS),
             self._missed_blocks: product(chains, MissCause),
@@ -107,66 +97,62 @@ class Metrics:
             self._sign_seconds: product(kinds),
             self._fsync_seconds: product(chains),
             self._quorum_seconds: product(chains),
+            self._leader_changes: [()],
         }
         for metric, series in initial.items():
             for labels in series:
-                metric.labels(*labels)
+                metric.begin(*labels)
 
     def sign_request(self, event: SignEvent, *, was_held: bool = False) -> None:
         """Count a request. The latency of one that `was_held` on purpose says nothing about the signer's speed."""
-        _series(self._requests, event.chain_id, event.kind, event.result).inc()
+        self._requests.increment(event.chain_id, event.kind, event.result)
         if event.is_signed and not was_held:
-            _series(self._sign_seconds, event.kind).observe(event.seconds)
+            self._sign_seconds.observe(event.seconds, event.kind)
         elif event.result == "refused" and event.label in DOUBLE_SIGN_REASONS:
-            _series(self._prevented, event.chain_id, event.label).inc()
+            self._prevented.increment(event.chain_id, event.label)
 
     def missed_block(self, chain_id: ChainId, cause: MissCause) -> None:
-        _series(self._missed_blocks, chain_id, cause).inc()
+        self._missed_blocks.increment(chain_id, cause)
 
     def raw_bytes(self, event: RawBytesEvent) -> None:
         """Count a request to sign raw bytes, and record its latency if it was signed."""
-        _series(self._raw_bytes, event.chain_id, event.unique_id, event.result).inc()
+        self._raw_bytes.increment(event.chain_id, event.unique_id, event.result)
         if event.result == "signed":
-            _series(self._sign_seconds, "raw_bytes").observe(event.seconds)
+            self._sign_seconds.observe(event.seconds, "raw_bytes")
 
     def connection(self, event: ConnectionEvent) -> None:
         if event.reason and event.state != "connected":
-            _series(self._reconnects, event.chain_id, event.address, event.reason).inc()
+            self._reconnects.increment(event.chain_id, event.address, event.reason)
 
     def guard_fsync(self, chain_id: ChainId, seconds: float) -> None:
-        _series(self._fsync_seconds, chain_id).observe(seconds)
+        self._fsync_seconds.observe(seconds, chain_id)
 
     def quorum(self, chain_id: ChainId, seconds: float) -> None:
         """Record how long the leader waited for a quorum of guards to accept a vote."""
-        _series(self._quorum_seconds, chain_id).observe(seconds)
+        self._quorum_seconds.observe(seconds, chain_id)
 
     def forwarded(self, chain_id: ChainId, result: ForwardResult) -> None:
-        _series(self._forwarded, chain_id, result).inc()
+        self._forwarded.increment(chain_id, result)
 
     def leader(self, replica_id: str) -> None:
         """Count a leader change. An empty ID, which means that no leader is known, is ignored."""
         if replica_id and replica_id != self._leader:
             self._leader = replica_id
-            self._leader_changes.inc()
+            self._leader_changes.increment()
 
-    def expose(self, gauges: Iterable[Metric]) -> bytes:
+    def expose(self, gauges: Iterable[Metric]) -> Steps[bytes]:
         """Return these metrics and `gauges` in the Prometheus text exposition format, version 0.0.4."""
-        return generate_latest(_Scrape(self._registry, gauges))
-
-
-@lru_cache(maxsize=1024)
-def _series[Family: (Counter, Histogram)](metric: Family, *labels: str) -> Family:
-    """Return the series with these labels. Cached, because `prometheus_client` takes a lock to look it up."""
-    return metric.labels(*labels)
-
-
-class _Scrape(Collector):
-    """Collects the registered metrics, plus gauges derived from the current status."""
-
-    def __init__(self, registry: CollectorRegistry, gauges: Iterable[Metric]) -> None:
-        self._registry = registry
-        self._gauges = gauges
-
-    def collect(self) -> Iterator[Metric]:
-        yield from self._registry.collect()
-        yield from self._gauges
+        recorded = (
+            self._requests,
+            self._sign_seconds,
+            self._raw_bytes,
+            self._prevented,
+            self._missed_blocks,
+            self._fsync_seconds,
+            self._reconnects,
+            self._forwarded,
+            self._quorum_seconds,
+            self._leader_changes,
+        )
+        parts = chain(self._registry.collect(), *(metric.parts() for metric in recorded), *map(parts_of, gauges))
+        return exposition(parts)

@@ -6,9 +6,10 @@ Values are already in their JSON form, with times in RFC 3339 UTC and signatures
 from collections.abc import Container
 from typing import Any, Final
 
-from msgspec import Struct, field, json, to_builtins
-from msgspec.structs import replace
+from msgspec import Raw, Struct, field, json, to_builtins
+from msgspec.structs import asdict, replace
 
+from cmkms.common.steps import Steps, finish
 from cmkms.config.ids import chain_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.names import ChainId
@@ -220,22 +221,29 @@ def _as_peer_guard(chain: ChainStatus) -> PeerGuardStatus:
 
 
 def status_json(status: NodeStatus) -> str:
+    return finish(encode_status(status))
+
+
+def encode_status(status: NodeStatus) -> Steps[str]:
     """Return the JSON status.
 
     The first four keys match those of the Go CometKMS (`pkg/api/server.go`). The leader keys are omitted while there is
     no leader, and `last_sign_state` is omitted before the first signature. That state belongs to the first chain.
     """
-    body = to_builtins(status)
-    chains = body["chains"]
-    for encoded, chain in zip(chains, status.chains, strict=True):
-        encoded.update(_main_problem(chain))
+    chains = []
+    for chain in status.chains:
+        chains.append(Raw(json.encode(to_builtins(chain) | _main_problem(chain))))
+        yield
+    body = asdict(status) | {"chains": chains}
     go_fields = {
         "is_leader": body.pop("is_leader"),
         "leader_addr": body.pop("leader_addr") or None,
         "leader_id": body.pop("leader_id") or None,
-        "last_sign_state": chains[0]["last_signed"] if chains else None,
+        "last_sign_state": status.chains[0].last_signed if chains else None,
     }
-    fuses = [chain["guard"]["fuse"] | {"chain_id": chain["chain_id"]} for chain in chains if chain["guard"]["fuse"]]
+    fuses = [
+        to_builtins(chain.guard.fuse) | {"chain_id": chain.chain_id} for chain in status.chains if chain.guard.fuse
+    ]
     body |= {"can_sign": status.can_sign, "fuse": fuses[0] if fuses else None}
     leading = {key: value for key, value in go_fields.items() if value is not None}
     return json.encode(leading | body).decode()

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from cmkms.common.steps import as_steps
 from cmkms.common.tcp import listen
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort
@@ -31,7 +32,7 @@ class FakeReplica:
         self._thread = loop_in_a_thread()
         self._control = home and ControlServer(Home(home).control_socket, self._answer, lambda _, error: error)
         sources = Metrics([]), RecentActivity("a", [], lambda _request: None), History(Path("/nowhere"))
-        self._server = HttpServer(create_app(lambda: self.status, *sources, self.address))
+        self._server = HttpServer(create_app(lambda: as_steps(self.status), *sources, self.address))
 
     def __enter__(self):
         self._run = self._thread.__enter__()

@@ -10,7 +10,6 @@ from cmkms.diagnosis.periods import dated
 from cmkms.diagnosis.status.inclusion import unchecked
 from cmkms.diagnosis.status.obstacles import ChainView, find_obstacles
 from cmkms.diagnosis.status.spare_nodes import with_faults
-from cmkms.diagnosis.verdict import conclude
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     ConnectionStatus,
@@ -35,6 +34,7 @@ from cmkms.monitoring.times import rfc3339, unix
 from cmkms.nodes.connection_errors import from_os_error
 from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS
 from cmkms.problems import Hinted, Verbatim, guards, host, inclusion, membership, network, restart, signing
+from tests.support.reports import conclude
 
 NOW = unix("2026-12-21T03:00:00Z")
 RELEASE = "0.1.0"

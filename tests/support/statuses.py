@@ -5,7 +5,6 @@ from msgspec.structs import replace
 from cmkms.common.reports import Stage
 from cmkms.diagnosis.findings import Findings
 from cmkms.diagnosis.status.obstacles import find_obstacles
-from cmkms.diagnosis.verdict import conclude
 from cmkms.monitoring.chain_status import (
     ChainStatus,
     ConnectionStatus,
@@ -22,6 +21,7 @@ from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus
+from tests.support.reports import conclude
 
 _MEMBERS = tuple(map(Participant, "abc"))
 _FACTS = ChainStatus(

@@ -5,10 +5,9 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from prometheus_client import (
-    Metric,
-)
+from prometheus_client import Metric
 
+from cmkms.common.steps import Steps
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
@@ -77,12 +76,13 @@ _GAUGES: Final = {
 }
 
 
-def status_gauges(status: NodeStatus) -> list[Metric]:
+def status_gauges(status: NodeStatus) -> Steps[list[Metric]]:
     """Return every gauge. One whose value is unknown has no sample."""
     gauges = {name: Metric(name, meaning, "gauge") for name, meaning in _GAUGES.items()}
     for name, labels, value in _gauges(status):
         if value is not None:
             gauges[name].add_sample(name, labels, value)
+        yield
     return [*gauges.values()]
 
 
@@ -145,6 +145,8 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
     for peer in status.peers:
         yield "cmkms_peer_connected", {"peer": peer.id}, peer.connected
         yield "cmkms_peer_round_trip_seconds", {"peer": peer.id}, peer.round_trip_seconds
+    peer_guards = {(peer.id, guard.chain_id): guard for peer in status.peers for guard in peer.guards}
+    replica_ids = [replica.id for replica in status.replicas]
     for chain in status.chains:
         labels: dict[str, str] = {"chain_id": chain.chain_id}
         last = chain.last_signed
@@ -170,11 +172,11 @@ def _gauges(status: NodeStatus) -> Iterator[tuple[str, dict[str, str], float | N
         for node in chain.connections:
             yield "cmkms_privval_connected", labels | {"addr": node.address}, node.state == "connected"
             if node.relay:
-                for replica in status.replicas:
-                    per_replica = labels | {"addr": node.address, "replica": replica.id}
-                    yield "cmkms_privval_relay_asks", per_replica, replica.id == node.relay
+                for replica in replica_ids:
+                    per_replica = labels | {"addr": node.address, "replica": replica}
+                    yield "cmkms_privval_relay_asks", per_replica, replica == node.relay
         for peer in status.peers:
-            guard = next((guard for guard in peer.guards if guard.chain_id == chain.chain_id), None)
+            guard = peer_guards.get((peer.id, chain.chain_id))
             armed = peer.connected and guard is not None and guard.state == "armed"
             yield "cmkms_peer_guard_armed", labels | {"peer": peer.id}, armed
             yield "cmkms_peer_guard_height", labels | {"peer": peer.id}, guard.height if guard else 0

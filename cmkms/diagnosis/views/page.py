@@ -10,6 +10,7 @@ from statistics import median
 from time import time
 from typing import Any, Final
 
+from cmkms.common.steps import Steps
 from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import Row, chain_details, chain_rows, replica_rows, without_node_ids
 from cmkms.monitoring.chain_status import ChainStatus
@@ -47,11 +48,12 @@ class Page:
         self._history = history
         self._template, self.headers = load_template(Path(__file__).with_name("page.html"))
 
-    def render(self, status: NodeStatus) -> str:
+    def render(self, status: NodeStatus) -> Steps[str]:
         now = rfc3339(time())
         verdict = summary(status)
+        yield
         pages = {peer.id: peer.page for peer in status.peers}
-        return self._template.render(
+        pieces = self._template.generate(
             id=status.id,
             version=status.version,
             uptime=duration(status.uptime_seconds),
@@ -68,6 +70,11 @@ class Page:
             rows=chain_rows(status, time()) if len(status.chains) > 1 else [],
             events=self._history.latest,
         )
+        html = []
+        for piece in pieces:
+            html.append(piece)
+            yield
+        return "".join(html)
 
     def _replica(self, row: Row, page: str) -> dict[str, Any]:
         # A disconnected replica has no `node`, and its last measurement is out of date.

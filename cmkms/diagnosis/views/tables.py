@@ -108,9 +108,9 @@ class ChainRow(Struct, frozen=True):
     missed: str
 
 
-def chain_rows(status: NodeStatus, now: float) -> list[ChainRow]:
-    """Return a row for every chain, worst first. `now` is the Unix time."""
-    return [_chain_row(chain, now) for chain in worst_first(status)]
+def chain_rows(status: NodeStatus, now: float) -> Iterator[ChainRow]:
+    """Return a row for every chain, worst first, each built on demand. `now` is the Unix time."""
+    return (_chain_row(chain, now) for chain in worst_first(status))
 
 
 def _chain_state(chain: ChainStatus) -> str:

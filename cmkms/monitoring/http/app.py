@@ -5,7 +5,6 @@ All routes are read-only, and no response contains a secret.
 
 import asyncio
 import re
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
@@ -14,6 +13,7 @@ from fastapi import Depends, FastAPI, Request, Response
 from fastapi.responses import JSONResponse, PlainTextResponse
 from starlette.exceptions import HTTPException
 
+from cmkms.common.steps import Pacer, Steps, as_steps
 from cmkms.config.model import HostPort
 
 REST_RATIO: Final = 4.0
@@ -23,8 +23,8 @@ A page that takes 1 ms delays the next by 4 ms, so pages use at most a fifth of 
 limiting, thirty clients polling `/metrics` in a tight loop would delay every signature by 0.2 s.
 """
 
-Handler = Callable[[Request], Response]
-"""Renders a response without blocking."""
+Handler = Callable[[Request], Response | Steps[Response]]
+"""Renders a response without blocking, and in steps if that can take long."""
 
 
 def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
@@ -63,13 +63,28 @@ class _Throttle:
     async def __call__(self, request: Request, handler: Handler) -> Response:
         """Wait for our turn and render the page, unless the client has disconnected by then."""
         await self._lock.acquire()
-        begun = time.perf_counter()
+        pacer = Pacer()
         try:
-            return Response() if await request.is_disconnected() else handler(request)
+            return Response() if await _has_disconnected(request) else await pacer.run(_render(handler, request))
         finally:
             # Keep the lock for a while longer, so that the next page waits but this response does not.
-            rest = REST_RATIO * (time.perf_counter() - begun)
+            rest = REST_RATIO * pacer.worked_seconds
             asyncio.get_running_loop().call_later(rest, self._lock.release)
+
+
+async def _has_disconnected(request: Request) -> bool:
+    """Do what `Request.is_disconnected` does, but without importing anyio's backend on the event loop."""
+    try:
+        async with asyncio.timeout(0):
+            message = await request.receive()
+    except TimeoutError:
+        return False
+    return bool(message["type"] == "http.disconnect")
+
+
+def _render(handler: Handler, request: Request) -> Steps[Response]:
+    """Call the handler as part of the first step, so that its time is counted."""
+    return (yield from as_steps(handler(request)))
 
 
 def _host_check(address: HostPort) -> Callable[[Request], Awaitable[None]]:

@@ -6,6 +6,7 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct
 
 from cmkms.cluster.peers.network import PeerNetwork
+from cmkms.common.steps import Steps
 from cmkms.config.ids import key_named
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import CmkmsError, OperatorError
@@ -40,7 +41,7 @@ class Process(Protocol):
     @property
     def history(self) -> History: ...
 
-    def status(self) -> NodeStatus: ...
+    def status(self) -> Steps[NodeStatus]: ...
 
     def keys_in_use(self) -> Mapping[ChainId, KeyId]: ...
 

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.common.steps import Steps
 from cmkms.config.ids import chain_named
 from cmkms.replica.commands import activation, confirmation, export, membership, process, rotation, shares
 from cmkms.replica.commands.context import Context
@@ -17,10 +18,10 @@ class Route(NamedTuple):
     """A request type and its handler, which either returns the reply or raises `OperatorError`."""
 
     request_type: type[AnyRequest]
-    handler: Callable[[Context, Any], Struct]
+    handler: Callable[[Context, Any], Struct | Steps[Struct]]
 
 
-def _route[T: AnyRequest](request_type: type[T], handler: Callable[[Context, T], Struct]) -> Route:
+def _route[T: AnyRequest](request_type: type[T], handler: Callable[[Context, T], Struct | Steps[Struct]]) -> Route:
     """Build a `Route` in a way that lets the type checker verify that the handler accepts the request."""
     return Route(request_type, handler)
 
@@ -59,15 +60,15 @@ ROUTES: Final = (
 _HANDLERS: Final = dict(ROUTES)
 
 
-def dispatch[Reply: Struct](context: Context, request: Request[Reply]) -> Reply:
-    """Execute a request and return its reply.
+def dispatch[Reply: Struct](context: Context, request: Request[Reply]) -> Reply | Steps[Reply]:
+    """Execute a request and return its reply, or the steps that build a long one.
 
     Raises:
         OperatorError: If the request is refused.
     """
     if not request.is_exact:
         request = replace(request, chain=_key_in_use(context, request.chain))
-    return cast("Reply", _HANDLERS[type(request)](context, request))
+    return cast("Reply | Steps[Reply]", _HANDLERS[type(request)](context, request))
 
 
 def _key_in_use(context: Context, name: str | None) -> str | None:

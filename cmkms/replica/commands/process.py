@@ -1,8 +1,9 @@
 """Handlers for requests that apply to the whole process rather than to one key."""
 
+from cmkms.common.steps import Steps
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.monitoring.history import MAINTENANCE_SECONDS
-from cmkms.monitoring.status import status_json
+from cmkms.monitoring.status import encode_status
 from cmkms.replica.commands.context import Context
 from cmkms.replica.control.replies import (
     Done,
@@ -22,8 +23,10 @@ from cmkms.replica.control.requests import (
 )
 
 
-def get_status(context: Context, _request: GetStatus) -> StatusReply:
-    return StatusReply(status_json(context.process.status()))
+def get_status(context: Context, _request: GetStatus) -> Steps[StatusReply]:
+    status = yield from context.process.status()
+    document = yield from encode_status(status)
+    return StatusReply(document)
 
 
 def get_settings(context: Context, _request: GetSettings) -> SettingsReply:

@@ -15,6 +15,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from cmkms.common.steps import Steps, as_steps, paced
 from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.replica.control.codec import UnknownRequestError, decode_request, encode_reply
 from cmkms.replica.control.replies import TRY_AGAIN, UNKNOWN_REQUEST, Refusal
@@ -31,13 +32,13 @@ _UCRED: Final = struct.Struct("iII")
 """`struct ucred` from unix(7): pid, uid, gid."""
 
 
-Handle = Callable[[AnyRequest], Struct]
-"""Executes a request without blocking, or raises `OperatorError` to refuse it."""
+Handle = Callable[[AnyRequest], Struct | Steps[Struct]]
+"""Executes a request without blocking, and in steps if that can take long, or raises `OperatorError` to refuse it."""
 ReportFailure = Callable[[AnyRequest, Exception], Exception]
 """Reports an unexpected handler error, and returns a version of it that is safe to show the client."""
 
 
-def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
+def respond(line: bytes, handle: Handle, report: ReportFailure) -> Steps[bytes]:
     """Return the reply to a request line. Every error becomes a refusal, so no request can crash the process."""
     try:
         request = decode_request(line)
@@ -46,7 +47,8 @@ def respond(line: bytes, handle: Handle, report: ReportFailure) -> bytes:
     except OperatorError as error:
         return encode_reply(Refusal(str(error)))
     try:
-        return encode_reply(handle(request))
+        reply = yield from as_steps(handle(request))
+        return encode_reply(reply)
     except TryAgainError as error:
         return encode_reply(Refusal(str(error), TRY_AGAIN))
     except OperatorError as error:
@@ -109,7 +111,8 @@ class ControlServer:
             writer.close()
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(respond(await reader.readline(), self._handle, self._report))
+        line = await reader.readline()
+        writer.write(await paced(respond(line, self._handle, self._report)))
         await writer.drain()
 
 

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from cmkms.common.steps import finish
 from cmkms.replica.commands.context import Context, NodeProblems
 from cmkms.replica.commands.dispatch import dispatch
 from cmkms.replica.control.codec import encode_line, parse_line
@@ -25,7 +26,7 @@ def handle(replica, request):
 
 def operate(replica, request):
     """Execute a JSON request and return the JSON reply. A bug in a handler propagates and fails the test."""
-    return parse_line(respond(encode_line(request), partial(handle, replica), _reraise))
+    return parse_line(finish(respond(encode_line(request), partial(handle, replica), _reraise)))
 
 
 def _reraise(_request, error):

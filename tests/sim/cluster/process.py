@@ -20,7 +20,6 @@ from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
 from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.obstacles import ChainView
-from cmkms.diagnosis.verdict import conclude
 from cmkms.keys.stores.deferred_key import PROBE_SECONDS, DeferredKey
 from cmkms.keys.stores.store import PROBE
 from cmkms.monitoring.recent_activity import RecentActivity
@@ -36,6 +35,7 @@ from tests.sim.cluster.keyring import LedgerKey, SimulatedKeyHome
 from tests.sim.cluster.shares import shares_of
 from tests.sim.cluster.tcp import certificate_of
 from tests.sim.guard.disk import Killed
+from tests.support.reports import conclude
 from tests.support.statuses import evaluate_chain
 from tests.support.votes import CHAIN, KEY
 

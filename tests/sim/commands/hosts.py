@@ -9,6 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from cmkms.cluster.terms import FileTermStore
+from cmkms.common.steps import finish
 from cmkms.config.home import Home, HomeLock
 from cmkms.config.load import load_config
 from cmkms.config.value_sources import Flags
@@ -119,7 +120,7 @@ class Daemon(Process):
         replies = []
         handle = partial(dispatch, Context(self.replica, self))
         with _running(self.loop):
-            self.run(lambda: replies.append(respond(line, handle, _reraise)))
+            self.run(lambda: replies.append(finish(respond(line, handle, _reraise))))
         return replies[0]
 
     def status(self):

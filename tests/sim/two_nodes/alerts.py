@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import NamedTuple
 
-from cmkms.diagnosis.views.gauges import status_gauges
+from tests.support.reports import gauges_of
 
 
 class Alert(NamedTuple):
@@ -54,7 +54,7 @@ class Pager:
         """Return the names of the alerts that are firing."""
         values = defaultdict(list)
         for status in statuses:
-            for gauge in status_gauges(status):
+            for gauge in gauges_of(status):
                 values[gauge.name] += [sample.value for sample in gauge.samples]
         met = [name for name, alert in CRITICAL.items() if alert.condition(values[alert.gauge])]
         self._pending_since = {name: self._pending_since.get(name, now) for name in met}

@@ -9,11 +9,11 @@ from cmkms.cluster.peers.messages import NodeInfo
 from cmkms.diagnosis.chain_watch import ChainWatch, validator_report
 from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.diagnosis.status.peers import peer_statuses
-from cmkms.diagnosis.verdict import conclude
 from cmkms.monitoring.status import NodeStatus
 from cmkms.nodes.relay.late_copies import REPORT_SECONDS, is_late_copy
 from cmkms.nodes.rpc.schedule import TICK_SECONDS
 from tests.sim.two_nodes.link import Link
+from tests.support.reports import conclude
 from tests.support.votes import CHAIN
 
 

@@ -5,11 +5,11 @@ from msgspec.structs import replace
 
 from cmkms.core.errors import OperatorError
 from cmkms.diagnosis.checks import stop_obstacles
-from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.chain_status import Inclusion
 from cmkms.problems import inclusion
 from tests.support.checks import observe
 from tests.support.fake_replica import FakeReplica
+from tests.support.reports import gauges_of
 from tests.support.states import ALL_STATES, RELAY, SPARE, STATES, Cluster
 
 PASSING = {
@@ -62,7 +62,7 @@ def replica():
 
 def passing_checks(replica, title):
     seen = observe(replica, title)
-    [sample] = next(metric.samples for metric in status_gauges(replica.status) if metric.name == "cmkms_can_sign")
+    [sample] = next(metric.samples for metric in gauges_of(replica.status) if metric.name == "cmkms_can_sign")
     seen["cmkms_can_sign"] = sample.value
     return {check for check, result in PASSING.items() if seen[check] == result}
 

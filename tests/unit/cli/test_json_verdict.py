@@ -8,11 +8,11 @@ from urllib.request import urlopen
 import pytest
 from msgspec.structs import replace
 
-from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.status import status_json
 from cmkms.monitoring.verdict import Outcome
 from tests.support.fake_replica import FakeReplica
 from tests.support.gallery import screen
+from tests.support.reports import gauges_of
 from tests.support.screens import unwrapped
 from tests.support.states import ALL_STATES, CHAIN, Cluster
 
@@ -59,7 +59,7 @@ def test_command_route_screen_and_metric_agree_in_every_state(operator, served):
         verdict = body["chains"][0]["verdict"]
         with urlopen(f"http://{served.address}/status", timeout=30) as response:
             assert json.load(response) == body, title
-        [sample] = next(metric.samples for metric in status_gauges(status) if metric.name == "cmkms_verdict")
+        [sample] = next(metric.samples for metric in gauges_of(status) if metric.name == "cmkms_verdict")
         assert (sample.labels["outcome"], sample.labels["code"]) == (verdict["outcome"], verdict["code"]), title
         shown = unwrapped(screen(status))
         for text in (*verdict["reasons"][:1], verdict["remedy"]):  # A screen may lack the room for further reasons.

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from cmkms.common.steps import as_steps, finish
 from cmkms.diagnosis.history_writer import HISTORY_SECONDS, HistoryWriter
 from cmkms.diagnosis.status.chain import ChainStatuses
 from cmkms.monitoring.history import History
@@ -28,13 +29,13 @@ class Sampler:
 
     def _build(self):
         self.builds += 1
-        return self.status
+        return as_steps(self.status)
 
     def sample(self, times):
         """Take `times` samples and return the newest history entry, if any."""
         for _ in range(times):
             self._now += HISTORY_SECONDS
-            self._keeper.sample(self._now)
+            finish(self._keeper.sample(self._now))
             self.history.write()
         return next((entry.text for entry in self.history.latest), None)
 

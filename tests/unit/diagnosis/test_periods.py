@@ -24,7 +24,7 @@ class Replica:
         """Observe a status every ten seconds, and return the last one."""
         for status in statuses:
             self.now += 10
-            observed = self._periods.observe(status)
+            observed = replace(status, chains=tuple(map(self._periods.observe, status.chains)))
         return observed
 
 

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from cmkms.diagnosis.checks import obstacles
 from cmkms.diagnosis.doctor.cluster import diagnose_cluster
 from cmkms.diagnosis.summary import summary
-from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.chain_status import OwnGuardStatus
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.verdict import Outcome
 from cmkms.problems import Verbatim, guards, host, inclusion
+from tests.support.reports import scrape
 from tests.support.states import ALL_STATES, CHAIN, HEIGHT, HOME, RELAY, SPARE, Cluster
 
 
@@ -24,7 +24,7 @@ def verdict_in(state, change=lambda cluster: cluster):
 def test_readiness_and_metrics_render_the_verdict(state):
     status = ALL_STATES[state](Cluster()).status()
     verdict = summary(status)
-    metrics = Metrics([]).expose(status_gauges(status)).decode()
+    metrics = scrape(Metrics([]), status).decode()
     assert obstacles(status) == ([] if status.chains[0].can_sign else [f"{CHAIN}: {verdict.explanation}"])
     assert f'cmkms_verdict{{chain_id="{CHAIN}",code="{verdict.code}",outcome="{verdict.outcome}"}} 1.0' in metrics
     assert not (verdict.tone == "bad" and verdict.passes_check)

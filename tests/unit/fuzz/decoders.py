@@ -37,6 +37,7 @@ from cmkms.cluster.peers.messages import MAX_FRAME_BYTES, Status, decode, encode
 from cmkms.cluster.replicated_state import LeaseTaken, View
 from cmkms.common import binary
 from cmkms.common.binary import PeerProtocolError
+from cmkms.common.steps import as_steps
 from cmkms.config.load import resolve_config
 from cmkms.config.model import HostPort
 from cmkms.config.syntax import parse_validator_addr
@@ -517,7 +518,7 @@ def status_page(data):
 def application(_pid):
     metrics = Metrics(["testnet-1"])
     reported = metrics, RecentActivity("n1", ["testnet-1"], lambda _request: None), History(Path("/nowhere"))
-    return create_app(lambda: STATUS, *reported, HostPort("127.0.0.1", 0)), asyncio.new_event_loop()
+    return create_app(lambda: as_steps(STATUS), *reported, HostPort("127.0.0.1", 0)), asyncio.new_event_loop()
 
 
 def http_request(data):

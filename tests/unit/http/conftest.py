@@ -7,6 +7,7 @@ import httpx
 import pytest
 import pytest_asyncio
 
+from cmkms.common.steps import as_steps
 from cmkms.common.tcp import listen
 from cmkms.config.model import HostPort
 from cmkms.diagnosis.views.routes import create_app
@@ -34,7 +35,7 @@ class RunningServer:
         self._writers = []
 
     def snapshot(self):
-        return self.snapshots()
+        return as_steps(self.snapshots())
 
     async def start(self):
         self.address = await self.server.start(await listen(HostPort("127.0.0.1", 0)))

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.common.reports import EMPTY_EXTENSION, FULL_EXTENSION, SignEvent, Stage, Stall
+from cmkms.common.steps import finish
 from cmkms.diagnosis.status.patterns import typical_timeline
 from cmkms.monitoring.history import History
 from cmkms.monitoring.history_log import REQUESTS
@@ -64,7 +65,7 @@ def test_wait_for_proof_or_for_a_membership_change_is_deliberate(history, stage)
 def test_held_request_is_counted_but_not_timed():
     metrics = Metrics(["c-1"])
     metrics.sign_request(NIL, was_held=True)
-    page = metrics.expose([]).decode()
+    page = finish(metrics.expose([])).decode()
     assert 'cmkms_sign_requests_total{chain_id="c-1",result="signed",type="prevote"} 1.0' in page
     assert 'cmkms_sign_duration_seconds_count{type="prevote"} 0.0' in page
 

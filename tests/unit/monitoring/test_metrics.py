@@ -8,13 +8,13 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from cmkms.common.reports import SignEvent
-from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import NodeStatus
 from tests.support.markdown import section
+from tests.support.reports import scrape
 from tests.support.statuses import CHAIN, MISSING, peer
 from tests.support.statuses import STATUS as HEALTHY
 
@@ -60,13 +60,13 @@ def sample(page, name, **labels):
 def test_signature_is_counted_by_chain_type_and_result():
     counted = metrics()
     counted.sign_request(SIGNED)
-    page = counted.expose(status_gauges(STATUS))
+    page = scrape(counted, STATUS)
     assert sample(page, "cmkms_sign_requests_total", chain_id="testnet-1", type="prevote", result="signed") == 1
     assert sample(page, "cmkms_sign_requests_total", chain_id="testnet-1", type="precommit", result="signed") == 0
 
 
 def test_gauges_come_from_the_status():
-    page = metrics().expose(status_gauges(STATUS))
+    page = scrape(metrics(), STATUS)
     assert sample(page, "cmkms_raft_is_leader") == 0
     assert sample(page, "cmkms_raft_has_leader") == 1
     assert sample(page, "cmkms_raft_term") == 7
@@ -78,7 +78,7 @@ def test_gauges_come_from_the_status():
 
 
 def test_unreachable_guard_is_not_reported_as_active():
-    page = metrics().expose(status_gauges(STATUS))
+    page = scrape(metrics(), STATUS)
     assert sample(page, "cmkms_peer_guard_armed", peer="c") == 0
     assert sample(page, "cmkms_peer_guard_height", peer="c") == 20
 
@@ -99,14 +99,14 @@ def test_documented_metrics_match_exposed_metrics():
     counted.connection(ConnectionEvent("testnet-1", ADDRESS, "dialling", "refused"))
     counted.raw_bytes(RawBytesEvent("testnet-1", "compactBlock", 35_000, ADDRESS, "signed"))
     existing = {}
-    for family in text_string_to_metric_families(counted.expose(status_gauges(STATUS)).decode()):
+    for family in text_string_to_metric_families(scrape(counted, STATUS).decode()):
         name = family.name + ("_total" if family.type == "counter" else "")
         existing[name] = (family.type, tuple(sorted(set(family.samples[0].labels) - {"le"})))
     assert documented() == existing
 
 
 def test_metrics_without_samples_still_have_help_and_type():
-    page = Metrics([]).expose(status_gauges(NodeStatus("a", "1.0", 5.0, is_leader=True))).decode()
+    page = scrape(Metrics([]), NodeStatus("a", "1.0", 5.0, is_leader=True)).decode()
     described = re.findall(r"^# HELP (\w+) .+\n# TYPE \1 (\w+)$", page, re.MULTILINE)
     assert dict(described) == {name: kind for name, (kind, _) in documented().items()}
 

@@ -3,13 +3,13 @@
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.monitoring.events import ConnectionEvent, RawBytesEvent
 from cmkms.monitoring.history import History
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.request_log import RequestLog
 from cmkms.monitoring.timeline import CompletedRequest
+from tests.support.reports import scrape
 from tests.support.statuses import STATUS
 
 ADDRESS = "tcp://10.0.0.1:26659"
@@ -97,6 +97,6 @@ def test_conflicting_proposal_is_not_an_alarm(log_pipe, tmp_path):
         history.request(CompletedRequest(1000.0, "a", event, 0.0))
     assert [line["level"] for line in log_pipe.objects()] == ["info", "error"]
     assert [entry.text.split(" on ")[0] for entry in history.latest] == ["Refused: precommit 1234/1"]
-    page = metrics.expose(status_gauges(STATUS)).decode()
+    page = scrape(metrics, STATUS).decode()
     for reason in ("proposal", "conflict"):
         assert f'cmkms_double_sign_prevented_total{{chain_id="testnet-1",reason="{reason}"}} 1.0' in page

@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.diagnosis.status.obstacles import exclusion
-from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.keys.types import address_of
 from cmkms.monitoring.history import History
 from cmkms.monitoring.metrics import Metrics
@@ -20,6 +19,7 @@ from cmkms.nodes.rpc.validator import ValidatorReader
 from cmkms.problems import text_of
 from tests.support.fake_rpc import ABSENT, NodeState, commit_entry, serve
 from tests.support.node_rpc import signing_info, slashing_store
+from tests.support.reports import scrape
 from tests.support.statuses import CHAIN, STATUS
 
 PAST = 1_700_000_000
@@ -81,7 +81,7 @@ def sentry():
 
 
 def gauges(report):
-    text = Metrics(()).expose(status_gauges(replace(STATUS, chains=(replace(CHAIN, on_chain=report),)))).decode()
+    text = scrape(Metrics(()), replace(STATUS, chains=(replace(CHAIN, on_chain=report),))).decode()
     return {line.partition("{")[0]: line.rpartition(" ")[2] for line in text.splitlines() if line.startswith("cmkms")}
 
 

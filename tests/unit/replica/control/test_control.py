@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from cmkms.common.steps import finish
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control.client import call
 from cmkms.replica.control.codec import decode_reply, parse_line
@@ -76,13 +77,13 @@ async def test_refusal_reaches_the_client_and_is_not_reported_as_a_bug(served):
     ],
 )
 def test_malformed_request_is_refused_before_any_handler_runs(line, reason):
-    reply = parse_line(respond(line, pytest.fail, pytest.fail))
+    reply = parse_line(finish(respond(line, pytest.fail, pytest.fail)))
     assert (reply["ok"], reason in reply["why"]) == (False, True)
 
 
 def test_unknown_request_tells_the_operator_to_restart_the_replica():
     with pytest.raises(OperatorError, match=r"from a different release .* restart it"):
-        decode_reply(respond(b'{"do": "fly"}', pytest.fail, pytest.fail), Done)
+        decode_reply(finish(respond(b'{"do": "fly"}', pytest.fail, pytest.fail)), Done)
 
 
 async def test_only_the_owner_can_use_the_socket(served):

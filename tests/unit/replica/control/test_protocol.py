@@ -5,6 +5,7 @@ from typing import get_type_hints
 
 import pytest
 
+from cmkms.common.steps import Steps
 from cmkms.core.errors import OperatorError
 from cmkms.replica.commands.dispatch import ROUTES
 from cmkms.replica.control.codec import decode_reply, decode_request, encode_line, encode_reply, encode_request
@@ -21,7 +22,8 @@ def test_every_request_type_has_exactly_one_handler():
 
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: route.request_type.__name__)
 def test_handler_returns_the_reply_type_of_its_request(route):
-    assert get_type_hints(route.handler)["return"] is route.request_type.reply_type()
+    reply_type = route.request_type.reply_type()
+    assert get_type_hints(route.handler)["return"] in {reply_type, Steps[reply_type]}
 
 
 def test_every_request_type_is_pinned():

@@ -1,0 +1,36 @@
+"""Long work shares the event loop: other callbacks run between its slices."""
+
+import asyncio
+import time
+
+import pytest
+
+from cmkms.common.steps import SLICE_SECONDS, as_steps, finish, paced
+
+
+def work(events, steps):
+    for _ in range(steps):
+        events.append("step")
+        time.sleep(SLICE_SECONDS)
+        yield
+    return "result"
+
+
+async def test_waiting_callback_runs_once_the_first_slice_is_used_up():
+    events = []
+    asyncio.get_running_loop().call_soon(events.append, "vote")
+    assert await paced(work(events, 3)) == "result"
+    assert events == ["step", "vote", "step", "step"]
+
+
+async def test_error_in_a_later_step_reaches_the_caller():
+    def failing():
+        yield from work([], 2)
+        raise LookupError
+
+    with pytest.raises(LookupError):
+        await paced(failing())
+
+
+def test_plain_result_and_steps_are_interchangeable():
+    assert finish(as_steps("result")) == finish(as_steps(work([], 2))) == "result"
