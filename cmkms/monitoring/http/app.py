@@ -13,7 +13,8 @@ from fastapi import Depends, FastAPI, Request, Response
 from fastapi.responses import JSONResponse, PlainTextResponse
 from starlette.exceptions import HTTPException
 
-from cmkms.common.steps import Pacer, Steps, as_steps
+from cmkms.common.pacing import Pacer
+from cmkms.common.steps import Steps, as_steps
 from cmkms.config.model import HostPort
 
 REST_RATIO: Final = 4.0

@@ -15,7 +15,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.common.steps import Steps, as_steps, paced
+from cmkms.common.pacing import paced
+from cmkms.common.steps import Steps, as_steps
 from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.replica.control.codec import UnknownRequestError, decode_request, encode_reply
 from cmkms.replica.control.replies import TRY_AGAIN, UNKNOWN_REQUEST, Refusal

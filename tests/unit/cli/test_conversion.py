@@ -67,4 +67,4 @@ def test_default_timeout_needs_no_pydantic(tmp_path):
 
 @pytest.mark.parametrize("line", ["status", "status --json", "status --check", "history"])
 def test_monitoring_command_imports_no_large_library(tmp_path, line):
-    assert imported_by(line, tmp_path) & {"pydantic", "google.protobuf", "cryptography"} == set()
+    assert imported_by(line, tmp_path) & {"asyncio", "pydantic", "google.protobuf", "cryptography"} == set()

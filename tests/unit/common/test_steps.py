@@ -5,7 +5,8 @@ import time
 
 import pytest
 
-from cmkms.common.steps import SLICE_SECONDS, as_steps, finish, paced
+from cmkms.common.pacing import SLICE_SECONDS, paced
+from cmkms.common.steps import as_steps, finish
 
 
 def work(events, steps):
