@@ -4,17 +4,17 @@ Label values come only from the configuration and from fixed lists, so a peer ca
 """
 
 from collections.abc import Iterable, Mapping
-from itertools import chain, product
+from itertools import batched, chain, product
 from typing import Final, get_args
 
-from prometheus_client import CollectorRegistry, Metric, ProcessCollector, disable_created_metrics
+from prometheus_client import CollectorRegistry, Metric, ProcessCollector, disable_created_metrics, generate_latest
 
 from cmkms.common.reports import OTHER_NODE, SignEvent, SignKind, SignResult
 from cmkms.common.steps import Steps
 from cmkms.core.votes.names import ChainId
 from cmkms.monitoring.events import ConnectionEvent, ForwardResult, RawBytesEvent
 from cmkms.monitoring.miss_causes import MissCause
-from cmkms.monitoring.series import Counters, Histograms, exposition, parts_of
+from cmkms.monitoring.series import Counters, Histograms, gauge_lines
 
 DOUBLE_SIGN_REASONS: Final = ("conflict", "regression", "sealed", "held", "proposal", OTHER_NODE)
 """Reasons for refusing a conflicting or older vote. The last two are routine for a validator with several nodes."""
@@ -28,6 +28,9 @@ _SIGN_BUCKETS: Final = (
 
 _FSYNC_BUCKETS: Final = (0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
 """Buckets in seconds. NVMe takes 0.1 ms and a busy cloud disk up to 0.1 s; slower disks cause missed blocks."""
+
+_LINES_PER_STEP: Final = 100
+"""Formatting this many lines takes a fraction of a millisecond."""
 
 
 def new_registry() -> CollectorRegistry:
@@ -154,5 +157,9 @@ class Metrics:
             self._quorum_seconds,
             self._leader_changes,
         )
-        parts = chain(self._registry.collect(), *(metric.parts() for metric in recorded), *map(parts_of, gauges))
-        return exposition(parts)
+        lines = chain(*(metric.lines() for metric in recorded), *map(gauge_lines, gauges))
+        pieces = [generate_latest(self._registry)]
+        for batch in batched(lines, _LINES_PER_STEP, strict=False):
+            pieces.append("".join(batch).encode())
+            yield
+        return b"".join(pieces)

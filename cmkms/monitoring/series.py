@@ -1,30 +1,23 @@
 """Counters and histograms that can be scraped a few series at a time, and the text that Prometheus reads.
 
-The metrics of `prometheus_client` hold a lock and several objects for each value, and are collected all at once. With
-hundreds of chains, that takes megabytes and delays votes. We keep plain numbers, which only the event loop touches, and
-use the library to format them.
+The metrics of `prometheus_client` hold a lock and several objects for each value, and are collected and formatted all
+at once. With hundreds of chains, that takes megabytes, and delays votes by hundreds of milliseconds. We keep plain
+numbers, which only the event loop touches, and write version 0.0.4 of the text format ourselves.
 """
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, batched
-from typing import Final
+from functools import lru_cache
+from itertools import accumulate
 
-from prometheus_client import Metric, generate_latest
-from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
-from prometheus_client.registry import Collector
-
-from cmkms.common.steps import Steps
-
-_SAMPLES_PER_STEP: Final = 50
-"""Formatting this many samples takes about half a millisecond."""
+from prometheus_client import Metric
 
 
 class Counters:
     """A counter for each combination of label values."""
 
     def __init__(self, name: str, meaning: str, labels: Sequence[str] = ()) -> None:
-        self._name = name
+        self._name = f"{name}_total"
         self._meaning = meaning
         self._labels = labels
         self._counts: dict[tuple[str, ...], int] = {}
@@ -35,13 +28,10 @@ class Counters:
     def increment(self, *values: str) -> None:
         self._counts[values] = self._counts.get(values, 0) + 1
 
-    def parts(self) -> Iterator[Metric]:
-        """Yield the metric in parts, as `exposition` takes them."""
-        for batch in _batches([*self._counts], _SAMPLES_PER_STEP):
-            part = CounterMetricFamily(self._name, self._meaning, labels=self._labels)
-            for values in batch:
-                part.add_metric(values, self._counts[values])
-            yield part
+    def lines(self) -> Iterator[str]:
+        yield _header(self._name, self._meaning, "counter")
+        for values, count in self._counts.copy().items():
+            yield _sample(self._name, zip(self._labels, values, strict=True), count)
 
 
 class _Histogram:
@@ -73,49 +63,36 @@ class Histograms:
         histogram.counts[bisect_left(self._bounds, amount)] += 1
         histogram.total += amount
 
-    def parts(self) -> Iterator[Metric]:
-        """Yield the metric in parts, as `exposition` takes them."""
-        for batch in _batches([*self._histograms], _SAMPLES_PER_STEP // len(self._bucket_names)):
-            part = HistogramMetricFamily(self._name, self._meaning, labels=self._labels)
-            for values in batch:
-                histogram = self._histograms[values]
-                buckets = zip(self._bucket_names, accumulate(histogram.counts), strict=True)
-                part.add_metric(values, [*buckets], histogram.total)
-            yield part
+    def lines(self) -> Iterator[str]:
+        yield _header(self._name, self._meaning, "histogram")
+        for values, histogram in self._histograms.copy().items():
+            labels = [*zip(self._labels, values, strict=True)]
+            # Read the histogram before yielding, so that its buckets, count and sum agree.
+            counts = [*accumulate(histogram.counts)]
+            total = histogram.total
+            for bound, count in zip(self._bucket_names, counts, strict=True):
+                yield _sample(f"{self._name}_bucket", [*labels, ("le", bound)], count)
+            yield _sample(f"{self._name}_count", labels, counts[-1])
+            yield _sample(f"{self._name}_sum", labels, total)
 
 
-def parts_of(metric: Metric) -> Iterator[Metric]:
-    """Split a complete metric into parts, as `exposition` takes them."""
-    for batch in _batches(metric.samples, _SAMPLES_PER_STEP):
-        part = Metric(metric.name, metric.documentation, metric.type)
-        part.samples += batch
-        yield part
+def gauge_lines(gauge: Metric) -> Iterator[str]:
+    yield _header(gauge.name, gauge.documentation, "gauge")
+    for sample in gauge.samples:
+        yield _sample(sample.name, sample.labels.items(), sample.value)
 
 
-def _batches[Item](items: Sequence[Item], size: int) -> Iterable[Sequence[Item]]:
-    """Return at least one batch, because a metric without samples still has its help and type."""
-    return batched(items, size, strict=False) if items else [()]
+def _header(name: str, meaning: str, kind: str) -> str:
+    return f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n"
 
 
-def exposition(parts: Iterable[Metric]) -> Steps[bytes]:
-    """Return metrics in the text exposition format, version 0.0.4. The parts of one metric must be adjacent."""
-    texts = []
-    previous_name = ""
-    for part in parts:
-        text = generate_latest(_Only(part))
-        if part.name == previous_name:
-            _help, _type, text = text.split(b"\n", 2)
-        previous_name = part.name
-        texts.append(text)
-        yield
-    return b"".join(texts)
+def _sample(name: str, labels: Iterable[tuple[str, str]], value: float) -> str:
+    listed = ",".join(map(_label, sorted(labels)))
+    return f"{name}{{{listed}}} {float(value)}\n" if listed else f"{name} {float(value)}\n"
 
 
-class _Only(Collector):
-    """Presents one metric in the form that `generate_latest` takes."""
-
-    def __init__(self, metric: Metric) -> None:
-        self._metric = metric
-
-    def collect(self) -> Iterator[Metric]:
-        yield self._metric
+@lru_cache(maxsize=256)  # Adjacent samples share most of their labels.
+def _label(label: tuple[str, str]) -> str:
+    name, value = label
+    escaped = value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
+    return f'{name}="{escaped}"'

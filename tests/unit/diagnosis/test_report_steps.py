@@ -17,7 +17,7 @@ from tests.support.statuses import CHAIN, STATUS
 NAMES = [f"chain-{number}" for number in range(250)]
 MANY = replace(STATUS, chains=tuple(replace(CHAIN, chain_id=name) for name in NAMES))
 MAX_CALLS = 12_000
-"""A few milliseconds of work. A whole scrape of these chains takes over a million calls."""
+"""A few milliseconds of work. A whole scrape of these chains takes over ten times as many calls."""
 
 
 def scrape():
