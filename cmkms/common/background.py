@@ -1,8 +1,22 @@
 """Run a blocking call on a thread that the process can abandon. At exit, an executor would wait for a hung call."""
 
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from typing import Final
+
+_SWITCH_SECONDS: Final = 0.0002
+"""How long a computing thread may keep the interpreter lock from another. Python's default is 5 ms."""
+
+
+def switch_threads_promptly() -> None:
+    """Keep a thread that imports a library or parses a file from delaying votes.
+
+    The event loop gives up the interpreter lock at every system call, of which a vote makes several, and each time has
+    to wait for this interval to get it back.
+    """
+    sys.setswitchinterval(_SWITCH_SECONDS)
 
 
 def in_background[Result](name: str, call: Callable[[], Result]) -> Future[Result]:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import uvloop
 
 from cmkms import __version__
+from cmkms.common.background import switch_threads_promptly
 from cmkms.common.hardening import harden_process
 from cmkms.common.pacing import paced
 from cmkms.common.systemd import notify, start_watchdog, suspend_watchdog
@@ -101,6 +102,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         UnavailableError, DiskError: If the failure may be transient.
     """
     harden_process()
+    switch_threads_promptly()
     CONNECTIONS.is_unattended = True
     configure_logging(config.log_level, config.log_format)
     log: Log = ChainsLog()

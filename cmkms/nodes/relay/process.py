@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import uvloop
 
 from cmkms import __version__
+from cmkms.common.background import switch_threads_promptly
 from cmkms.common.hardening import harden_process
 from cmkms.common.systemd import notify, start_watchdog
 from cmkms.common.tcp import listen
@@ -47,6 +48,7 @@ def run_relay(config: RelayConfig, read_config: Callable[[], RelayConfig]) -> in
     If a second relay has been started with the same settings, it then takes over the connections.
     """
     harden_process()
+    switch_threads_promptly()
     configure_logging(config.log_level, config.log_format)
     log: Log = Log()
     log_unraisable(log)
