@@ -1,5 +1,6 @@
 """A view of the node connections across all chains."""
 
+from collections.abc import Iterable
 from typing import Final
 
 from cmkms.cluster.peers.messages import MAX_NODES, NodeInfo
@@ -41,6 +42,7 @@ class NodeConnections:
         nodes = tuple(node for chain_id in self.by_chain for node in self.seen(chain_id))
         return NodeInfo(nodes=nodes[:MAX_NODES], page=self._status_page_address, maintenance=self._history.maintenance)
 
-    def membership_changed(self) -> None:
-        for nodes in self.by_chain.values():
-            nodes.changed.set()
+    def membership_changed(self, chain_ids: Iterable[ChainId]) -> None:
+        for chain_id in chain_ids:
+            if nodes := self.by_chain.get(chain_id):
+                nodes.changed.set()

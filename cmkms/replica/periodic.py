@@ -7,7 +7,7 @@ from typing import Final
 from cmkms.cluster.elections import Follower
 from cmkms.cluster.peers.session import Session
 from cmkms.cluster.timing import STANDARD_TTL_SECONDS, Timing
-from cmkms.core.votes.names import KeyId
+from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.replica.key.queries import is_left_out
 from cmkms.replica.ports import Ports
 from cmkms.replica.replica import HEARTBEAT_SECONDS, Replica
@@ -100,9 +100,9 @@ class PeriodicWork:
     def _update_unjoined(self) -> None:
         """Have the node connections reevaluated when the set of keys that exclude this new replica changes."""
         unjoined = {key_id for key_id, key in self._replica.keys.items() if not key.is_active and is_left_out(key)}
-        if unjoined != self._unjoined:
+        if changed := unjoined ^ self._unjoined:
             self._unjoined = unjoined
-            self._ports.nodes.membership_changed()
+            self._ports.nodes.membership_changed(map(chain_of, changed))
 
     def _step_sharings(self) -> None:
         """Advance the key shares. A whole key has none yet, so it is checked only once a second."""

@@ -208,8 +208,8 @@ class NodeView(Protocol):
     def node_info(self) -> NodeInfo:
         """Return the process's part of the report to the peers."""
 
-    def membership_changed(self) -> None:
-        """Re-evaluate which chains' nodes this replica may serve."""
+    def membership_changed(self, chain_ids: Iterable[ChainId]) -> None:
+        """Re-evaluate whether this replica may serve these chains' nodes."""
 
 
 class KeyHome(Protocol):

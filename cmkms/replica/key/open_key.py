@@ -100,7 +100,7 @@ class KeyContext(Struct, frozen=True, kw_only=True):
         announce: Broadcasts the status of all local guards.
         announce_lost_node: Broadcasts the state of the nodes.
         announce_node_list: Broadcasts their addresses and IDs.
-        on_roster: Called when a key gets a new roster.
+        on_roster: Called with a key's chain when the key gets a new roster.
         on_disabled: Called when a guard is disabled, with the key ID, the reason and whether the disk failed.
         keys_of: Returns the open keys of a chain.
         ballots: Limits the number of keys whose membership changes at once.
@@ -116,7 +116,7 @@ class KeyContext(Struct, frozen=True, kw_only=True):
     announce: Callable[[], None]
     announce_lost_node: Callable[[], None]
     announce_node_list: Callable[[], None]
-    on_roster: Callable[[], None]
+    on_roster: Callable[[ChainId], None]
     on_disabled: Callable[[KeyId, str, bool], None]
     keys_of: Callable[[ChainId], Iterable[OpenKey]]
     ballots: BallotLimit
@@ -729,7 +729,7 @@ class OpenKey:
         """Switch to a new roster after a membership change."""
         self.activation.cancel()
         self._apply_roster(roster)
-        self._context.on_roster()
+        self._context.on_roster(self.chain_id)
 
     def _objection(self, height: int) -> Refused | None:
         """Return a refusal if `height` is far above the chain or another signer may be using the key, or else None."""

@@ -11,7 +11,7 @@ A settled identity is never replaced, so no peer can lock a working replica out 
 as authenticated by mTLS.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from cmkms.cluster.other_replicas import OtherReplica
@@ -40,9 +40,9 @@ def needs_noise_key(key: OpenKey) -> bool:
 
 
 class NoiseKeyExchange:
-    """One replica's side of the exchange. `on_settled` is called when a chain's identity may have changed."""
+    """One replica's side of the exchange. `on_settled` is called with a chain whose identity may have changed."""
 
-    def __init__(self, send: Send, log: Log, on_settled: Callable[[], None]) -> None:
+    def __init__(self, send: Send, log: Log, on_settled: Callable[[Iterable[ChainId]], None]) -> None:
         self._send = send
         self._log = log
         self._on_settled = on_settled
@@ -100,7 +100,7 @@ class NoiseKeyExchange:
             return False
         if members_seed:
             self._log.info("adopted the members' Noise ID", chain=keys.chain, noise_id=peer_id(identity.public_key))
-        self._on_settled()
+        self._on_settled([keys.chain])
         return True
 
     def _most_common_seed(self, keys: ValidatorKeys) -> bytes:

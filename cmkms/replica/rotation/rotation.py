@@ -4,7 +4,7 @@ The replica on which the command runs creates the key. `exchange.py` distributes
 `retirement.py` retires the old key. Every step is idempotent, so an interrupted command can simply be run again.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -71,12 +71,12 @@ class KeyRotation:
         ports: Ports,
         others: OtherReplicas,
         send: Send,
-        on_eligibility: Callable[[], None],
+        on_eligibility: Callable[[Iterable[ChainId]], None],
     ) -> None:
         """Initialize the coordinator.
 
-        `keys_of` returns a chain's keys, oldest first. `on_eligibility` is called when the nodes that this replica can
-        serve may have changed, because of `ineligible_chains`, `unconfirmed_chains` or its Noise identity.
+        `keys_of` returns a chain's keys, oldest first. `on_eligibility` is called with the chains for which this
+        replica may have gained or lost nodes, because of `ineligible_chains`, `unconfirmed_chains` or a Noise identity.
         """
         home = ports.keys
         self._on_eligibility = on_eligibility
@@ -135,9 +135,9 @@ class KeyRotation:
             keys = self.keys(chain)
             if keys is not None and self._may_be_retired(keys):
                 unconfirmed.add(chain)
-        if unconfirmed != self.unconfirmed_chains:
+        if changed := unconfirmed ^ self.unconfirmed_chains:
             self.unconfirmed_chains = unconfirmed
-            self._on_eligibility()
+            self._on_eligibility(changed)
 
     def _may_be_retired(self, keys: ValidatorKeys) -> bool:
         """Return True if a chain's keys, which no majority has confirmed, may be outdated, as after a restore.
@@ -169,7 +169,7 @@ class KeyRotation:
         else:
             self.ineligible_chains.discard(keys.chain)
         if is_ineligible != was_ineligible:
-            self._on_eligibility()
+            self._on_eligibility([keys.chain])
 
     def predecessor(self, key: OpenKey) -> Guard | None:
         """For an inactive rotated key, return the current key's guard, whose members will activate it."""

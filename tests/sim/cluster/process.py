@@ -172,7 +172,7 @@ class _Nodes:
     def node_info(self):
         return NodeInfo(nodes=self.seen(CHAIN))
 
-    def membership_changed(self):
+    def membership_changed(self, _chain_ids):
         """Disconnect the nodes from a replica that is not a member, as `ChainNodes` does."""
         if self.process.hang_ups and all(is_left_out(key) for key in self.process.replica.keys.values()):
             for hang_up in self.process.hang_ups.values():

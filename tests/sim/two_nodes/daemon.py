@@ -49,7 +49,7 @@ class Daemon:
     def node_info(self):
         return NodeInfo(nodes=self.seen(CHAIN))
 
-    def membership_changed(self):
+    def membership_changed(self, _chain_ids):
         """Do nothing, because every replica stays a member."""
 
     # ------------------------------------------------------------------------------------------------------ monitoring
