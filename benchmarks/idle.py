@@ -1,43 +1,34 @@
-"""Benchmark the CPU and memory use of three idle replicas, whose node sends nothing but pings."""
+"""Benchmark the CPU and memory use of three idle replicas that have served their pages, and whose node only pings."""
 
 import argparse
-import tempfile
-import time
-from pathlib import Path
+import asyncio
+from itertools import product
 
-from benchmarks.signers import DirectCluster
-from judge.blocking import BlockingNode
-from judge.wire import PingRequest, encode_request
+from benchmarks.chain_cluster import MEMBERS, PAGES, SETTLE_SECONDS, activate, connected_cluster
 from tests.support.process_usage import cpu_seconds, resident_megabytes
 
-PING_SECONDS = 3.3
-"""The ping interval of an idle node."""
+
+async def measure(seconds: float) -> str:
+    """Return the results as a sentence."""
+    async with connected_cluster(1) as (cluster, voters):
+        await activate(cluster, voters)
+        await asyncio.sleep(SETTLE_SECONDS)
+        for member, path in product(MEMBERS, PAGES):
+            await asyncio.to_thread(cluster.get, member, path)
+        before = [cpu_seconds(pid) for pid in cluster.pids]
+        await asyncio.sleep(seconds)
+        memory = max(map(resident_megabytes, cluster.pids))
+        used = [cpu_seconds(pid) - past for pid, past in zip(cluster.pids, before, strict=True)]
+    leader, *others = sorted(used, reverse=True)
+    shares = ", ".join(f"{one / seconds:.2%}" for one in others)
+    return f"leader {leader / seconds:.2%}, others {shares} of a core; up to {memory:.0f} MB each"
 
 
 def main() -> None:
     """Run the benchmark and print the results, leader first."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=33.0)
-    wanted = parser.parse_args()
-    cluster = DirectCluster(at_leader=True)
-    with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as folder, BlockingNode("tcp://127.0.0.1:0") as node:
-        cluster.start(Path(folder), node.address)
-        try:
-            cluster.serve(node)
-            time.sleep(PING_SECONDS)
-            before = [cpu_seconds(pid) for pid in cluster.pids]
-            begun = time.monotonic()
-            while time.monotonic() < begun + wanted.seconds:
-                node.request(encode_request(PingRequest()))
-                time.sleep(PING_SECONDS)
-            took = time.monotonic() - begun
-            memory = max(map(resident_megabytes, cluster.pids))
-            used = [cpu_seconds(pid) - past for pid, past in zip(cluster.pids, before, strict=True)]
-        finally:
-            cluster.stop()
-    leader, *others = sorted(used, reverse=True)
-    shares = ", ".join(f"{one / took:.2%}" for one in others)
-    print(f"leader {leader / took:.2%}, others {shares} of a core; up to {memory:.0f} MB each")
+    print(asyncio.run(measure(parser.parse_args().seconds)))
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from benchmarks.chain_cluster import MEMBERS, PAGES, SETTLE_SECONDS, ChainCluster, activate, connected_cluster
 from benchmarks.voters import Voter, vote_at_once, vote_during
 from cmkms.config.home import Home
+from cmkms.monitoring.http.app import REST_RATIO
 from cmkms.monitoring.times import rfc3339
 from demo.secrets import Operators
 from judge.signer_process import CMKMS
@@ -23,9 +24,9 @@ from judge.signer_process import CMKMS
 REPEATS = 5
 """How often a short step runs. Its median is reported."""
 PAUSE_SECONDS = 0.3
-"""The pause between two runs, so that a replica's rate limit does not count as part of a report."""
-PROBES_PER_SECOND = 200.0
-"""The vote rate of the chain that detects delays. No stall of more than 5 ms fits between two of its votes."""
+"""The pause between two runs. It is extended so that a replica's rate limit does not count as part of a report."""
+PROBES_PER_SECOND = 100.0
+"""The vote rate of the chain that detects delays. No stall of more than 10 ms fits between two of its votes."""
 BACKGROUND_VOTES = 20.0
 """The total vote rate of the other chains. A higher rate would leave too little of two shared cores."""
 HISTORY_ENTRIES = (1000, 100_000)
@@ -112,7 +113,7 @@ async def _report(step: str, run: Callable[[], float], probe: Voter) -> Wait:
         seconds, votes = await vote_during(asyncio.to_thread(run), [probe], PROBES_PER_SECOND)
         durations.append(seconds)
         longest_votes.append(max(votes, default=0.0))
-        await asyncio.sleep(max(PAUSE_SECONDS, min(seconds * 4, 2.0)))
+        await asyncio.sleep(PAUSE_SECONDS + REST_RATIO * min(seconds, 1.0))
     return Wait(step, median(durations), median(longest_votes))
 
 
