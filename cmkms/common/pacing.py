@@ -8,8 +8,11 @@ from cmkms.common.steps import Steps
 
 SLICE_SECONDS: Final = 0.001
 """How long work runs before an otherwise idle event loop gets a turn. That is about as long as a signature takes."""
-_BUSY_SHARE: Final = 0.25
-"""The length of a slice relative to the loop's previous turn, if that was long. Work thus ends even on a busy loop."""
+_EQUAL_SHARE_SECONDS: Final = 0.5
+"""The age at which work gets as much time as everything else on a busy loop.
+
+Its share starts at nothing and keeps growing, so that even an overloaded replica responds before its client times out.
+"""
 
 
 class Pacer:
@@ -19,6 +22,7 @@ class Pacer:
         self.worked_seconds = 0.0
 
     async def run[Result](self, steps: Steps[Result]) -> Result:
+        started = time.perf_counter()
         slice_seconds = SLICE_SECONDS
         while True:
             begun = time.perf_counter()
@@ -33,7 +37,9 @@ class Pacer:
                 paused = time.perf_counter()
                 self.worked_seconds += paused - begun
             await asyncio.sleep(0)
-            slice_seconds = max(SLICE_SECONDS, _BUSY_SHARE * (time.perf_counter() - paused))
+            waited_seconds = time.perf_counter() - paused
+            share = (paused - started) / _EQUAL_SHARE_SECONDS
+            slice_seconds = max(SLICE_SECONDS, share * waited_seconds)
 
 
 async def paced[Result](steps: Steps[Result]) -> Result:

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -22,6 +23,25 @@ async def test_waiting_callback_runs_once_the_first_slice_is_used_up():
     asyncio.get_running_loop().call_soon(events.append, "vote")
     assert await paced(work(events, 3)) == "result"
     assert events == ["step", "vote", "step", "step"]
+
+
+async def test_work_needs_few_turns_of_an_overloaded_loop(monkeypatch):
+    now = 0.0
+    turns = 0
+    monkeypatch.setattr("cmkms.common.pacing.time", SimpleNamespace(perf_counter=lambda: now))
+
+    def report():
+        nonlocal now
+        for _ in range(250):
+            now += 0.002
+            yield
+
+    reporting = asyncio.create_task(paced(report()))
+    while not reporting.done():
+        now += 0.1
+        turns += 1
+        await asyncio.sleep(0)
+    assert turns < 15
 
 
 async def test_error_in_a_later_step_reaches_the_caller():
