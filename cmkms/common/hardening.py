@@ -8,8 +8,8 @@ from typing import Final
 _PR_SET_DUMPABLE: Final = 4
 """The prctl(2) option that disables core dumps and tracing by the same user."""
 _PRIVATE_UMASK: Final = 0o077
-_MAX_OPEN_FILES: Final = 4096
-"""The open file limit, as in our systemd units. A shell defaults to 1024, and every node needs a connection."""
+_MAX_OPEN_FILES: Final = 8192
+"""The open file limit, as in a replica's systemd unit. Each of up to 2,048 chains needs two files and a connection."""
 
 
 def harden_process() -> None:

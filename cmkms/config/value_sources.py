@@ -354,6 +354,11 @@ def read_config_text(file: Path) -> str:
 def read_config_file(home: Home, content: str | None = None) -> Mapping[str, object]:
     """Parse a home's config.toml, or `content` in its place. A missing file is empty. Raises ConfigError if invalid."""
     path = home.config_file
+    if content is not None and len(content.encode()) > MAX_CONFIG_FILE_BYTES:
+        # A command checks its edit here before saving it, and nothing could read the saved file.
+        raise ConfigError(
+            f"{path} would be larger than {MAX_CONFIG_FILE_BYTES // 1024} KiB; remove comments or chains from it first"
+        )
     try:
         return parse_toml(read_config_text(path) if content is None else content)
     except FileNotFoundError:

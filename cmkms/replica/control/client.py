@@ -17,8 +17,8 @@ from cmkms.replica.control.socket_path import short_name
 
 TIMEOUT_SECONDS: Final = 5.0
 """Socket timeout. A replica replies within milliseconds unless its disk hangs."""
-MAX_ANSWER_BYTES: Final = 4 * 1024 * 1024
-"""Upper bound on a reply. The status of 1,000 chains takes about 2 MiB."""
+MAX_ANSWER_BYTES: Final = 16 * 1024 * 1024
+"""Upper bound on a reply. The status of 2,048 chains, the most that a replica serves, takes 7 to 8 MB."""
 _CHUNK: Final = 65536
 _RETRY_SECONDS: Final = 0.05
 

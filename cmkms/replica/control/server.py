@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from cmkms.common.pacing import paced
+from cmkms.common.pacer import paced
 from cmkms.common.steps import Steps, as_steps
 from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.replica.control.codec import UnknownRequestError, decode_request, encode_reply

@@ -7,10 +7,11 @@ from cmkms.cluster.peers.messages import MAX_GUARDS, ActivationProgress, HelloMe
 from cmkms.cluster.replicated_state import MAX_CHAINS
 from cmkms.common.binary import PeerProtocolError
 from cmkms.config.home import Home
+from cmkms.config.load import MAX_CHAINS as MAX_STANDALONE_CHAINS
 from cmkms.config.load import load_config, load_running_config, resolve_config, save_peer_list
 from cmkms.config.model import MAX_CLUSTER_KEYS
 from cmkms.config.rotated_keys import RotatedKey, write_rotated_key
-from cmkms.config.value_sources import Flags
+from cmkms.config.value_sources import MAX_CONFIG_FILE_BYTES, Flags
 from cmkms.core.errors import ConfigError
 from cmkms.core.files import make_private_dir
 from cmkms.core.guard.activation_marker import GuardRefusedError
@@ -21,11 +22,16 @@ from cmkms.daemon.reload_plan import Running, plan_reload
 from cmkms.keys.file import write_key_file
 from cmkms.keys.guard_files import GuardFiles
 from cmkms.keys.identity import create_identity
+from cmkms.monitoring.status import status_json
+from cmkms.replica.control.client import MAX_ANSWER_BYTES
+from cmkms.replica.control.codec import encode_reply
+from cmkms.replica.control.replies import StatusReply
 from cmkms.replica.home.guard_index import GuardIndex
 from cmkms.replica.membership.ballot_limit import CLOSED_SECONDS, MAX_BALLOTS, PREPARING_SECONDS, BallotLimit
 from cmkms.replica.replica import HEARTBEAT_SECONDS
 from tests.support.call_counts import count_calls
 from tests.support.guard_homes import open_offline
+from tests.support.statuses import MISSING, STATUS
 from tests.support.votes import CHAIN, KEY
 from tests.unit.replica.homes import activated_home, chain_config
 from tests.unit.replica.isolated_replica import IDS, IsolatedReplica, config_of
@@ -162,6 +168,18 @@ def test_top_level_chain_counts_toward_the_limit(tmp_path, peers, tables, error)
     text = 'chain_id = "first"\n' + config_text((), peers) + "[[chain]]\n" * tables
     with pytest.raises(ConfigError, match=error):
         resolve_config(Flags(home=str(tmp_path)), {}, text)
+
+
+def test_edit_that_would_make_the_file_unreadable_is_refused(tmp_path):
+    largest = config_text([0]).ljust(MAX_CONFIG_FILE_BYTES, "\n")
+    assert load_running_config(Flags(home=str(tmp_path)), {}, largest).chain_ids == ("c-0",)
+    with pytest.raises(ConfigError, match="would be larger than 256 KiB"):
+        load_running_config(Flags(home=str(tmp_path)), {}, largest + "\n")
+
+
+def test_status_of_the_most_chains_fits_in_a_reply():
+    status = replace(STATUS, chains=(MISSING,) * MAX_STANDALONE_CHAINS)
+    assert len(encode_reply(StatusReply(status_json(status)))) < MAX_ANSWER_BYTES
 
 
 def isolated_with(tmp_path, count):
