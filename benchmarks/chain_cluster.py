@@ -22,6 +22,7 @@ SETTLE_SECONDS = 4.0
 """Time for a replica to load its HTTP server, and for leadership to move to the replica that serves the nodes."""
 PAGES = ("/status", "/metrics", "/")
 KEY_FILE = Path("priv", "priv_validator_key.json")
+_LEADER_ROUNDS = 10
 _HTTP = build_opener(ProxyHandler({}))
 
 
@@ -65,8 +66,12 @@ class ChainCluster:
         return self.run(MEMBERS[0], "cluster", "activate", "--never-signed", "--yes", TIMEOUT)
 
     def leader(self) -> str:
-        statuses = (run_cmkms("status", "--output=json", f"--home={self.home(member)}") for member in self._running)
-        return next(status.id for status in map(parse_status, map(str.encode, statuses)) if status.is_leader)
+        """Return the leader's ID. On a busy machine, an election may be under way, so ask several times."""
+        for member in [*self._running] * _LEADER_ROUNDS:
+            status = parse_status(run_cmkms("status", "--output=json", f"--home={self.home(member)}").encode())
+            if status.is_leader:
+                return member
+        raise SignerProcessError("the cluster has no leader")
 
     def kill(self, member: str) -> None:
         process = self._running.pop(member)

@@ -13,6 +13,7 @@ from pathlib import Path
 from rich import box
 from rich.table import Table
 
+from benchmarks.bytecode import compile_package
 from benchmarks.sign_latency import requests
 from benchmarks.signers import CHAIN_ID, wide_console
 from judge.blocking import BlockingNode
@@ -82,7 +83,9 @@ def main() -> None:
     """Run the benchmark and print a table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--starts", type=int, default=20, help="number of starts (default: 20)")
-    wide_console().print(table(measure(parser.parse_args().starts)))
+    starts = parser.parse_args().starts
+    compile_package()
+    wide_console().print(table(measure(starts)))
 
 
 if __name__ == "__main__":

@@ -21,10 +21,10 @@ from cmkms.monitoring.times import rfc3339
 from demo.secrets import Operators
 from judge.signer_process import CMKMS
 
-REPEATS = 5
+REPEATS = 3
 """How often a short step runs. Its median is reported."""
-PAUSE_SECONDS = 0.3
-"""The pause between two runs. It is extended so that a replica's rate limit does not count as part of a report."""
+IDLE_SECONDS = 0.3
+"""The length of a run without a report, which shows how long votes wait anyway."""
 PROBES_PER_SECOND = 100.0
 """The vote rate of the chain that detects delays. No stall of more than 10 ms fits between two of its votes."""
 BACKGROUND_VOTES = 20.0
@@ -50,9 +50,12 @@ async def cluster_waits(chains: int) -> AsyncIterator[Wait]:
         # Every vote passes through the leader, so that is where a report could delay one.
         leader = await asyncio.to_thread(cluster.leader)
         probe, *others = voters
-        reports, _ = await vote_during(_reports(cluster, leader, probe), others, BACKGROUND_VOTES)
-        for report in reports:
+        reported = asyncio.Event()
+        background = asyncio.create_task(vote_during(reported.wait(), others, BACKGROUND_VOTES))
+        async for report in _reports(cluster, leader, probe):
             yield report
+        reported.set()
+        await background
 
         cluster.close()
         yield await _start(cluster, voters)
@@ -96,24 +99,27 @@ def fetch_secrets(size: int) -> Wait:
         operators.close()
 
 
-async def _reports(cluster: ChainCluster, member: str, probe: Voter) -> list[Wait]:
+async def _reports(cluster: ChainCluster, member: str, probe: Voter) -> AsyncIterator[Wait]:
     runs = {
-        "no report": partial(_idle, PAUSE_SECONDS),
+        "no report": partial(_idle, IDLE_SECONDS),
         "status": partial(cluster.run, member, "status"),
         "doctor": partial(cluster.run, member, "doctor", check=False),  # It rightly objects to an overloaded machine.
     }
     runs |= {f"GET {path}": partial(cluster.get, member, path) for path in PAGES}
-    return [await _report(step, run, probe) for step, run in runs.items()]
+    for step, run in runs.items():
+        yield await _report(step, run, probe)
 
 
 async def _report(step: str, run: Callable[[], float], probe: Voter) -> Wait:
     """Run a report repeatedly while one chain votes continuously, and return the medians."""
-    durations, longest_votes = [], []
+    durations = []
+    longest_votes = []
     for _ in range(REPEATS):
         seconds, votes = await vote_during(asyncio.to_thread(run), [probe], PROBES_PER_SECOND)
         durations.append(seconds)
         longest_votes.append(max(votes, default=0.0))
-        await asyncio.sleep(PAUSE_SECONDS + REST_RATIO * min(seconds, 1.0))
+        if step.startswith("GET"):  # The replica's rate limit should not count as part of the next page.
+            await asyncio.sleep(REST_RATIO * min(seconds, 1.0))
     return Wait(step, median(durations), median(longest_votes))
 
 

@@ -204,8 +204,13 @@ def test_failover_benchmark_reports_every_fault(tmp_path):
         pytest.param(256, 600, marks=[pytest.mark.proof, pytest.mark.exclusive, pytest.mark.timeout(660)]),
     ],
 )
-def test_many_chains_sign_through_activation_failover_and_a_replacement(tmp_path, chains, seconds):
-    done = run(tmp_path, "-m", "benchmarks.chains", "--chains", str(chains), "--seconds", "1", seconds=seconds)
+@pytest.mark.parametrize(
+    "arguments",
+    [("benchmarks.chains", "--seconds", "1"), ("benchmarks.waits", "--entries", "--secret-bytes")],
+    ids=["failover", "restart_and_replacement"],
+)
+def test_many_chains_sign_through_activation_and_a_fault(tmp_path, arguments, chains, seconds):
+    done = run(tmp_path, "-m", *arguments, "--chains", str(chains), seconds=seconds)
 
     assert done.returncode == 0, done.stdout + done.stderr
     assert f" {chains} " in done.stdout
