@@ -1,4 +1,4 @@
-"""Long work that can be interrupted, so that no vote has to wait for it. `pacing.py` runs it on the event loop.
+"""Long work that can be interrupted, so that no vote has to wait for it. `pacer.py` runs it on the event loop.
 
 A report on hundreds of chains takes hundreds of milliseconds. A thread cannot do that work: the replica's state belongs
 to the event loop, and the loop would have to win back the interpreter lock after every system call. The work is

@@ -18,7 +18,7 @@ import uvloop
 from cmkms import __version__
 from cmkms.common.background import switch_threads_promptly
 from cmkms.common.hardening import harden_process
-from cmkms.common.pacing import paced
+from cmkms.common.pacer import paced
 from cmkms.common.systemd import notify, start_watchdog, suspend_watchdog
 from cmkms.config.home import HomeLock
 from cmkms.config.model import NodeConfig

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from cmkms.common.pacing import paced
+from cmkms.common.pacer import paced
 from cmkms.common.steps import Steps
 from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.guard.status import GuardPhase

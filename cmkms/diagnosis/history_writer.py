@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from cmkms import __version__
-from cmkms.common.pacing import paced
+from cmkms.common.pacer import paced
 from cmkms.common.steps import Steps
 from cmkms.monitoring.history import History
 from cmkms.monitoring.history_log import LOCAL, reports_of

@@ -13,7 +13,7 @@ from fastapi import Depends, FastAPI, Request, Response
 from fastapi.responses import JSONResponse, PlainTextResponse
 from starlette.exceptions import HTTPException
 
-from cmkms.common.pacing import Pacer
+from cmkms.common.pacer import Pacer
 from cmkms.common.steps import Steps, as_steps
 from cmkms.config.model import HostPort
 

@@ -2,12 +2,13 @@
 
 import ast
 import re
-from typing import get_type_hints
+from typing import get_args, get_origin, get_type_hints
 
 import pytest
 from msgspec import StructMeta
 from msgspec.inspect import multi_type_info
 
+from cmkms.common.steps import Steps
 from cmkms.replica.commands.dispatch import ROUTES
 from tests.support.sources import sources
 
@@ -160,6 +161,8 @@ def test_no_untyped_value_crosses_the_control_socket():
     }
     for route in ROUTES:
         reply = get_type_hints(route.handler)["return"]
+        if get_origin(reply) is Steps:
+            (reply,) = get_args(reply)
         assert isinstance(reply, StructMeta), route
         assert "AnyType" not in repr(multi_type_info([route.request_type, reply])), route
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cmkms.common.pacing import SLICE_SECONDS, paced
+from cmkms.common.pacer import SLICE_SECONDS, paced
 from cmkms.common.steps import as_steps, finish
 
 
@@ -28,7 +28,7 @@ async def test_waiting_callback_runs_once_the_first_slice_is_used_up():
 async def test_work_needs_few_turns_of_an_overloaded_loop(monkeypatch):
     now = 0.0
     turns = 0
-    monkeypatch.setattr("cmkms.common.pacing.time", SimpleNamespace(perf_counter=lambda: now))
+    monkeypatch.setattr("cmkms.common.pacer.time", SimpleNamespace(perf_counter=lambda: now))
 
     def report():
         nonlocal now

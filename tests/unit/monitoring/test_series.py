@@ -34,6 +34,7 @@ def test_new_series_may_appear_during_a_scrape():
     counters.begin("a")
     counters.begin("b")
     lines = counters.lines()
-    _header, _first = next(lines), next(lines)
+    assert next(lines).startswith("# HELP")
+    assert '"a"' in next(lines)
     counters.increment("new")
     assert [*lines] == ['votes_total{chain_id="b"} 0.0\n']

@@ -169,6 +169,15 @@ class TestService:
         assert {"cmkms.daemon.process", "cmkms.monitoring.http", "pysyncobj"} <= loaded
         assert {name for name in loaded if name.startswith(NEEDLESS)} == set()
 
+    async def test_serving_a_page_imports_nothing(self, replica):
+        """Pages are rendered on the event loop, where an import would delay votes."""
+        replica.environment["PYTHONPROFILEIMPORTTIME"] = "1"
+        await replica.start(never_signed=True)
+        before = len(replica.log)
+        for path in ("/", "/status", "/metrics", "/readyz", "/healthz"):
+            await replica.get(path)
+        assert re.findall(r"^import time: .*", replica.log[before:], re.MULTILINE) == []
+
     async def test_signer_connects_before_a_waiting_node_times_out(self, replica, node):
         replica.spawn(never_signed=True)
         # A real node waits this long for its signer.
