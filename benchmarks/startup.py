@@ -31,12 +31,13 @@ def start_once(replica: CmkmsProcess, node: BlockingNode, height: int) -> tuple[
     Returns the seconds until /healthz responded and until the signature arrived. Raises SystemExit if the oracle
     rejects the signature.
     """
+    pub_key = replica.pub_key()
     begun = time.monotonic()
     replica.start()
-    replica.wait_healthy(READY_SECONDS)
-    healthy = time.monotonic() - begun
     node.accept(READY_SECONDS)
-    seen = node.observe(next(requests(height, 1)), replica.pub_key())
+    seen = node.observe(next(requests(height, 1)), pub_key)
+    replica.wait_healthy(READY_SECONDS)  # A replica signs before it serves HTTP.
+    healthy = time.monotonic() - begun
     verdict = judge([seen], [CHAIN_ID])
     if verdict.violations or verdict.signed != 1:
         raise SystemExit(f"height {height} was not signed correctly: {[str(one) for one in verdict.violations]}")
