@@ -23,31 +23,14 @@ class BallotLimit:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._counted_until: dict[KeyId, float] = {}
-        self._waiting: dict[KeyId, None] = {}
-        """The keys that have been refused a turn, as an ordered set."""
 
     def acquire(self, key_id: KeyId) -> bool:
         """Return True if a ballot for this key may start now, and count it toward the limit."""
-        if self._has_room():
-            self._counted_until.setdefault(key_id, self._clock() + PREPARING_SECONDS)
-        if key_id not in self._counted_until:
-            self._waiting[key_id] = None
-            return False
-        self._waiting.pop(key_id, None)
-        return True
-
-    def take_waiting(self) -> KeyId | None:
-        """Remove and return the key that has waited longest, or None unless it could start its ballot now."""
-        if not self._waiting or not self._has_room():
-            return None
-        key_id = next(iter(self._waiting))
-        del self._waiting[key_id]
-        return key_id
-
-    def _has_room(self) -> bool:
         now = self._clock()
         self._counted_until = {key: until for key, until in self._counted_until.items() if now < until}
-        return len(self._counted_until) < MAX_BALLOTS
+        if len(self._counted_until) < MAX_BALLOTS:
+            self._counted_until.setdefault(key_id, now + PREPARING_SECONDS)
+        return key_id in self._counted_until
 
     def count_closed(self, key_id: KeyId) -> None:
         """Count a key whose local guard has just closed, whichever replica leads its ballot."""

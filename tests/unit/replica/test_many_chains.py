@@ -261,18 +261,6 @@ def test_ballots_take_turns_and_a_stuck_one_gives_way():
     assert limit.acquire(keys[0])
 
 
-def test_free_turn_goes_to_the_key_that_has_waited_longest():
-    limit = BallotLimit(lambda: 0.0)
-    running = [f"c-{n}" for n in range(MAX_BALLOTS)]
-    for key_id in (*running, "first", "second", "first"):
-        limit.acquire(key_id)
-    assert limit.take_waiting() is None
-    limit.release(running[0])
-    assert limit.take_waiting() == "first"
-    assert limit.acquire("first")
-    assert limit.take_waiting() is None
-
-
 def test_no_further_guard_closes_while_slow_ballots_are_in_progress():
     clock = ManualClock()
     limit = BallotLimit(lambda: clock.now)
