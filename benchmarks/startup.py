@@ -13,6 +13,7 @@ from pathlib import Path
 from rich import box
 from rich.table import Table
 
+from benchmarks.bytecode import compile_package
 from benchmarks.sign_latency import requests
 from benchmarks.signers import CHAIN_ID, wide_console
 from judge.blocking import BlockingNode
@@ -30,12 +31,13 @@ def start_once(replica: CmkmsProcess, node: BlockingNode, height: int) -> tuple[
     Returns the seconds until /healthz responded and until the signature arrived. Raises SystemExit if the oracle
     rejects the signature.
     """
+    pub_key = replica.pub_key()
     begun = time.monotonic()
     replica.start()
-    replica.wait_healthy(READY_SECONDS)
-    healthy = time.monotonic() - begun
     node.accept(READY_SECONDS)
-    seen = node.observe(next(requests(height, 1)), replica.pub_key())
+    seen = node.observe(next(requests(height, 1)), pub_key)
+    replica.wait_healthy(READY_SECONDS)  # A replica signs before it serves HTTP.
+    healthy = time.monotonic() - begun
     verdict = judge([seen], [CHAIN_ID])
     if verdict.violations or verdict.signed != 1:
         raise SystemExit(f"height {height} was not signed correctly: {[str(one) for one in verdict.violations]}")
@@ -82,7 +84,9 @@ def main() -> None:
     """Run the benchmark and print a table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--starts", type=int, default=20, help="number of starts (default: 20)")
-    wide_console().print(table(measure(parser.parse_args().starts)))
+    starts = parser.parse_args().starts
+    compile_package()
+    wide_console().print(table(measure(starts)))
 
 
 if __name__ == "__main__":

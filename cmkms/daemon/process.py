@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import uvloop
 
 from cmkms import __version__
+from cmkms.common.background import switch_threads_promptly
 from cmkms.common.hardening import harden_process
+from cmkms.common.pacer import paced
 from cmkms.common.systemd import notify, start_watchdog, suspend_watchdog
 from cmkms.config.home import HomeLock
 from cmkms.config.model import NodeConfig
@@ -100,6 +102,7 @@ def run(config: NodeConfig, never_signed: frozenset[str], load: Callable[[], Nod
         UnavailableError, DiskError: If the failure may be transient.
     """
     harden_process()
+    switch_threads_promptly()
     CONNECTIONS.is_unattended = True
     configure_logging(config.log_level, config.log_format)
     log: Log = ChainsLog()
@@ -251,8 +254,8 @@ class _Daemon:
         tasks = [self._faults.start(subject, job) for subject, job in jobs.items()]
 
         await lifecycle.started.wait()
-        # These objects live until exit, so freeze them to keep garbage collection pauses from delaying votes.
-        gc.collect()
+        # These objects live until exit, so freeze them to keep garbage collection pauses from delaying votes. Votes
+        # are already being signed, so do not collect first: that takes tens of milliseconds, and finds next to nothing.
         gc.freeze()
         gc.enable()
         keys = self._replica.keys
@@ -308,7 +311,7 @@ class _Daemon:
     async def _remind(self) -> None:
         while True:
             await asyncio.sleep(REMINDER_SECONDS)
-            self._reporter.log_reminders()
+            await paced(self._reporter.log_reminders())
 
     def _record_missed_block(self, chain_id: ChainId, miss: MissRun) -> None:
         self._ports.metrics.missed_block(chain_id, miss.cause)
