@@ -22,6 +22,7 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.bytecode import compile_package
 from benchmarks.signers import (
     CHAIN_ID,
     CHECKOUT,
@@ -292,6 +293,7 @@ def parse_arguments(argv: list[str]) -> argparse.Namespace:
 def main(argv: list[str]) -> int:
     """Run the benchmark and return the exit code."""
     options = parse_arguments(argv)
+    compile_package()
     with tempfile.TemporaryDirectory(prefix="cmkms-bench-") as source:
         earlier = [Release(options.against, command_of(options.against, source))] if options.against else []
         compare(options, [CHECKOUT, *earlier])

@@ -7,6 +7,7 @@ handshake needs. It follows merlin.cool ("Transcript protocols") and Merlin's `s
 
 import struct
 from enum import IntFlag
+from functools import cache
 
 _STATE_BYTES = 200
 _RATE = 166  # bytes absorbed per permutation: 200 - 128 / 4 - 2
@@ -90,16 +91,22 @@ def _permute(state: bytearray) -> None:
     _LITTLE_ENDIAN_LANES.pack_into(state, 0, *lanes)
 
 
+@cache  # A handshake needs only two more permutations, and a failover needs a handshake for each chain.
+def _initial_state() -> bytes:
+    state = bytearray(_STATE_BYTES)
+    # The specification fixes this initial block, which is cSHAKE's encoding of the name and version.
+    state[:18] = bytes([1, _RATE + 2, 1, 0, 1, 96]) + b"STROBEv1.0.2"
+    _permute(state)
+    return bytes(state)
+
+
 class _Strobe128:
     """The three STROBE operations that Merlin uses."""
 
     __slots__ = ("_operation_start", "_position", "_state")
 
     def __init__(self, protocol: bytes) -> None:
-        self._state = bytearray(_STATE_BYTES)
-        # The specification fixes this initial block, which is cSHAKE's encoding of the name and version.
-        self._state[:18] = bytes([1, _RATE + 2, 1, 0, 1, 96]) + b"STROBEv1.0.2"
-        _permute(self._state)
+        self._state = bytearray(_initial_state())
         self._position = 0
         self._operation_start = 0
         self.meta_ad(protocol)
