@@ -163,7 +163,7 @@ class PeerDispatcher:
                 self._replica.sequences.store(member, identity=b"", message=message)
             return
         other.heard = self._clock()
-        if not self._others.is_member(other) and isinstance(message, _MEMBERS_ONLY):
+        if isinstance(message, _MEMBERS_ONLY) and not self._others.is_member(other):
             if isinstance(message, Forward):
                 # The sender may have just joined under a roster that we do not have yet, so make it retry.
                 self._send(member, Forwarded(message.rpc, message.chain_id, NotLeader("", 0)))

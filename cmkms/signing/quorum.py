@@ -286,13 +286,12 @@ class MajorityQuorum:
         if self.term is None:
             return
         request_id = self._next_request_id()
-        vote.accept_request = Accept(
-            request_id, self.term, self._key_id, self._key_hash, self._roster_id, vote.sign_bytes
-        )
+        request = Accept(request_id, self.term, self._key_id, self._key_hash, self._roster_id, vote.sign_bytes)
+        vote.accept_request = request
         vote.asked_at = self._clock()
         self._votes_by_request_id[request_id] = vote
         for member in self._order:
-            self._ask(vote, member)
+            self._send(member, request)
         # Compute this while the guards are writing. Their responses arrive only after we return.
         vote.digest = digest_of(vote.sign_bytes)
         self._ask_again_later()
