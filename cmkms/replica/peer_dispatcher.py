@@ -65,10 +65,6 @@ _MEMBERS_ONLY: Final = (
     IncludedPrecommit,
 )
 """Messages that obtain a signature, move a guard or elect a leader. Keys and shares have stricter checks."""
-_GuardRequest = Accept | Peek | Cosign
-_GuardResponse = Answered | Peeked | Cosigned
-_Forwarding = Forward | Forwarded
-_Rotation = NewKey | KeyTable | KeyRequest | NoiseKey
 _Activity = NodeList | TimingReport | DelayReport | Report | VitalsReport
 _Report = _Activity | NodeInfo | PeerList | ProofReport | StartingGuards | ProvenGuards | RelayedStatus | DisableGuard
 
@@ -168,18 +164,19 @@ class PeerDispatcher:
                 # The sender may have just joined under a roster that we do not have yet, so make it retry.
                 self._send(member, Forwarded(message.rpc, message.chain_id, NotLeader("", 0)))
             return
-        if isinstance(message, _GuardRequest):
-            self._signing.serve_guard(member, message)
-        elif isinstance(message, _GuardResponse):
-            self._signing.handle_guard_answer(other, message)
-        elif isinstance(message, _Forwarding):
-            self._signing.handle_forward(member, message)
-        elif isinstance(message, _Report):
-            self._handle_report(other, message)
-        elif isinstance(message, _Rotation):
-            self._replica.key_rotation.received(other, message)
-        else:
-            self._handle_control_message(other, message)
+        match message:
+            case Accept() | Peek() | Cosign():
+                self._signing.serve_guard(member, message)
+            case Answered() | Peeked() | Cosigned():
+                self._signing.handle_guard_answer(other, message)
+            case Forward() | Forwarded():
+                self._signing.handle_forward(member, message)
+            case _ if isinstance(message, _Report):
+                self._handle_report(other, message)
+            case NewKey() | KeyTable() | KeyRequest() | NoiseKey():
+                self._replica.key_rotation.received(other, message)
+            case _:
+                self._handle_control_message(other, message)
 
     def _handle_report(self, other: OtherReplica, message: _Report) -> None:
         """Store a peer's report about its nodes, or other information meant for an operator."""
