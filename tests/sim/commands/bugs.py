@@ -13,12 +13,15 @@ from msgspec.structs import replace
 from cmkms.cli.commands import guard as guard_commands
 from cmkms.cli.commands.cluster import change_and_reset
 from cmkms.cli.migration import export as export_formats
-from cmkms.core.guard import custody, liveness_marker
+from cmkms.core.guard import custody, liveness_marker, proof_rule
 from cmkms.core.guard.guard import Guard
+from cmkms.core.guard.verifier import GuardVerifier
 from cmkms.core.membership import rules, voting
 from cmkms.core.votes.hrs import HRS, Step, end_of
 from cmkms.keys.state_file import SignState
+from cmkms.replica.commands import confirmation
 from cmkms.replica.control.replies import ExportDoubt, ExportStatus
+from cmkms.replica.filters import vote_case
 from cmkms.replica.home import offline_export
 from cmkms.replica.home.offline_host import OfflineMarker
 from cmkms.replica.key import custody as key_custody
@@ -46,9 +49,24 @@ def _rewrite(product, function, old, new):
     function = inspect.unwrap(function)
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(old) == 1, f"{function.__qualname__} no longer contains {old!r}"
-    namespace = dict(function.__globals__)
-    exec(source.replace(old, new), namespace)  # noqa: S102 - our own source code
-    product.setattr(function, "__code__", inspect.unwrap(namespace[function.__name__]).__code__)
+    module = compile(source.replace(old, new), function.__qualname__, "exec")
+    (code,) = (each for each in module.co_consts if inspect.iscode(each) and each.co_name == function.__name__)
+    product.setattr(function, "__code__", code)
+
+
+def _waive_proof_without_sentry(product):
+    """Make every guard behave as if `sign_without_proof` were set, which was once the default."""
+    _rewrite(product, GuardVerifier._check_new_vote, "not self._host.signs_without_proof", "False")
+    _rewrite(product, vote_case.Case._is_excused.fget, "self._local.signs_without_proof", "True")
+
+
+def _waive_proof_behind_tip(product):
+    product.setattr(proof_rule, "_covers_tip", lambda _record, _node: True)
+
+
+def _confirm_despite_shown_vote(product):
+    product.setattr(confirmation, "_rules_out", lambda _vote, _key, _height: False)
+    _rewrite(product, vote_case.Case.is_confirmed.fget, "self.has_unknown_vote", "False")
 
 
 def _ignore_doubt(doubt, guess, product):
@@ -134,6 +152,30 @@ _BY_SUCCESSOR = "double-sign by cmkms and a successor"
 _BY_SUCCESSORS = "double-sign by a successor and a successor"
 
 BUGS = {
+    "restore-without-rpc": SeededBug(
+        _waive_proof_without_sentry,
+        _TWICE,
+        Plan.parse("3-none", "vote prevote nil hidden; restore 012 1; start 012; challenge"),
+    ),
+    "restore-with-own-node": SeededBug(
+        _waive_proof_without_sentry,
+        _TWICE,
+        Plan.parse("3-own", "vote prevote nil hidden; restore 012 1; start 012; challenge"),
+    ),
+    "needed-key-restored-behind-tip": SeededBug(
+        _waive_proof_behind_tip,
+        _TWICE,
+        Plan.parse("3-sentry-needed", "blocks 2; vote prevote nil hidden; restore 012 2; start 012; challenge"),
+    ),
+    "confirmation-overrides-shown-vote": SeededBug(
+        _confirm_despite_shown_vote,
+        _TWICE,
+        Plan.parse(
+            "3-sentry",
+            "vote prevote nil shown; vote precommit nil hidden; restore 012 2; start 012; vote prevote A hidden; "
+            "mistaken_confirmation 0; challenge",
+        ),
+    ),
     "repeated-export": SeededBug(
         _export_again,
         _BY_SUCCESSORS,

@@ -312,6 +312,10 @@ class Steps:
             if self._ledger.may_confirm(height):
                 self._run(host, "chain", "allow-height", CHAIN, height, *_CONFIRM)
 
+    def mistaken_confirmation(self, host):
+        """Confirm the current height whatever was signed there. No search takes this step, since it may be a lie."""
+        self._run(host, "chain", "allow-height", CHAIN, self._chain.height, *_CONFIRM)
+
     def replace_guard(self, host):
         """Lose a guard file, and replace it. In a cluster, a membership change must follow."""
         self.stop(host)

@@ -16,20 +16,20 @@ BUGS = []
 
 @dataclass(frozen=True, slots=True)
 class SeededBug:
-    """A deliberate bug. `put_in` injects it, `rule` is the rule that it violates, and `life` must detect it."""
+    """A deliberate bug.
 
+    Attributes:
+        sentence: What the bug does.
+        put_in: Injects it through the `MonkeyPatch` that it receives.
+        rule: The rule that it violates.
+        life: The simulation that must detect it.
+    """
+
+    name: str
+    sentence: str
     put_in: Callable
     rule: str
     life: Simulation = CAMPAIGN
-
-    @property
-    def name(self):
-        return self.put_in.__name__.replace("_", " ")
-
-    @property
-    def sentence(self):
-        """The bug's one-sentence description, taken from the docstring of `put_in`."""
-        return self.put_in.__doc__.removesuffix(".")
 
     @contextmanager
     def switch(self):
@@ -45,5 +45,10 @@ class SeededBug:
 
 
 def seeds(*rule_and_life):
-    """Register the decorated function, which injects a bug through the `MonkeyPatch` that it receives."""
-    return lambda put_in: BUGS.append(SeededBug(put_in, *rule_and_life))
+    """Register the decorated function as a bug's `put_in`. Its name and its docstring describe the bug."""
+
+    def register(put_in):
+        name = put_in.__name__.replace("_", " ")
+        BUGS.append(SeededBug(name, put_in.__doc__.removesuffix("."), put_in, *rule_and_life))
+
+    return register

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from tests.sim.mutations.bug import BUGS
 from tests.sim.mutations.bugs import (  # noqa: F401 - each notes its bugs
+    earlier_faults,
     files,
     guard_decisions,
     key_shares,

@@ -15,6 +15,7 @@ from cmkms.core.guard.decide import Accepted, AcceptRequest
 from cmkms.core.guard.disk_operations import Disk
 from tests.sim.campaign import Outcome
 from tests.sim.campaign.sweep import run_alone
+from tests.sim.commands import search
 from tests.sim.roster.states import CASES, Search
 from tests.sim.siege import replicas, shares
 from tests.support.guard_homes import open_alone
@@ -35,6 +36,17 @@ def faults(*kinds, **options):
     """Return the campaign restricted to these kinds of faults. `options` are passed to `run_seed`."""
     more = [f"{value} {name}" for name, value in options.items()]
     return Simulation(", ".join([*kinds, *more]), partial(run_alone, seconds=SECONDS, only=kinds, **options))
+
+
+def commands(plan):
+    """Return one sequence of the real commands. The seed varies only its timing."""
+
+    def run(seed):
+        outcome = search.run(plan._replace(seed=seed))
+        # The kind comes first, so that `caught_by` recognizes a crash by its type.
+        return Outcome(seed, [f"{outcome.kind}\n{outcome.detail}"] if outcome.kind else [], story=outcome.log)
+
+    return Simulation(f"commands in {plan.deployment}: {'; '.join(plan.steps)}", run)
 
 
 def _judged(live):

@@ -22,6 +22,7 @@ _CHECKS = (
     ("where no chain comes", "a guard is blocked at an unreachable height"),
     ("two messages are signed", "a double-sign"),
     ("two values are signed", "a double-sign"),
+    ("double-sign by ", "a double-sign"),
     ("disks behind it", "a signature is not backed by a majority of disks"),
     ("accepted two messages", "a guard stores two messages at one HRS"),
     (" back to ", "a guard's watermark moves backwards"),

@@ -1,0 +1,52 @@
+"""The faults with which cmkms once double-signed, or let the next signer do so.
+
+`tests/sim/commands` puts each one back, and has the sequence of commands that exposes it. A fault that is added there
+must be described here.
+"""
+
+from tests.sim.commands import bugs as command_bugs
+from tests.sim.mutations.bug import BUGS, SeededBug
+from tests.sim.mutations.simulations import commands
+
+_PROOF = "a guard with a doubt accepts a new vote only on proof"
+_KNOWN_BOUND = "an export writes only a known bound on what the key has signed"
+_NAMED_RESET = "a reset names the watermark that it discards"
+
+_RULES_AND_EFFECTS = {
+    "restore-without-rpc": (_PROOF, "Restored guards without `rpc` continue from their own records"),
+    "restore-with-own-node": (_PROOF, "Restored guards without a sentry continue from their own records"),
+    "needed-key-restored-behind-tip": (
+        "proof is waived only for a guard that has the key's vote in the latest block",
+        "Restored guards sign without proof whenever the chain needs the key",
+    ),
+    "confirmation-overrides-shown-vote": (
+        "a confirmation does not open a round in which a node shows a vote that the guards lack",
+        "A mistaken confirmation is accepted although the sentry contradicts it",
+    ),
+    "repeated-export": (_KNOWN_BOUND, "A second export omits what the next signer has signed since the first"),
+    "export-by-one-guard": (
+        "an export stops a majority of the guards",
+        "A stopped member exports its own record while the others go on signing",
+    ),
+    "doubt-exported-while-sentry-is-down": (_KNOWN_BOUND, "Restored guards guess a bound while the sentry is down"),
+    "doubt-exported-without-rpc": (_KNOWN_BOUND, "A restored guard without `rpc` guesses a bound"),
+    "change-stores-unsigned-vote": (
+        "a guard with a doubt adopts no vote from a new roster",
+        "A membership change copies a vote that was never signed into restored guards, which repeat it",
+    ),
+    "revived-marker": (
+        "a liveness marker vouches only for the state that it describes",
+        "An offline command makes a reverted guard file match its liveness marker again",
+    ),
+    "old-reclaim-undoes-export": (
+        "a stopped guard resumes only on a reclaim that came after its stop",
+        "Guards resume on any reclaim with a higher counter, even one from before the export",
+    ),
+    "repeated-reset": (_NAMED_RESET, "Repeating a cluster's reset discards the restarted chain's votes"),
+    "repeated-standalone-reset": (_NAMED_RESET, "Repeating a standalone reset discards the restarted chain's votes"),
+}
+
+for name, fault in command_bugs.BUGS.items():
+    if fault.kind.startswith("double-sign"):
+        rule, effect = _RULES_AND_EFFECTS[name]
+        BUGS.append(SeededBug(name.replace("-", " "), effect, fault.inject, rule, commands(fault.plan)))
