@@ -85,7 +85,9 @@ def import_state(files: GuardFiles, disk: Disk, path: Path) -> WatermarkChange:
     state = read_state(files, path)
     with _opened(files, disk, "cmkms state import") as guard:
         hrs_before = _record_of(guard).hrs
-        has_moved = guard.raise_to(state.hrs, state.sign_bytes, elsewhere=True)
+        # A guard blocks the whole height once a block shows the other signer's vote, which leaves nothing to import.
+        is_height_blocked = state.hrs < hrs_before == end_of(state.hrs.height)
+        has_moved = not is_height_blocked and guard.raise_to(state.hrs, state.sign_bytes, elsewhere=True)
         record = _record_of(guard)
         if state.signature is not None and state.hrs == record.hrs:
             store_last_issued(files, disk, replace(state, roster_number=record.roster_id.number))

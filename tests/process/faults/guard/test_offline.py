@@ -72,6 +72,14 @@ class TestImport:
             import_state(files, DISK, state_file(files, signed(lower)))
         assert accept(files, STORED) == [Accepted(advances=False)]
 
+    def test_state_file_at_a_blocked_height_succeeds_and_changes_nothing(self, files):
+        """The guard may have seen the other signer's last vote in a block before the operator imports it."""
+        import_state(files, DISK, state_file(files, SignState(end_of(60))))
+        done = import_state(files, DISK, state_file(files, signed(precommit(60))))
+        assert (done.after, done.moved) == (end_of(60), False)
+        with pytest.raises(LowersWatermarkError, match="cannot be lowered"):
+            import_state(files, DISK, state_file(files, signed(precommit(59))))
+
     @pytest.mark.parametrize(
         "given",
         [signed(OTHER), signed(precommit(50, at=7)), SignState(hrs(50, 0, 3))],
