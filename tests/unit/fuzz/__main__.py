@@ -14,14 +14,7 @@ from itertools import count
 
 from tests.support.provenance import record_result
 from tests.unit.fuzz.decoders import DECODERS
-from tests.unit.fuzz.fuzzer import run
-
-ROUND_SECONDS = 2
-
-
-def one_round(name, seed):
-    [decoder] = [decoder for decoder in DECODERS if decoder.name == name]
-    return name, *run(decoder, seed, seconds=ROUND_SECONDS)
+from tests.unit.fuzz.rounds import one_round
 
 
 def main():
