@@ -22,8 +22,10 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     """Return what keeps ready replicas from signing the next vote, if anything. `now` is a monotonic time."""
     if exclusion(view.standing):
         return None  # No vote is due outside the validator set.
-    if key.rpc.are_all_own and not view.served:
-        return None  # Until the node is back, nothing shows whether the guards will need an operator.
+    # Until the node is back, nothing shows whether the guards will need an operator: it is their only endpoint, or it
+    # may be a sentry's only peer, without which that sentry shows no votes.
+    if not view.served and (key.rpc.are_all_own or key.proof_forecast.chain_awaits_key):
+        return None
     available = [member.replica for member in view.participants if not member.guard]
     if confirmation_needed := key.skipped_heights.forecast(available, view.needed):
         return confirmation_needed

@@ -185,6 +185,12 @@ class ProofForecast:
         return not self.is_advancing or self._clock() >= overdue_at
 
     @property
+    def chain_awaits_key(self) -> bool:
+        """Whether the local guard has a doubt, but needs no proof as long as every sentry shows the current votes."""
+        record = self._guards.local.record
+        return self.reported is not None and record is not None and self._next_case(record).chain_awaits_key
+
+    @property
     def unverified(self) -> dict[str, UnverifiedGuard]:
         """The guards that may have lost votes, by replica."""
         guards = {

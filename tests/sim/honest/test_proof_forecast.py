@@ -130,6 +130,21 @@ def test_no_warning_if_the_guards_will_sign_because_the_chain_needs_the_key(tmp_
     assert life.block()
 
 
+@pytest.mark.parametrize("is_isolated_for_good", [False, True])
+def test_no_confirmation_is_suggested_while_a_sentry_only_lacks_the_needed_node(tmp_path, is_isolated_for_good):
+    """The sentry of a chain's only validator has no peer until that node is back."""
+    life = signing(tmp_path)
+    life.chain.needs_key = True
+    life.chain.trouble = "isolated"
+    life.node.give_up()
+    restart(life.cluster)
+    assert (commands(halted(life)), {one.can_sign for one in statuses(life)}) == ({None}, {True})
+
+    life.chain.trouble = "isolated" if is_isolated_for_good else ""
+    assert life.ask(prevote(4)) is not is_isolated_for_good
+    assert commands(life) == {f"{CONFIRM} 4" if is_isolated_for_good else None}
+
+
 def suggestions(life, blocks):
     """Commit a block every second, and return the suggested commands and the causes of an outage after each."""
     found = []
