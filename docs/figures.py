@@ -54,7 +54,7 @@ def pages() -> dict[Path, str]:
     tables = {
         DESIGN / "proof/README.md": {
             "Campaigns": _campaigns(),
-            "Soak test": _soak(),
+            "Resource usage": _soak(),
             "Signing gaps by fault": _gaps(),
             "Missed blocks with and without the relay": _outages(),
             "Routine work": _outages(),

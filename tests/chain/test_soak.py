@@ -1,33 +1,38 @@
-"""Soak test: three replicas and the relay sign for a real node at full speed, and the leader is killed every minute.
+"""Soak test: three replicas and two relays sign for two real nodes at full speed, through every fault once a minute.
 
-A restart would hide a leak, so one replica is never killed. If it is the leader, it hands over just before the kill.
-
-The node is a sole validator, so its chain cannot advance without a precommit. A lost or refused vote shows up instead
-as a block from a later round, or halts the chain.
+No process may grow, and the oracle must find no violation in what the nodes have received. The chain cannot advance
+without a precommit, so a lost or refused vote shows up instead as a block from a later round, or halts the chain.
 """
 
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import suppress
 
 import httpx
 import pytest
 
 from judge.values import HRS
-from tests.chain.chain import NO_ROUND_IS_LOST_BY_CHANCE, READY_SECONDS, kill_all, replicas_for, watermark
+from tests.chain.chain import watermark
 from tests.chain.commits import Flag, check_commit
-from tests.chain.node import REFUSAL, Transport
-from tests.support.binaries import COMETBFT_0_38
+from tests.chain.soaked_validator import SURVIVOR, SoakedValidator
 from tests.support.process_usage import count_descriptors, count_threads, resident_megabytes
 from tests.support.provenance import record_result
-from tests.support.relay_process import Relay
-from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.exclusive, pytest.mark.timeout(0)]
 
-FULL_SPEED = NO_ROUND_IS_LOST_BY_CHANCE | {"timeout_commit": "0s", "skip_timeout_commit": "true"}
-SURVIVOR = "node-0"
-WARM_UP_MINUTES = 10
+FAULTS = {
+    SoakedValidator.kill_leader: False,
+    SoakedValidator.pause_each_replica: False,
+    SoakedValidator.reset_peer_connections: False,
+    SoakedValidator.reset_relay_connections: False,
+    SoakedValidator.reload_first_relay: False,
+    SoakedValidator.reload_replicas: True,
+    SoakedValidator.kill_second_relay: True,
+    SoakedValidator.pause_first_relay: True,
+    SoakedValidator.kill_first_node: True,
+}
+"""Each fault, and whether it may cost a round, because it can cut off a node that has just obtained the proposal."""
+WARM_UP_CYCLES = 10
 RECORDED_MINUTES = 60
 """The shortest run that replaces the result in docs/design/proof."""
 READINGS = 10
@@ -57,7 +62,7 @@ def usage(pid, home):
 
 def growth(samples):
     """Return each resource's peak during the warm-up, its peak afterward, and its last value."""
-    warm_up = min(WARM_UP_MINUTES, len(samples) // 2)
+    warm_up = min(WARM_UP_CYCLES, len(samples) // 2)
     series = {resource: [sample[resource] for sample in samples] for resource in TOLERANCES}
     return {
         resource: {"warm_up": max(values[:warm_up]), "after": max(values[warm_up:]), "last": values[-1]}
@@ -76,24 +81,18 @@ class CommitChecker:
         """The last height whose commit has been verified."""
 
     def catch_up(self):
+        """Verify the new commits, and return the heights of those that needed more than one round."""
         node = self._node
-        latest = self._node.height()
-        assert latest > self.height + 1, f"the chain has halted\n{node.logs()}"
-        for height in range(self.height + 1, latest):
+        late = []
+        for height in range(self.height + 1, node.height()):
             following = node.ask("block", height=height + 1)
             commit = {"canonical": True, "signed_header": {"commit": following["block"]["last_commit"]}}
             checked = check_commit(node.chain_id, height, commit, self._block, self._validators)
-            assert (checked.round, *checked.flags.values()) == (0, Flag.COMMIT), f"a vote was lost at height {height}"
+            assert [*checked.flags.values()] == [Flag.COMMIT], f"a vote was lost at height {height}"
+            late += [height] if checked.round else []
             self._block = following
             self.height = height
-
-
-def kill_leader(cluster):
-    while (leader := cluster.wait_leader(READY_SECONDS)) == SURVIVOR:
-        cluster.replica(SURVIVOR).command("cluster", "handover", "--home", str(cluster.homes[SURVIVOR]))
-    cluster.kill(leader)
-    cluster.start(leader)
-    cluster.wait_ready(READY_SECONDS)
+        return late
 
 
 def reported_misses(cluster):
@@ -102,43 +101,54 @@ def reported_misses(cluster):
     return [run for url in urls for run in httpx.get(url).json()["chains"][0]["misses"]]
 
 
-def test_resources_stay_flat_and_no_precommit_is_missing(make_node, ended, tmp_path, figure, pytestconfig):
-    minutes = max(2, pytestconfig.getoption("soak_minutes"))
-    node = make_node(COMETBFT_0_38, "validator", transport=Transport.UNIX, chain_id="soak-1", consensus=FULL_SPEED)
-    relay = Relay(tmp_path / "relay", node.laddr, node_rpc=node.rpc)
-    cluster = ended.enter_context(replicas_for(node, addresses=[relay.address]))
-    for home in cluster.homes.values():
-        config = home / "config.toml"
-        config.write_text(f'rpc = "{node.rpc}"\n{config.read_text()}')
-    relay.initialize(cluster.homes)
-    ended.callback(relay.kill_9)
-    relay.start()
-    cluster.start_all()
-    cluster.wait_ready(READY_SECONDS)
-    node.start()
-    wait_until(lambda: node.height() > 2, READY_SECONDS, "the first blocks", cluster.logs)
+def usage_by_process(validator):
+    relays = {"relay": validator.first.relay, "second relay": validator.second.relay}
+    replicas = {member: validator.cluster.replica(member) for member in validator.cluster.members}
+    return {name: usage(process.pid, process.home) for name, process in (relays | replicas).items()}
 
-    checker = CommitChecker(node)
+
+def test_resources_stay_flat_and_nothing_is_double_signed(make_node, ended, figure, pytestconfig):
+    minutes = max(2, pytestconfig.getoption("soak_minutes"))
+    validator = SoakedValidator(make_node, ended)
+    cluster = validator.cluster
+    checker = CommitChecker(validator.second.node)
+    checker.catch_up()  # The nodes do not start at the same moment, which may cost the first height a round.
+
+    faults = Counter()
+    late_blocks = 0
     samples = defaultdict(list)
-    begun = time.monotonic()
-    for minute in range(1, minutes + 1):
-        while time.monotonic() < begun + 60 * minute:
-            time.sleep(min(10.0, max(1.0, begun + 60 * minute - time.monotonic())))
-            checker.catch_up()
+    # On a busy host, the faults may take more than their minute. The run then has fewer cycles, but at least two.
+    deadline = time.monotonic() + 60 * minutes
+    while time.monotonic() < deadline or len(samples[SURVIVOR]) < 2:
+        cycle_end = time.monotonic() + 60
+        for fault, may_cost_a_round in FAULTS.items():
+            fault(validator)
+            late = checker.catch_up()
+            assert may_cost_a_round or not late, f"{fault.__name__} cost a round at {late}\n{validator.logs()}"
+            faults[fault.__name__] += 1
+            late_blocks += len(late)
+        time.sleep(max(0.0, cycle_end - time.monotonic()))
+        assert not checker.catch_up(), f"a round was lost without a fault\n{validator.logs()}"
         assert reported_misses(cluster) == []
-        samples["relay"].append(usage(relay.pid, relay.home))
-        for member, home in cluster.homes.items():
-            samples[member].append(usage(cluster.replica(member).pid, home))
-        kill_leader(cluster)
-    node.wait_for_height(node.height() + 2, READY_SECONDS)
-    checker.catch_up()
-    kill_all(cluster)
+        for process, used in usage_by_process(validator).items():
+            samples[process].append(used)
+    oracle = validator.stop_and_judge()
 
     resources = {process: growth(taken) for process, taken in samples.items()}
-    history_bytes = max((home / "data" / "@history").stat().st_size for home in cluster.homes.values())
-    figure(f"{checker.height} blocks in {minutes} minutes, each with its precommit; {resources}")
-    with node.log.open() as log:
-        assert not [line for line in log if REFUSAL in line]
+    counts = {
+        "minutes": minutes,
+        "blocks": checker.height,
+        "in_a_later_round": late_blocks,
+        "leaders_killed": faults["kill_leader"],
+        "faults": dict(faults),
+        "signatures": oracle.signed,
+        "refused": oracle.refused,
+        "largest_history_bytes": max((home / "data" / "@history").stat().st_size for home in cluster.homes.values()),
+    }
+    figure(f"{counts}; {resources}")
+    assert (oracle.violations, oracle.unreadable) == ([], 0)
+    assert oracle.signed >= 3 * checker.height, "the wiretaps have missed signatures"
+    assert oracle.refused, "the nodes never competed"
     assert watermark(cluster) >= HRS(checker.height, 0, 3)
     grown = [
         f"{resource} of {process}: {peaks}"
@@ -148,5 +158,4 @@ def test_resources_stay_flat_and_no_precommit_is_missing(make_node, ended, tmp_p
     ]
     assert not grown
     if minutes >= RECORDED_MINUTES:
-        counts = {"minutes": minutes, "blocks": checker.height, "leaders_killed": minutes}
-        record_result("soak.json", counts | {"largest_history_bytes": history_bytes, "resources": resources})
+        record_result("soak.json", counts | {"resources": resources})
