@@ -2,6 +2,9 @@
 
 It runs a cluster of real processes, each on its own drive, and a simulated node that sends requests continuously. The
 oracle checks the replies, and the harness inspects the guard files.
+
+The replicas run with `sign_without_proof`. The proof rule could hold the conflicting request whatever the drives had
+lost, and would then wait for a block that nothing shows. Without it, only what is on disk prevents a double-sign.
 """
 
 import asyncio
@@ -21,6 +24,7 @@ from judge.values import HRS, MessageType, Proposal, Time, Vote
 from tests.support.fork_server import FaultyCluster
 from tests.support.power.drive import Drive
 from tests.support.power.observer import SignatureObserver, another_block, sign
+from tests.support.replica_processes import sign_without_proof
 
 CHAIN = "testnet-1"
 TIMINGS = NodeTimings(accept=1.0, read_write=2.0, ping=10.0, retry_pause=0.02)
@@ -91,6 +95,7 @@ class PowerCutHarness:
     async def __aenter__(self):
         try:
             self._pub_key = await asyncio.to_thread(self.cluster.initialize)
+            sign_without_proof(self.cluster)
             await self.attach()
             self.cluster.start_all()
             await self.sign_next()
