@@ -1,4 +1,4 @@
-"""Rolling upgrade of the replicas and the relay, in either order.
+"""Rolling upgrade of the replicas and the relay, in either order, with a whole key and with key shares.
 
 One of four validators upgrades and then restarts its replicas twice more, waiting only as long as the manual requires.
 """
@@ -27,21 +27,29 @@ BLOCKS_AFTER_THE_RELAY = 2
 """The blocks that may be missed once the relay is back: the one in progress, and one that a guard skips."""
 
 
+def create_homes(program, directory, node, options):
+    """Create the homes of the replicas and of the relay, in `directory`."""
+    relay = Relay(directory / "relay", node.laddr)
+    settings = ["--chain-id", CHAIN, "--validator-addr", relay.address, "--key", node.key_file, *options]
+    settings += [f"--replica={name}=127.0.0.1:{free_port()}" for name in REPLICAS]
+    subprocess.run([*program, "cluster", "init", *settings, "--out", directory / "homes"], check=True)
+    relay.initialize({name: directory / "homes" / name for name in REPLICAS}, node.key_file)
+
+
 @pytest.mark.parametrize(
-    ("order", "has_sentry"),
-    [(("relay", *REPLICAS), True), ((*reversed(REPLICAS), "relay"), False)],
-    ids=["the relay first, with a sentry", "the relay last, without a sentry"],
+    ("order", "has_sentry", "has_shares"),
+    [
+        pytest.param(("relay", *REPLICAS), True, False, id="the relay first, with a sentry"),
+        pytest.param((*reversed(REPLICAS), "relay"), False, False, id="the relay last, without a sentry"),
+        pytest.param((*REPLICAS, "relay"), True, True, id="key shares"),
+    ],
 )
-def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry):
+def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry, has_shares):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
     released = command_of(PREVIOUS, tmp_path)
     homes = {name: tmp_path / "homes" / name for name in REPLICAS}
-    relay = Relay(tmp_path / "relay", own.laddr)
+    create_homes(released, tmp_path, own, ["--rpc", other.rpc] * has_sentry + ["--shares"] * has_shares)
     running = {}
-    settings = ["--chain-id", CHAIN, "--validator-addr", relay.address, "--key", own.key_file]
-    settings += [f"--replica={name}=127.0.0.1:{free_port()}" for name in REPLICAS] + ["--rpc", other.rpc] * has_sentry
-    subprocess.run([*released, "cluster", "init", *settings, "--out", tmp_path / "homes"], check=True)
-    relay.initialize(homes)
 
     def start(name, program, *options):
         if name == "relay":
