@@ -126,10 +126,12 @@ class Validator:
         if old_relay:
             self._relay = self._make_relay(self.node)
             self._start_relay(self._relay)
-        self._list_nodes(*addresses, self._validator_addr)
+        addresses.append(self._validator_addr)
+        self._list_nodes(*addresses)
         self.node.start()
+        # A count would not do: a peer's last report may still list the old relay under its address without an ID.
         wait_until(
-            lambda: sum(node["is_voting"] for node in self._shown_nodes()) == 2,
+            lambda: {node["address"] for node in self._shown_nodes() if node["is_voting"]} >= {*addresses},
             SECONDS,
             "both nodes are voting",
             self.logs,
