@@ -54,7 +54,9 @@ class NodeHost:
 
     def __init__(self, node, ended):
         self.node = node
-        set_value(node.home / "config" / "config.toml", "mempool", "broadcast", "false")
+        config = node.home / "config" / "config.toml"
+        set_value(config, "mempool", "broadcast", "false")
+        set_value(config, "p2p", "flush_throttle_timeout", "1ms")  # By default, a message may wait for several blocks.
         # Kept outside the node's directory because a Unix socket path is limited to 107 bytes.
         socket = Path(ended.enter_context(TemporaryDirectory(prefix="cmkms-wiretap-"))) / "privval.sock"
         self.recording = node.directory / "recording.jsonl"
