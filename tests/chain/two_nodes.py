@@ -43,6 +43,7 @@ class TwoNodes(Validator):
     def restart_each(self, _turn):
         for host in self.hosts:
             self._restart(host.node)
+            self.wait_for_nodes()
 
     def upgrade_each(self, _turn):
         """Install a newer CometBFT, and restart the relay too."""
@@ -83,6 +84,7 @@ class TwoNodes(Validator):
         """Cut it off just before our turn to propose, so that it obtains a proposal that no peer receives."""
         second = self.hosts[1].node
         self._restart(second, timeout_commit="700ms")
+        self.wait_for_nodes()
         last = self.sentry.height()
         ours = next(height for height in range(last, 0, -1) if self._proposer(height) == self.address)
         turn = ours + 2 * _ROTATION
@@ -94,7 +96,10 @@ class TwoNodes(Validator):
 
     def second_votes_nil_early(self, _turn):
         """Let it wait neither for a proposal nor for the last prevote."""
-        self._restart(self.hosts[1].node, timeout_propose="1ms", timeout_prevote="1ms", timeout_commit="800ms")
+        second = self.hosts[1].node
+        self._restart(second, timeout_propose="1ms", timeout_prevote="1ms", timeout_commit="800ms")
+        # The status does not count such a node as voting, so wait only until it has rejoined the chain.
+        second.wait_for_height(self.sentry.height() + _ROTATION, SECONDS)
         self._wait_for_blocks(5 * _ROTATION)
 
     # ---------------------------------------------------------------------------------------------------------- helpers
@@ -107,7 +112,6 @@ class TwoNodes(Validator):
         node.stop()
         node.set_consensus(consensus)
         node.start()
-        self.wait_for_nodes()
 
     def _add_host(self):
         node = self._make_node(
