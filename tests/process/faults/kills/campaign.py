@@ -3,6 +3,9 @@
 A replica is killed either at a random disk operation, counted from its start, or at a random moment. Some are first
 paused for several seconds. After each storm of kills, all replicas are restarted; the chain must then advance, and a
 majority of the guard files must cover every issued signature. The judge checks every reply.
+
+A kill just before a guard's write leaves its liveness marker ahead of its file, and so gives it a doubt. No endpoint
+shows this chain's blocks, so the replicas run with `sign_without_proof`, and only the quorum rule protects the key.
 """
 
 import asyncio
@@ -20,7 +23,7 @@ from judge.signer_process import SignerProcessError
 from tests.process.faults.kills.load import TIMINGS, Load, SignatureTracker
 from tests.support.fork_server import FaultyCluster
 from tests.support.membership_changes import all_armed, change, lose
-from tests.support.replica_processes import CHAIN
+from tests.support.replica_processes import CHAIN, sign_without_proof
 
 PATIENCE = 180.0
 """Seconds allowed for the chain to advance once all replicas are back, with headroom for a busy machine."""
@@ -80,6 +83,7 @@ async def stage(directory, *, forgets_after=0):
         ]
         cluster = stack.enter_context(FaultyCluster(directory, CHAIN, [node.address for node in nodes]))
         pub_key = await asyncio.to_thread(cluster.initialize)
+        sign_without_proof(cluster)
         for member in cluster.members:
             cluster.replica(member).forgets_after = forgets_after
         for node in nodes:
