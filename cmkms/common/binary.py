@@ -314,19 +314,26 @@ class Record[T](Form[T]):
 
 
 class Remembered[T](Form[T]):
-    """An immutable value that is sent again and again, and is therefore encoded and decoded only when it changes."""
+    """An immutable value that is sent again and again, and is therefore encoded and decoded only when it changes.
+
+    `owner_of` returns what a value describes. Only the latest value of each owner is kept, since the earlier ones will
+    not be sent again.
+    """
 
     _MAX_VALUES: Final = 4096
     _PREFIX_BYTES: Final = 192
     """The bytes by which an encoding is looked up, because its length is unknown until it has been decoded."""
 
-    def __init__(self, form: Form[T]) -> None:
+    def __init__(self, form: Form[T], owner_of: Callable[[T], bytes]) -> None:
         self._form = form
-        self._write = lru_cache(self._MAX_VALUES)(form.write)
+        self._owner_of = owner_of
+        self._writer_for = lru_cache(self._MAX_VALUES)(lambda _owner: lru_cache(maxsize=1)(form.write))
         self._decoded: dict[bytes, tuple[bytes, T]] = {}
+        self._prefixes: dict[bytes, bytes] = {}
+        """Each owner's key in `_decoded`."""
 
     def write(self, value: T) -> bytes:
-        return self._write(value)
+        return self._writer_for(self._owner_of(value))(value)
 
     def read(self, data: bytes, at: int) -> tuple[T, int]:
         """Return the cached value if the input continues with its encoding, and otherwise decode and cache it."""
@@ -337,9 +344,13 @@ class Remembered[T](Form[T]):
             if data.startswith(encoding, at):
                 return value, at + len(encoding)
         value, end = self._form.read(data, at)
-        if len(self._decoded) >= self._MAX_VALUES:
+        if len(self._prefixes) >= self._MAX_VALUES:
             self._decoded.clear()
+            self._prefixes.clear()
         if end <= len(data):  # Otherwise the input is truncated.
+            owner = self._owner_of(value)
+            self._decoded.pop(self._prefixes.get(owner, prefix), None)
+            self._prefixes[owner] = prefix
             self._decoded[prefix] = data[at:end], value
         return value, end
 

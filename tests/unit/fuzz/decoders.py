@@ -253,7 +253,8 @@ def secret_opening():
 
 def peer_message(data):
     cached = decode(data)
-    with patch.object(binary.Remembered, "_decoded", property(lambda _: {}), create=True):
+    empty = property(lambda _: {})
+    with patch.multiple(binary.Remembered, _decoded=empty, _prefixes=empty, create=True):
         assert decode(data) == cached, "the cache changed the message"
         # Decoding quotes human-readable text. With that disabled, every message has exactly one encoding.
         with patch.object(binary, "quoted", str):
