@@ -7,6 +7,7 @@ change in the machine's speed affects them equally. README.md explains the figur
 
 import argparse
 import json
+import random
 import shutil
 import signal
 import sys
@@ -172,7 +173,7 @@ def _measure(contenders: list[Contender], transport: str, options: argparse.Name
                     _ping(measurements)
             measurements.append(starting.result())
         for number in range(options.rounds):
-            for measurement in measurements if number % 2 == 0 else reversed(measurements):
+            for measurement in random.sample(measurements, k=len(measurements)):  # No position has an advantage.
                 first_height = WARM_UP_HEIGHTS + 1 + number * options.heights
                 measurement.take_turn(first_height, options.heights, options.paced)
                 _ping(measurements)
@@ -273,7 +274,7 @@ def as_json(measurements: list[Measurement]) -> str:
 def parse_arguments(argv: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Compare the signing latency of cmkms and other signers.")
     parser.add_argument("--heights", type=int, default=20, help="heights per turn, three signatures each (default: 20)")
-    parser.add_argument("--rounds", type=int, default=50, help="turns per signer, in alternating order (default: 50)")
+    parser.add_argument("--rounds", type=int, default=50, help="turns per signer, in random order (default: 50)")
     parser.add_argument(
         "--paced", type=float, default=0.0, metavar="PER_SECOND", help="signatures per second (default: unlimited)"
     )
