@@ -4,7 +4,7 @@ import pytest
 
 from benchmarks.calls import SETUPS, measure
 
-BUDGETS = {"whole key": 710, "key shares": 1470, "relay": 935}
+BUDGETS = {"whole key": 705, "key shares": 1350, "relay": 880}
 """If a change exceeds one of these, profile it and remove work elsewhere on the path. Never remove a check."""
 
 
