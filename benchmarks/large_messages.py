@@ -42,7 +42,9 @@ def vote(kind: MessageType, height: int, extension: bytes = b"") -> bytes:
 
 def measure(contender: Contender, heights: int) -> list[float]:
     """Return the median latency in seconds for each of `HEADINGS`."""
-    prevotes, raw_bytes, extensions = [], [], []
+    prevotes = []
+    raw_bytes = []
+    extensions = []
     with ExitStack() as stack:
         measurement = start(contender, "tcp", stack)
         [node] = measurement.nodes

@@ -204,11 +204,7 @@ def sentence(limit: int) -> Sized[str]:
         # Decoding again drops a character that the limit has split.
         return text.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
 
-    @lru_cache(maxsize=64)  # A peer's reports repeat the same few texts, such as a node's address.
-    def quote(data: bytes) -> str:
-        return quoted(data.decode())
-
-    return Sized("H", limit, truncate, quote)
+    return Sized("H", limit, truncate, lambda data: quoted(data.decode()))
 
 
 def of_length(*lengths: int, as_hex: bool = False) -> Sized[Any]:
