@@ -84,7 +84,10 @@ class ControlServer:
             os.utime(self._path, (0, 0))
             sock.listen(BACKLOG)
             sock.setblocking(False)  # noqa: FBT003 - the socket API takes it positionally
-            self._server = await asyncio.start_unix_server(self._serve, sock=sock, limit=MAX_LINE_BYTES)
+            # The loop must not look up the socket's name, whose descriptor may belong to another file by now.
+            self._server = await asyncio.start_unix_server(
+                self._serve, sock=sock, limit=MAX_LINE_BYTES, cleanup_socket=False
+            )
         except BaseException:
             sock.close()
             raise

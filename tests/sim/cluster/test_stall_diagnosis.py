@@ -23,8 +23,8 @@ def test_lost_quorum(tmp_path, threshold):
     cluster = signed_up_to(tmp_path, 10, threshold=threshold)
     cluster.kill(*(killed := cluster.others))
     cluster.run(2)
-    stage, detail = held_at(cluster, cluster.running[0])
-    assert (stage, all(name in detail for name in killed)) == (Stage.QUORUM, True)
+    stall = held_at(cluster, cluster.running[0])
+    assert (stall.stage, all(name in stall.detail for name in killed)) == (Stage.QUORUM, True)
 
 
 @pytest.mark.parametrize(("failed", "stage"), [(2, Stage.FAILED_DISK), (1, Stage.QUORUM)])

@@ -5,16 +5,19 @@ import os
 import socket
 import stat
 import sys
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from cmkms.common.steps import finish
 from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.replica.control import server
 from cmkms.replica.control.client import call
 from cmkms.replica.control.codec import decode_reply, parse_line
 from cmkms.replica.control.replies import Done
 from cmkms.replica.control.requests import GetStatus, HandOver, Reopen
 from cmkms.replica.control.server import ControlServer, respond
+from cmkms.replica.control.socket_path import short_name
 
 
 class RecordingServer:
@@ -54,6 +57,22 @@ async def served(tmp_path):
 async def test_request_is_answered(served, name):
     assert await served.ask(HandOver(to=name)) == Done()
     assert served.asked == [HandOver(to=name)]
+
+
+async def test_server_starts_if_another_thread_takes_the_descriptor_in_its_name(tmp_path, monkeypatch):
+    served = RecordingServer(tmp_path / "@control")
+    with ExitStack() as files:
+
+        @contextmanager
+        def reused_name(path):
+            with short_name(path) as name:
+                yield name
+            files.enter_context((tmp_path / "module.pyc").open("wb"))  # This gets the lowest free descriptor.
+
+        monkeypatch.setattr(server, "short_name", reused_name)
+        await served.server.start()
+    assert await served.ask(HandOver(to="b")) == Done()
+    await served.server.stop()
 
 
 async def test_field_missing_from_another_release_is_a_clear_error(served):
