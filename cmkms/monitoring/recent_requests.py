@@ -3,9 +3,11 @@
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from cmkms.core.votes.names import ChainId
+from cmkms.monitoring.eviction import to_evict_by_counts
 from cmkms.monitoring.timeline import CompletedRequest
 
 _VOTING_SECONDS: Final = 2.0
@@ -59,11 +61,8 @@ class RecentRequests:
         requests = self._requests[chain_id]
         counts = self._counts[chain_id]
         now = self._clock()
-        most = max(counts.values())
-        evicted = requests[0]
-        is_protected = counts[evicted.at] < most and now - evicted.when <= _PROTECTED_SECONDS
-        if is_protected:
-            evicted = next(request for request in requests if counts[request.at] == most)
+        is_oldest_expired = now - requests[0].when > _PROTECTED_SECONDS
+        evicted = requests[0] if is_oldest_expired else to_evict_by_counts(requests, attrgetter("at"), counts)
         requests.remove(evicted)
         counts[evicted.at] -= 1
         if not counts[evicted.at]:

@@ -92,11 +92,12 @@ MAX_CHAIN_STATE_BYTES = 1024
 _REPLICA_ID = re.compile(rb"[A-Za-z0-9._-]{1,32}")
 
 _NODE_INFO_ID = 2
+"""The field of a `DefaultNodeInfo` that holds the node ID."""
 _NODE_ID = re.compile(rb"[0-9a-f]{40}")
 """Matches a node ID, which lets us detect that we dialed the node's P2P port by mistake.
 
 That port uses the same handshake and then sends a `DefaultNodeInfo` (`proto/tendermint/p2p/types.proto`) with the node
-ID in field 2. Its other fields would look like requests.
+ID in that field. Its other fields would look like requests.
 """
 
 _PUBLIC_KEY_FIELDS = {
