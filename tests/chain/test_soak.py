@@ -11,11 +11,13 @@ from contextlib import suppress
 import httpx
 import pytest
 
+from judge import signer_process
 from judge.values import HRS
 from tests.chain.chain import watermark
 from tests.chain.commits import Flag, check_commit
 from tests.chain.soaked_validator import SURVIVOR, SoakedValidator
-from tests.support.process_usage import count_descriptors, count_threads, resident_megabytes
+from tests.support.fork_server import launch_anew
+from tests.support.process_usage import anonymous_megabytes, count_descriptors, count_threads
 from tests.support.provenance import record_result
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.exclusive, pytest.mark.timeout(0)]
@@ -54,7 +56,7 @@ def usage(pid, home):
     readings = []
     for _ in range(READINGS):
         readings.append(
-            (round(resident_megabytes(pid), 1), count_descriptors(pid), count_threads(pid), home_bytes(home))
+            (round(anonymous_megabytes(pid), 1), count_descriptors(pid), count_threads(pid), home_bytes(home))
         )
         time.sleep(0.05)
     return dict(zip(TOLERANCES, map(min, zip(*readings, strict=True)), strict=True))
@@ -107,7 +109,9 @@ def usage_by_process(validator):
     return {name: usage(process.pid, process.home) for name, process in (relays | replicas).items()}
 
 
-def test_resources_stay_flat_and_nothing_is_double_signed(make_node, ended, figure, pytestconfig):
+def test_resources_stay_flat_and_nothing_is_double_signed(make_node, ended, figure, pytestconfig, monkeypatch):
+    # A forked replica would also hold every module that the fork server has imported.
+    monkeypatch.setattr(signer_process, "launch", launch_anew)
     minutes = max(2, pytestconfig.getoption("soak_minutes"))
     validator = SoakedValidator(make_node, ended)
     cluster = validator.cluster

@@ -26,7 +26,7 @@ from types import MappingProxyType
 
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CMKMS, CmkmsProcess, environment
-from judge.signer_process import launch as _launch_anew
+from judge.signer_process import launch as launch_anew
 
 _LATE = (
     "anyio._backends._asyncio",
@@ -57,7 +57,7 @@ def launch(
 ):
     """Like `judge.signer_process.launch`, but fork if the program is plain cmkms with no `PYTHON*` variables."""
     if program != CMKMS or any(name.startswith("PYTHON") for name in more):
-        return _launch_anew(program, arguments, out, errors, more)
+        return launch_anew(program, arguments, out, errors, more)
     return _server().start(arguments, out, errors, environment() | more, Path.cwd(), harm)
 
 

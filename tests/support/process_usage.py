@@ -1,6 +1,6 @@
 """Read the resources that a running process uses from /proc."""
 
-import os
+import re
 from pathlib import Path
 
 
@@ -11,8 +11,17 @@ def cpu_seconds(*pids):
 
 
 def resident_megabytes(pid):
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
+    return _megabytes(pid, "VmRSS")
+
+
+def anonymous_megabytes(pid):
+    """Return the resident memory that no file backs. The kernel may evict the rest, which could hide a leak."""
+    return _megabytes(pid, "RssAnon")
+
+
+def _megabytes(pid, field):
+    kibibytes = re.search(rf"(?m)^{field}:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())[1]
+    return int(kibibytes) * 1024 / 1e6
 
 
 def count_descriptors(pid):

@@ -22,7 +22,7 @@ from judge.protobuf import delimited, uvarint
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CmkmsProcess
 from judge.wire import PingRequest, PubKeyRequest, SignVoteRequest, encode_request
-from tests.support.process_usage import resident_megabytes
+from tests.support.process_usage import anonymous_megabytes
 from tests.support.replica_processes import CHAIN, READY, events, vote
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -76,8 +76,8 @@ class Signer:
             return False
         return True
 
-    def resident_kb(self):
-        return round(resident_megabytes(self.replica.pid) * 1e6 / 1024)
+    def anonymous_kb(self):
+        return round(anonymous_megabytes(self.replica.pid) * 1e6 / 1024)
 
     def chatter(self):
         """Count the log lines other than those that record a signature."""
@@ -187,7 +187,7 @@ async def _signs_again(signer):
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.__name__)
 async def test_signer_survives_attack_and_keeps_signing(signer, attack):
-    memory = signer.resident_kb()
+    memory = signer.anonymous_kb()
     chatter = signer.chatter()
     began = time.monotonic()
     with suppress(TimeoutError):
@@ -197,7 +197,7 @@ async def test_signer_survives_attack_and_keeps_signing(signer, attack):
     signer.reconnect()
     await _signs_again(signer)
     took = time.monotonic() - began
-    grown = signer.resident_kb() - memory
+    grown = signer.anonymous_kb() - memory
     lines = signer.chatter() - chatter
     print(f"{attack.__name__}: {grown} KiB more, {lines} lines in {took:.1f} s, {signer.oracle.signed} signed")  # noqa: T201
     assert signer.oracle.violations == []
