@@ -6,6 +6,7 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from tests.deploy.kubernetes.cluster import KUBECTL, Cluster
 from tests.deploy.kubernetes.network import Network
@@ -35,12 +36,6 @@ class Site:
         self.network = network
         shutil.copy(network.key_file, cluster.directory)
 
-    def copy_recipe(self, *keep: str) -> None:
-        directory = self.cluster.directory
-        shutil.copytree(readme.RECIPE, directory, ignore=shutil.ignore_patterns(*keep), dirs_exist_ok=True)
-        self.edit("validator.yaml", r"\Z", f"---\n{readme.POLICY}")
-        self.name_image("test")
-
     def name_image(self, tag: str) -> None:
         self.edit("kustomization.yaml", r"newName: .*(\s+)newTag: .*", rf"newName: localhost/cmkms\1newTag: {tag}")
 
@@ -66,8 +61,10 @@ class Site:
 
         self.cluster.wait_until(lambda: all(map(has_started, REPLICAS)), "the replicas start")
 
-    def set_up(self) -> None:
-        self.copy_recipe()
+    def set_up(self, recipe: Path = readme.RECIPE, tag: str = "test") -> None:
+        shutil.copytree(recipe, self.cluster.directory, dirs_exist_ok=True)
+        self.edit("validator.yaml", r"\Z", f"---\n{readme.POLICY}")
+        self.name_image(tag)
         self.cluster.run(readme.CHECK_NAMES)
         self.cluster.run(readme.START)
         self.wait_for_replicas()
