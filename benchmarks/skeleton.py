@@ -78,8 +78,7 @@ class Leader:
         self._requested += 1
         for follower in self.followers:
             follower.transport.write(bytes(ACCEPT_BYTES))
-        # uvloop flushes writes after this callback returns, so defer the local disk write until then.
-        asyncio.get_running_loop().call_soon(self._slots.write)
+        self._slots.write()
 
     def handle_acknowledgment(self, follower: FollowerConnection) -> None:
         """Sign if this is the first acknowledgment of the current request."""
