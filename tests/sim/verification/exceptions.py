@@ -48,6 +48,13 @@ class Trial(NamedTuple):
         has_vote = any(vote and vote >= hrs for vote in [host.ledger.shown_vote, *votes])
         return has_vote or any(shows_commit(shown, hrs.height, host.reset) for shown in blocks)
 
+    def was_told(self, index):
+        """Whether a later activation, reclaim or import has made a guard doubt that it knows the key's last vote.
+
+        Without a source of blocks, an activation does not, because the operator states that the state file is final.
+        """
+        return self.signature.befell([index], HANDED_OVER) and not self.world.hosts[index].ledger.relies_on_state_file
+
     def needs_new_block(self, index):
         """Whether the proof rule keeps a guard from accepting the vote, whatever the sentries show of its votes."""
         host = self.world.hosts[index]
@@ -94,8 +101,8 @@ class Trial(NamedTuple):
 
 
 def other_signer(trial):
-    """A later reclaim or import tells a guard of the other signer, which ends this exception."""
-    unaware = [index for index in trial.unwarned() if not trial.signature.befell([index], HANDED_OVER)]
+    """This exception ends once a guard has been told of the other signer."""
+    unaware = [index for index in trial.unwarned() if not trial.was_told(index)]
     is_unannounced = trial.signature.signer == UNANNOUNCED and len(unaware) >= trial.roster.needed
     return is_unannounced or trial.signature.befell(trial.unwarned(), COPIED)
 

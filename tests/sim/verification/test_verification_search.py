@@ -146,6 +146,12 @@ def test_guard_that_was_shown_a_vote_does_not_adopt_a_conflicting_one_from_a_pee
     assert not followed("cluster", events).counts["double_signed"]
 
 
+@pytest.mark.parametrize(("setup", "excuses"), [("no-rpc", ["other-signer"]), ("own-node", []), ("sentry", [])])
+def test_signer_that_outlives_its_state_file_is_excused_only_without_a_source_of_blocks(setup, excuses):
+    search = followed(setup, ["activate from a state file at 2/0/2", "another signer signs 2/0/3", PRECOMMIT])
+    assert (list(search.witnesses), search.counts["excusable"]) == (excuses, len(excuses))
+
+
 def test_move_that_is_rolled_back_within_a_minute_is_a_copied_home():
     events = [*STARTS["moved"][:-1], "roll back", "the node asks a for 3/0/2 and waits (sentry silent"]
     assert list(followed("sentry", events).witnesses) == ["other-signer"]
