@@ -45,10 +45,13 @@ class _Worker:
 
     def __init__(self, job: Callable[[], None], node: NodeRpc) -> None:
         self.wanted: Final = threading.Event()
-        self._job = job
+        self._job: Callable[[], None] | None = job
         self._node = node
         self._thread: threading.Thread | None = None
-        self.is_stopped = False
+
+    @property
+    def is_stopped(self) -> bool:
+        return self._job is None
 
     def start(self) -> None:
         """Start the thread, or restart it if an unexpected error killed it."""
@@ -62,13 +65,15 @@ class _Worker:
         self.start()
 
     def stop(self) -> None:
-        self.is_stopped = True
+        # The job refers to this worker's owner. That cycle would keep the owner's blocks and the thread's stack in
+        # memory until the next full garbage collection, which may be hours away.
+        self._job = None
         self.wanted.set()
 
     def _run(self) -> None:
         with suppress(RuntimeError):  # The replica has stopped and closed its event loop.
-            while not self.is_stopped:
-                self._job()
+            while job := self._job:
+                job()
         self._node.endpoint.disconnect()
 
 
