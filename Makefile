@@ -106,7 +106,7 @@ test-playbook: $(DEV) ## drill the Ansible playbook on servers in namespaces (re
 	$(PYTEST) -m "" tests/deploy/ansible
 
 .PHONY: test-kubernetes
-test-kubernetes: $(DEV) ## run the Kubernetes recipe on the disposable cluster in CMKMS_TEST_KUBECONFIG (requires Go; 50 minutes)
+test-kubernetes: $(DEV) ## run the Kubernetes recipe on the disposable cluster in CMKMS_TEST_KUBECONFIG (requires Go; 55 minutes)
 	$(PYTEST) -m "" -p tests.support.fail_on_skip tests/deploy/kubernetes
 
 .PHONY: chains
