@@ -22,19 +22,22 @@ _PREVIOUS_LIBRARIES = Path(sys.prefix) / "previous"
 _server_for = cache(ForkServer)
 
 
-def unpack(commit, folder):
-    """Extract a commit's package into `folder`, along with the docs that it links to and the libraries that it needs.
+def extract(commit, folder, *paths):
+    """Extract these paths of a commit into `folder`.
 
     If the commit is missing, as in a shallow clone, the test is skipped. In CI it fails instead, because upgrades must
     be tested there.
     """
-    packed = subprocess.run(
-        ["git", "archive", commit, "cmkms", "docs"], cwd=_REPOSITORY, capture_output=True, check=False
-    )
+    packed = subprocess.run(["git", "archive", commit, *paths], cwd=_REPOSITORY, capture_output=True, check=False)
     if packed.returncode:
         why = f"this checkout has no commit {commit}, so no upgrade can be tested: run `git fetch --unshallow`"
         (pytest.fail if os.environ.get("CI") else pytest.skip)(why)
     subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
+
+
+def unpack(commit, folder):
+    """Extract a commit's package into `folder`, with the docs that it links to and the libraries that it needs."""
+    extract(commit, folder, "cmkms", "docs")
     shutil.copytree(_PREVIOUS_LIBRARIES, folder, dirs_exist_ok=True)
 
 

@@ -2,7 +2,6 @@
 
 import re
 import shutil
-import subprocess
 
 import pytest
 
@@ -10,7 +9,7 @@ from tests.deploy.kubernetes.cluster import KUBECTL
 from tests.deploy.kubernetes.site import RELAYS
 from tests.support.markdown import repository
 from tests.support.packaging import kubernetes_readme as readme
-from tests.support.releases import PREVIOUS
+from tests.support.releases import PREVIOUS, extract
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(1800)]
 
@@ -24,9 +23,8 @@ def files_to_copy():
 
 
 def test_upgrade_misses_no_block_and_removes_the_startup_probes(site, budget, tmp_path):
-    archive = subprocess.check_output(["git", "archive", f"{PREVIOUS}:configs/kubernetes"], cwd=repository())
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
-    site.set_up(tmp_path, "previous")
+    extract(PREVIOUS, tmp_path, "configs/kubernetes")
+    site.set_up(tmp_path / "configs/kubernetes", "previous")
     site.add_second_node()
     previous_version = site.cmkms("cmkms-0", "version")
 

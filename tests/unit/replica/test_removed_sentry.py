@@ -1,9 +1,7 @@
 """An endpoint may be removed from `rpc` for lying, so nothing that it has shown may verify a guard afterward."""
 
 import asyncio
-import gc
 import threading
-import weakref
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -152,24 +150,3 @@ async def test_report_from_a_removed_sentry_is_forgotten(served):
     served.open_key.observe_report(served.open_key.rpc.names[0], OnChain(height=500), ())
     await served.reload(rpc=())
     assert served.open_key.on_chain.newest_report is None
-
-
-async def test_removed_sentry_is_freed_without_a_garbage_collection(request):
-    request.addfinalizer(gc.enable)
-    gc.disable()
-    delivered = []
-
-    def deliver(*response):
-        delivered.append(response)
-
-    with rpc() as url:
-        others = {*threading.enumerate()}
-        key = SimpleNamespace(config=SimpleNamespace(id="c-1", rpc=[url]), key=SimpleNamespace(address=OURS))
-        with closing(PolledNodes(key, (OURS,), lambda: 0.0)) as nodes:
-            nodes.start(RpcListener(deliver, deliver, lambda: True, deliver))
-            nodes.query_power(50)
-            await eventually(lambda: delivered and nodes.powers, within(2))
-            pollers = weakref.WeakSet(thread for thread in {*threading.enumerate()} - others if thread.name == "rpc")
-            assert len(pollers) == 3
-            nodes.use([])
-            await eventually(lambda: not pollers, within(2))

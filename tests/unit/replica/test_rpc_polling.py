@@ -1,6 +1,9 @@
 """The daemon's queries for guard verification: when they are sent, and how their responses are dated."""
 
 import asyncio
+import gc
+import threading
+import weakref
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from itertools import cycle
 from types import SimpleNamespace
@@ -70,6 +73,19 @@ async def test_tip_is_watched_once_a_second_unless_a_vote_is_querying():
             scene.nodes.watch()
             await asyncio.sleep(0.15)
     assert [shown.height for shown, _ in scene.shown] == [100, 50, 100]
+
+
+async def test_removed_sentry_is_freed_without_a_garbage_collection(request):
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    others = {*threading.enumerate()}
+    with polled() as scene:
+        scene.nodes.query_power(50)
+        await eventually(lambda: scene.reports and scene.nodes.powers, within(2))
+        pollers = weakref.WeakSet(thread for thread in {*threading.enumerate()} - others if thread.name == "rpc")
+        assert len(pollers) == 3
+        scene.nodes.use([])
+        await eventually(lambda: not pollers, within(2))
 
 
 async def are_all_own(scene):
