@@ -77,6 +77,13 @@ HAND_OVER_SECONDS: Final = 0.5
 """How long a shutdown waits for a new leader, which needs one election and the replicated state."""
 _POLL_SECONDS: Final = 0.002
 
+_GC_THRESHOLDS: Final = (200, 10, 100)
+"""A tenth of Python's threshold for young objects, offset by ten times its threshold for the slow, full collections.
+
+The collector counts objects, not bytes. When a peer's host resets a new connection, uvloop leaves a 256 kB buffer in a
+reference cycle of a dozen objects. By default, dozens of these pile up between collections, and the heap keeps growing.
+"""
+
 
 class _FinishedRun(NamedTuple):
     """How a run ended, along with the configuration and keys for the next run."""
@@ -257,6 +264,7 @@ class _Daemon:
         # These objects live until exit, so freeze them to keep garbage collection pauses from delaying votes. Votes
         # are already being signed, so do not collect first: that takes tens of milliseconds, and finds next to nothing.
         gc.freeze()
+        gc.set_threshold(*_GC_THRESHOLDS)
         gc.enable()
         keys = self._replica.keys
         self._log.info(
