@@ -1,7 +1,6 @@
 """A scriptable node end of a privval connection, which can stay silent, send arbitrary bytes, close or reset."""
 
 import socket
-import struct
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -10,6 +9,7 @@ from judge import sockets
 from judge.protobuf import delimited, read_uvarint
 from judge.secret_connection import SecretConnection
 from judge.wire import decode_reply, encode_request
+from tests.support.tcp_reset import reset_on_close
 from tests.support.timeouts import within
 
 PATIENCE = within(5.0)
@@ -121,7 +121,7 @@ class Peer:
         self.sock.close()
 
     def reset(self):
-        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        reset_on_close(self.sock)
         self.sock.close()
 
 

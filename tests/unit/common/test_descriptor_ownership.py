@@ -5,7 +5,6 @@ import asyncio
 import os
 import socket
 import ssl
-import struct
 import subprocess
 import sys
 from contextlib import suppress
@@ -16,6 +15,7 @@ import uvloop
 
 import cmkms
 from cmkms.common.tcp import dial, given_to_loop
+from tests.support.tcp_reset import reset_on_close
 
 
 class Greets(asyncio.Protocol):
@@ -28,7 +28,7 @@ async def number_left_after_a_reset(**tls):
     with socket.create_server(("127.0.0.1", 0)) as server:
         sock = await dial(*server.getsockname(), 5)
         with server.accept()[0] as accepted:
-            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            reset_on_close(accepted)
     with suppress(OSError), given_to_loop(sock):
         transport, _ = await asyncio.get_running_loop().create_connection(Greets, sock=sock, **tls)
         transport.abort()

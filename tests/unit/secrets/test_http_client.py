@@ -2,13 +2,13 @@
 
 import asyncio
 import socket
-import struct
 
 import pytest
 import uvloop
 
 from cmkms.secrets import UnavailableError
 from cmkms.secrets.http_client import fetch, new_http
+from tests.support.tcp_reset import reset_on_close
 
 
 @pytest.mark.parametrize("iterations", range(8))
@@ -16,7 +16,7 @@ def test_connection_reset_at_any_moment_is_reported_as_unavailable(iterations):
     async def reset(listener):
         connection, _ = await asyncio.get_running_loop().sock_accept(listener)
         with connection:
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            reset_on_close(connection)
             for _ in range(iterations):
                 await asyncio.sleep(0)
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import struct
 
 import pytest
 
@@ -10,10 +9,9 @@ from judge import signer_process
 from tests.support.fork_server import launch_anew
 from tests.support.process_usage import anonymous_megabytes
 from tests.support.replica_processes import READY
+from tests.support.tcp_reset import reset_on_close
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-_RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 def reset_connections(address, count):
@@ -24,7 +22,7 @@ def reset_connections(address, count):
         for _ in range(count):
             connection, _ = listener.accept()
             with connection:
-                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+                reset_on_close(connection)
 
 
 async def test_memory_stays_flat_while_both_peers_reset_every_connection(unborn, monkeypatch):
