@@ -1,5 +1,6 @@
 """Reserve free ports on the loopback interface."""
 
+import atexit
 from collections import deque
 
 from judge.signer_process import reserved_port
@@ -19,3 +20,9 @@ def free_port():
     if len(_reserved) > _MOST:
         _reserved.popleft().close()
     return sock.getsockname()[1]
+
+
+@atexit.register
+def _release_ports():
+    for sock in _reserved:
+        sock.close()
