@@ -27,12 +27,29 @@ AT_ONCE := -n $(JOBS) --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 # These suites run old scripts and inject faults on real and simulated clusters, and account for half of the total test time.
 FAULT_SUITES := tests/process/drills/released tests/process/faults tests/process/matrix tests/sim
 # The slowest files of the other suites run with those, which keeps `make test` well within its three minutes.
-SLOW_FILES := tests/process/acceptance/test_demo.py tests/process/acceptance/test_upgrade.py \
-	tests/unit/secrets/test_client.py tests/process/secrets/test_existing_key.py tests/process/secrets/test_migration.py \
-	tests/unit/secrets/test_predicted_access.py tests/unit/secrets/test_publications.py tests/process/secrets/test_review.py \
-	tests/unit/cli/test_container_commands.py tests/unit/cli/test_doctor.py \
-	tests/unit/cli/test_key_stores.py tests/unit/cli/test_local_problems.py \
-	tests/unit/nodes/test_load_balancer.py tests/unit/nodes/test_rpc_observer.py
+SLOW_FILES := \
+	tests/process/acceptance/test_demo.py \
+	tests/process/acceptance/test_growing.py \
+	tests/process/acceptance/test_hand_back.py \
+	tests/process/acceptance/test_upgrade.py \
+	tests/process/secrets/test_dev_server.py \
+	tests/process/secrets/test_existing_key.py \
+	tests/process/secrets/test_migration.py \
+	tests/process/secrets/test_review.py \
+	tests/repo/structure/test_exclusive.py \
+	tests/repo/structure/test_fail_on_skip.py \
+	tests/unit/cli/test_container_commands.py \
+	tests/unit/cli/test_doctor.py \
+	tests/unit/cli/test_environments.py \
+	tests/unit/cli/test_gallery.py \
+	tests/unit/cli/test_key_stores.py \
+	tests/unit/cli/test_local_problems.py \
+	tests/unit/http/test_prometheus.py \
+	tests/unit/nodes/test_load_balancer.py \
+	tests/unit/nodes/test_rpc_observer.py \
+	tests/unit/secrets/test_client.py \
+	tests/unit/secrets/test_predicted_access.py \
+	tests/unit/secrets/test_publications.py
 
 # Pass SEED, SEEDS, REPLICAS, SECONDS, WITHOUT and OUT to `make sim` as options. Use SIM_ARGS for others, such as --shrink.
 SIM_GIVEN = $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(REPLICAS),--replicas $(REPLICAS)) \
