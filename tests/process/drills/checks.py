@@ -187,7 +187,7 @@ async def check_cold_start(site):
 async def _check_keys(site, machine):
     """Run `key check` and remove the copies that it reports as unused, so that the reboot tests that advice."""
     result = await site.terminal.attempt(machine, "key", "check")
-    for name in re.findall(rf": rm {re.escape(str(machine.home))}/(\S+)$", result.text, re.MULTILINE):
+    for name in re.findall(rf": shred -u {re.escape(str(machine.home))}/(\S+)$", result.text, re.MULTILINE):
         (machine.home / name).unlink()
     if result.status:
         await site.terminal.run(machine, "key", "check")
