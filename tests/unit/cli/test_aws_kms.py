@@ -29,6 +29,7 @@ from tests.support.timeouts import eventually, wait_until, within
 pytestmark = pytest.mark.usefixtures("kms")
 
 ALIAS = "alias/validator"
+FOREIGN_ALIAS = f"arn:aws:kms:{REGION}:999999999999:{ALIAS}"
 PLACE = f"aws-kms:{ALIAS}"
 NEXT = f"{CHAIN}#2"
 
@@ -290,7 +291,8 @@ async def test_throttled_extension_is_held_although_short_messages_are_signed(si
 @pytest.mark.slow
 async def test_replica_starts_with_a_disabled_key_and_signs_once_it_is_enabled(user, kms):
     user.edit(ALIAS, f"{ALIAS}#{user.loaded().key.pub_key.hex()}")
-    kms.do("DisableKey", KeyId=ALIAS)
+    arn = kms.describe(ALIAS)["Arn"]
+    kms.do("DisableKey", KeyId=arn)
     config = user.config()
     answers = asyncio.Queue()
     key = load_key(config, config.chains[0], Log()).key
@@ -299,7 +301,7 @@ async def test_replica_starts_with_a_disabled_key_and_signs_once_it_is_enabled(u
     key.sign_soon(bytes(4097), answers.put_nowait)
     assert isinstance(answers.get_nowait(), Unsignable)
     await eventually(lambda: "the key is disabled" in str(key.problem))
-    kms.do("EnableKey", KeyId=ALIAS)
+    kms.do("EnableKey", KeyId=arn)
     assert signed_by(key.pub_key, b"vote", await asyncio.wait_for(answers.get(), within(5)))
     key.end()
 
@@ -468,13 +470,20 @@ def test_existing_key_is_left_alone(mover, kms, details, message):
     ("name", "message"),
     [
         ("1234abcd-12ab-34cd-56ef-1234567890ab", "use an alias such as"),
-        (f"arn:aws:kms:{REGION}:999999999999:{ALIAS}", "the credentials belong to a different AWS account"),
+        (FOREIGN_ALIAS, "the credentials belong to a different AWS account"),
     ],
 )
 @pytest.mark.slow
 def test_name_that_cannot_be_created_is_refused(mover, kms, name, message):
+    kms.fault = lambda _operation, arguments: "NotFoundException" if arguments.get("KeyId") == name else None
     assert message in move(mover, f"aws-kms:{name}").refused
     assert (kms.calls["CreateAlias"], mover.key_file.exists()) == (0, True)
+
+
+@pytest.mark.slow
+def test_nothing_is_created_if_another_account_denies_access(mover, kms):
+    assert "AWS does not allow kms:GetPublicKey" in move(mover, f"aws-kms:{FOREIGN_ALIAS}").failed
+    assert (kms.calls["CreateKey"], mover.key_file.exists()) == (0, True)
 
 
 def test_secp256k1_key_is_refused_without_a_request(mover, kms):
