@@ -118,6 +118,10 @@ def test_every_command_behaves_in_every_state(tmp_path, state):
     for line, by in named.items() if not place.runs else ():
         words = shlex.split(line)
         code, text = place.type(words, SERVES_SECONDS if words[0] in SERVE else WAITS_SECONDS)
+        if state == "unmounted" and words[0] == "init":
+            # The message suggests this only for a new replica. A link to an unmounted disk must not become a new home.
+            assert code, text
+            continue
         names_next_step = "`" in text or "pass --" in text
         leads_on = text.strip() not in by and (names_next_step or not text.startswith("cmkms: "))
         if code and not leads_on and not any(question in text for question in ASKS):
