@@ -20,6 +20,7 @@ from tests.process.drills.outcomes import until
 from tests.process.drills.restores import restore_on_halted_chain
 from tests.process.drills.secrets.site import Key as PemKey
 from tests.support.guard_records import SIGNERS
+from tests.support.markdown import repository
 from tests.support.ports import free_port
 from tests.support.recovery_key import RECOVERY_KEY
 
@@ -180,6 +181,10 @@ async def key_shares(sh, site):
     await sh.run("shares renew", a)
     await sh.run_on('shares threshold 3 --why "tolerate a compromised host"', (a, b, c))
     await sh.run_on("shares delete-old", (a, b, c))
+    if site.program.source != repository():
+        # After a change of threshold, the previous release may send its recovery copies only when its peers reconnect.
+        await site.stop_all()
+        await site.start_all()
 
     async def problem():
         share = max(a.home.glob("data/testnet-1/share-*"))
