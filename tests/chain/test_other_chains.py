@@ -59,7 +59,7 @@ def test_noise_validator_survives_failover(make_chain, home_setup, figure):
     [
         (Transport.NOISE, lambda own: own, "the node's priv_validator_laddr starts with noise://12D3KooW"),
         (Transport.NOISE, lambda own: own.replace(own[8:60], STRANGER), "the node's ID is 12D3KooW"),
-        (Transport.NOISE, lambda own: f"tcp://{own[61:]}", "starts with noise://"),
+        (Transport.NOISE, lambda own: f"tcp://{own[61:]}", "closed_early"),
         (
             Transport.TCP,
             lambda own: own.replace("tcp://", f"noise://{STRANGER}@"),
