@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from tests.chain.node import Transport
 from tests.support.binaries import COMETBFT_0_38
 from tests.support.logged_process import Child
 from tests.support.machines import inside, machines, on, why_none
-from tests.support.releases import PREVIOUS, unpack
+from tests.support.releases import NOW, PREVIOUS, command_of
 from tests.support.timeouts import wait_until, within
 
 pytestmark = [pytest.mark.realnode, pytest.mark.skipif(bool(why_none()), reason=why_none()), pytest.mark.timeout(600)]
@@ -62,19 +63,9 @@ class Hosts:
     def home(self, name):
         return self._folder / name
 
-    def start(self, name, *flags, source=None):
-        """Start a host's replica from this checkout, or from the tree at `source`."""
-        release = () if source is None else ("env", f"PYTHONPATH={source}")
-        command = (
-            *release,
-            sys.executable,
-            "-m",
-            "cmkms",
-            "start",
-            "--home",
-            str(self.home(name)),
-            "--allow-unsafe-disk",
-        )
+    def start(self, name, *flags, program=NOW):
+        """Start a host's replica, by default from this checkout."""
+        command = (*program, "start", "--home", str(self.home(name)), "--allow-unsafe-disk")
         self._running[name] = Child(inside(self._machines[name], *command, *flags), self._folder / f"{name}.log")
         self._running[name].start()
 
@@ -191,16 +182,16 @@ def test_upgrade_followed_by_host_replacement_costs_no_round(tmp_path, hosts, fi
     node, there = hosts
     source = tmp_path / "released"
     source.mkdir()
-    unpack(PREVIOUS, source)
+    previous = command_of(PREVIOUS, source)
     first = ("kms-0", "kms-1", "kms-2")
     members = " ".join(f"--replica {name}=10.0.0.{10 + number}:9430" for number, name in enumerate(first))
     there.type(
         "homes",
-        f"PYTHONPATH={source} {sys.executable} -m cmkms cluster init {members} --chain-id {CHAIN} "
+        f"{shlex.join(previous)} cluster init {members} --chain-id {CHAIN} "
         f"--validator-addr tcp://{NODE}:{PORT} --key {node.key_file} --out homes && mv homes/* .",
     )
     for name in first:
-        there.start(name, "--never-signed", CHAIN, source=source)
+        there.start(name, "--never-signed", CHAIN, program=previous)
     there.type("kms-0", "cmkms cluster wait --all --home /var/lib/cmkms")
     node.start()
     node.wait_for_height(5, BLOCKS_SECONDS)

@@ -47,7 +47,7 @@ def before(tmp_path):
 
 def install_by_hand(machine, source, home):
     machine.share(sys.executable, source)
-    program = f'#!/bin/sh\nPYTHONPATH={source} exec {sys.executable} -m cmkms "$@"\n'
+    program = f'#!/bin/sh\nPYTHONPATH={source} exec {sys.executable} -P -m cmkms "$@"\n'
     machine.run("mkdir", "-p", "/opt/cmkms/bin", "/etc/systemd/system")
     machine.write("/opt/cmkms/bin/cmkms", program)
     machine.run("chmod", "+x", "/opt/cmkms/bin/cmkms")
