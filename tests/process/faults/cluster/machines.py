@@ -22,13 +22,13 @@ class Machine(CmkmsProcess):
     home_flags = ("--sign-without-proof",)  # Nothing shows this chain's blocks to a new majority.
     listed = frozenset()
 
-    def create_home(self):
+    def create_home(self, *flags):
         """Run `cmkms init` without configuring any peers."""
         self._directory.mkdir(parents=True, exist_ok=True)
         addresses = [part for address in self._validator_addrs for part in ("--validator-addr", address)]
         self.run(
             *("init", "--id", self.id, "--raft-addr", self.raft_addr, "--http-addr", self.http_addr),
-            *("--default-ttl", _LEASE, "--chain-id", self.chain_id, *addresses, *self.home_flags),
+            *("--default-ttl", _LEASE, "--chain-id", self.chain_id, *addresses, *self.home_flags, *flags),
         )
 
     @cached_property
@@ -90,11 +90,19 @@ class Machines:
         A replica's ID is the host's name unless `replica_id` is given. `key_file` defaults to the first host's.
         """
         key_file = key_file or next((machine.key_file for machine in self._by_name.values()), None)
+        self._register(names, replica_id)
+        self._on_each(names, lambda machine: machine.initialize(key_file))
+
+    def make_for_shares(self, *names, pub_key, replica_id=""):
+        """Initialize new hosts that have no key, but accept a share of this one."""
+        self._register(names, replica_id)
+        self._on_each(names, lambda machine: machine.create_home("--shares", "--public-key", pub_key.hex()))
+
+    def _register(self, names, replica_id):
         for name in names:
             directory = self._directory / name
             address = [self._validator_addr]
             self._by_name[name] = self._machine_type(directory, self._chain_id, address, replica_id=replica_id or name)
-        self._on_each(names, lambda machine: machine.initialize(key_file))
 
     def write_peer(self, members, *, on):
         """Set `peer` to the lines of `members` on each of the hosts in `on`."""

@@ -3,6 +3,7 @@
 import asyncio
 from itertools import count
 
+from judge.errors import RemoteSignerError
 from tests.support.replica_processes import CHAIN, READY, eventually, signed, vote, warnings
 
 _BLOCK_SECONDS = 0.04
@@ -16,6 +17,7 @@ class Operator:
         self._node = node
         self.height = 0
         self._chain = None
+        self._may_lose_vote = False
 
     async def found(self, *names):
         """Bootstrap a cluster of the named replicas and start the chain."""
@@ -29,13 +31,27 @@ class Operator:
     def begin(self, pub_key):
         """Start requesting signatures from height 1."""
         self._node.knows(pub_key)
+        self.resume()
+
+    def resume(self):
+        """Request signatures from the next height, as a node does when it starts."""
         self._chain = asyncio.create_task(self._ask())
 
     async def _ask(self):
-        for height in count(1):
-            await signed(self._node, vote(height))
+        for height in count(self.height + 1):
+            try:
+                await signed(self._node, vote(height))
+            except RemoteSignerError as error:
+                if not (self._may_lose_vote and "the guard is blocked at" in str(error)):
+                    raise
+                self._may_lose_vote = False
+                await signed(self._node, vote(height, 1))
             self.height = height
             await asyncio.sleep(_BLOCK_SECONDS)
+
+    def expect_smaller_majority(self):
+        """Tolerate one blocked vote, because the guards cannot safely finish the one that such a change interrupts."""
+        self._may_lose_vote = True
 
     async def add(self, at, *names):
         """Initialize and start new hosts that have `at` as their only peer, then run `cluster add` on `at`."""
@@ -87,6 +103,7 @@ class Operator:
 
     async def shrink(self, stay, go):
         """Remove replicas by running `cluster change`, editing the peer lists and restarting."""
+        self.expect_smaller_majority()
         said = await self.change(stay[0], *(word for name in stay for word in ("--member", name)))
         assert f"are {', '.join(stay)} (membership version" in said
         await asyncio.to_thread(self.machines.write_peer, stay, on=stay)

@@ -16,6 +16,8 @@ from cmkms.core.membership.files import roster_of
 from cmkms.core.membership.signed_statements import PromiseRecord
 from cmkms.replica.home.key_loading import load_key
 from judge.signer_process import SignerProcessError
+from tests.process.faults.cluster.machines import Machine, Machines
+from tests.process.faults.cluster.operator import Operator
 from tests.support.guard_homes import open_offline
 from tests.support.operator import config_of
 from tests.support.replica_processes import CHAIN, READY, eventually, warnings
@@ -30,6 +32,7 @@ async def test_cluster_grows_from_one_to_five_and_shrinks_to_three_without_resta
     await operator.add("node-0", "node-1", "node-2")
     pids = {name: machines[name].pid for name in three}
     await operator.add("node-1", "node-3", "node-4")
+    operator.expect_smaller_majority()
     assert "the members for chain testnet-1 are node-1, node-3, node-4" in await operator.run(
         "node-3", "remove", "node-0", "node-2"
     )
@@ -144,6 +147,26 @@ async def test_address_change_propagates_to_all_replicas(operator):
     await asyncio.to_thread(machines.restart, "node-1", "node-2")
     machines["node-0"].kill()
     await operator.the_chain_goes_on()
+
+
+class ProvingMachine(Machine):
+    """A host with the default settings, under which a guard with a doubt needs proof."""
+
+    home_flags = ()
+
+
+async def test_only_validator_shrinks_its_cluster_while_its_node_is_idle(tmp_path, node, oracle):
+    with Machines(tmp_path, CHAIN, node.address, ProvingMachine) as machines:
+        operator = Operator(machines, node)
+        await operator.found(*(f"node-{number}" for number in range(5)))
+        await operator.stop()
+        run = machines["node-0"].run
+        await asyncio.to_thread(run, "cluster", "remove", "node-3", "node-4", "--yes")
+        await asyncio.to_thread(run, "chain", "allow-height", CHAIN, str(operator.height + 1), "--confirm", CHAIN)
+        operator.resume()
+        await operator.the_chain_goes_on()
+        await operator.stop()
+    assert oracle.violations == []
 
 
 async def test_cluster_grows_to_five_and_shrinks_to_one_through_peer_lists(operator):

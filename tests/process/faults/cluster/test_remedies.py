@@ -16,6 +16,7 @@ from cmkms.core.guard.initial_watermark import NEVER_SIGNED
 from cmkms.core.guard.roster_id import Member
 from cmkms.problems.manual import entries, pattern
 from cmkms.replica.replica import HEARTBEAT_SECONDS
+from judge.errors import RemoteSignerError
 from judge.signer_process import SignerProcessError
 from tests.support.guard_homes import open_offline
 from tests.support.operator import Operator
@@ -242,8 +243,11 @@ async def test_new_cluster_resumes_signing_after_majority_of_guards_is_lost(oper
     # This is the only validator, so the chain is halted at the next height.
     words = ("--above", str(operator.height), "--yes", "--confirm", CHAIN)
     await asyncio.to_thread(machines["new-0"].run, "cluster", "activate", *words)
+    with pytest.raises(RemoteSignerError, match="is skipped"):
+        await operator.the_chain_goes_on()
     words = (CHAIN, str(operator.height + 1), "--confirm", CHAIN)
     await asyncio.to_thread(machines["new-0"].run, "chain", "allow-height", *words)
+    operator.resume()
     await operator.the_chain_goes_on()
 
 

@@ -1,4 +1,4 @@
-"""Threshold signing with real processes: DKG, splitting an existing key, and resharing on a live chain."""
+"""Threshold signing with real processes: splitting an existing key, and resharing on a live chain."""
 
 import asyncio
 import json
@@ -20,21 +20,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 class SharingMachine(Machine):
-    """A host that holds a key share, obtained through DKG or resharing, instead of the whole key."""
-
-    home_flags = ("--shares", *Machine.home_flags)
-
-    def initialize(self, _key_file=None):
-        self.create_home()
-        return b""
-
-    def type_key(self, key):
-        """Enter the validator's public key with the command that `cmkms cluster add` prints."""
-        self.run("init", "--shares", "--chain-id", self.chain_id, "--public-key", key.hex())
+    """A host that reports on its key share."""
 
     @property
     def shown_key(self):
-        """The public key that `cmkms key show` prints once DKG has finished."""
+        """The public key that `cmkms key show` prints."""
         lines = self.run("key", "show").splitlines()
         return bytes.fromhex(next(line.split()[1] for line in lines if line.startswith("public_key")))
 
@@ -46,20 +36,15 @@ class SharingMachine(Machine):
 
 class SharingOperator(Operator):
     async def found(self, *names):
-        await asyncio.to_thread(self.machines.make, *names)
-        await asyncio.to_thread(self.machines.write_peer, names, on=names)
-        self.machines.start(*names)
-        await eventually(lambda: all(self.machines[name].shares for name in names), self.machines.logs, READY)
-        assert '"level":"error"' not in self.machines.logs()
-        await eventually(lambda: self.machines[names[0]].sees_all, self.machines.logs, READY)
-        self.begin(self.machines[names[0]].shown_key)
-        await self.the_chain_goes_on()
+        """Bootstrap a cluster with a whole key, and split it."""
+        await super().found(*names)
+        await asyncio.gather(*(self.run(name, "change", CHAIN, "--shares", "--backed-up") for name in names))
+        key_files = [self.machines[name].key_file for name in names]
+        await eventually(lambda: not any(file.exists() for file in key_files), self.machines.logs, READY)
 
     async def add(self, present, new):
         """Start new hosts and add them to every peer list."""
-        await asyncio.to_thread(self.machines.make, *new)
-        for name in new:
-            self.machines[name].type_key(self.machines[present[0]].shown_key)
+        await asyncio.to_thread(self.machines.make_for_shares, *new, pub_key=self.machines[present[0]].shown_key)
         await asyncio.to_thread(self.machines.write_peer, present + new, on=present + new)
         self.machines.start(*new)
         await asyncio.to_thread(self.machines.restart, *present)
@@ -89,6 +74,7 @@ async def test_resharing_moves_key_to_new_hosts_while_chain_advances(operator):
     await operator.add(first, last)
     for said in await operator.change_at(first, *first, *last):
         assert "are a, b, c, d, e, f (membership version 2)" in said
+    operator.expect_smaller_majority()
     for said in await operator.change_at(("a", "d", "e", "f"), *last):
         assert "are d, e, f (membership version 3)" in said
     await asyncio.to_thread(machines.write_peer, last, on=last)
@@ -99,17 +85,13 @@ async def test_resharing_moves_key_to_new_hosts_while_chain_advances(operator):
 
 
 async def test_lost_host_is_replaced_with_one_command_on_two_replicas(operator):
-    """No restart is needed. One approval is not enough, and the output explains what is missing."""
     machines = operator.machines
     await operator.found("a", "b", "c")
     machines["c"].kill()
-    await asyncio.to_thread(machines.make, "new", replica_id="c")
+    await asyncio.to_thread(machines.make_for_shares, "new", pub_key=machines["a"].shown_key, replica_id="c")
     machines["new"].write_peer([machines[name].line for name in ("a", "b", "new")])
     machines.start("new")
-    added = asyncio.gather(*(operator.run(name, "add", machines["new"].line) for name in ("a", "b")))
-    await eventually(lambda: "does not know this public key" in machines.logs(), machines.logs, READY)
-    machines["new"].type_key(machines["a"].shown_key)
-    for said in await added:
+    for said in await asyncio.gather(*(operator.run(name, "add", machines["new"].line) for name in ("a", "b"))):
         assert f"init --shares --chain-id {CHAIN} --public-key {machines['a'].shown_key.hex()}" in said
         assert "are a, b, c" in said
     machines["a"].kill()
@@ -141,8 +123,7 @@ async def test_running_replacement_with_the_whole_key_joins_with_the_printed_com
 def test_new_host_accepts_threshold_before_it_is_added(operator):
     machines = operator.machines
     names = ("a", "b", "new")
-    machines.make(*names)
-    machines["new"].type_key(KEY.pub_key)
+    machines.make_for_shares(*names, pub_key=KEY.pub_key)
     machines.write_peer(names, on=("new",))
     machines.start("new")
     wait_until(lambda: "cmkms is up" in machines.logs(), logs=machines.logs)
