@@ -7,7 +7,7 @@ import pytest
 
 from tests.deploy.ansible.site import REPLICAS
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(800)]
 
 PROGRAMS = ()
 """These tests need no node binary."""

@@ -11,7 +11,7 @@ import pytest
 from tests.support.guard_records import SIGNERS
 from tests.support.timeouts import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(800)]
 
 PROGRAMS = ()
 """These tests need no node binary."""
