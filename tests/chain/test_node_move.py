@@ -21,6 +21,7 @@ EITHER_KEY = pytest.mark.parametrize(
 
 
 @EITHER_KEY
+@pytest.mark.exclusive  # On an overloaded host, votes come too late for their blocks.
 def test_planned_move_misses_no_block(tmp_path, ended, home_setup, figure):
     move = Move(tmp_path, ended, home_setup)
     first = move.wait_for_votes(1)
@@ -40,6 +41,7 @@ def test_planned_move_misses_no_block(tmp_path, ended, home_setup, figure):
 
 
 @EITHER_KEY
+@pytest.mark.exclusive
 def test_new_node_replaces_a_lost_one_that_later_returns(tmp_path, ended, home_setup, figure):
     move = Move(tmp_path, ended, home_setup)
     move.new.stop()  # It has to catch up after it is connected.

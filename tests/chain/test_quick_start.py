@@ -189,7 +189,12 @@ def test_manual_activation_before_the_node_starts_signs_or_says_why_not(make_mac
     machine.node.start()
     if option == "--above":
         assert "needs a confirmation" in said or has_rpc
-        wait_until(lambda: "chain allow-height" in machine.status(), SECONDS, "it asks", machine.status)
-        assert not machine.status().startswith("CAN SIGN")
+
+        def asks_for_confirmation():
+            # Read the status only once, because it changes when the starting node's RPC first responds.
+            status = machine.status()
+            return "chain allow-height" in status and not status.startswith("CAN SIGN")
+
+        wait_until(asks_for_confirmation, SECONDS, "it asks", machine.status)
         machine.type(f"cmkms chain allow-height {CHAIN} {last + 1} --confirm {CHAIN}").finish()
     assert_signing(machine)
