@@ -193,7 +193,10 @@ def test_manual_activation_before_the_node_starts_signs_or_says_why_not(make_mac
         def asks_for_confirmation():
             # Read the status only once, because it changes when the starting node's RPC first responds.
             status = machine.status()
-            return "chain allow-height" in status and not status.startswith("CAN SIGN")
+            if "chain allow-height" not in status:
+                return False
+            assert not status.startswith("CAN SIGN")
+            return True
 
         wait_until(asks_for_confirmation, SECONDS, "it asks", machine.status)
         machine.type(f"cmkms chain allow-height {CHAIN} {last + 1} --confirm {CHAIN}").finish()
