@@ -91,6 +91,8 @@ class Home(Struct, frozen=True):
     """The keys created by rotations (see `rotated_keys.py`)."""
     saved_peers_file = _HomePath("priv/members.json")
     """The peer list, if an operator command has changed it."""
+    cutover_dir = _HomePath("priv/cutover")
+    """What the home remembers about the signers that it has taken over from (see `cutover_record.py`)."""
 
     def chain_dir(self, key_id: KeyId) -> Path:
         return self.data_dir / _file_name(key_id)
@@ -138,15 +140,19 @@ class Home(Struct, frozen=True):
 
     def old_signer_file(self, key_id: KeyId) -> Path:
         """Return the file that names the signer from which a chain's cutover is pending."""
-        return self.priv_dir / "cutover" / f"{_file_name(chain_of(key_id))}.json"
+        return self.cutover_dir / f"{_file_name(chain_of(key_id))}.json"
+
+    def former_signer_file(self, key_id: KeyId) -> Path:
+        """Return the name that `old_signer_file` gets once the cutover is over."""
+        return self.cutover_dir / f"{_file_name(chain_of(key_id))}.former"
 
     def old_state_file(self, key_id: KeyId) -> Path:
-        """Return the copy of that signer's final state. A node resets the original when it starts without its key."""
-        return self.priv_dir / "cutover" / f"{_file_name(chain_of(key_id))}.state"
+        """Return the copy of the old signer's final state. A node that starts without a key resets the original."""
+        return self.cutover_dir / f"{_file_name(chain_of(key_id))}.state"
 
     def no_dialing_marker(self, key_id: KeyId) -> Path:
         """Return the file that keeps the replica from dialing a chain's nodes, which another signer is serving."""
-        return self.priv_dir / "cutover" / f"{_file_name(chain_of(key_id))}.no-dialing"
+        return self.cutover_dir / f"{_file_name(chain_of(key_id))}.no-dialing"
 
     def rejected_logins_file(self, store: str) -> Path:
         """Return the file that keeps a replica from presenting a rejected credential to a key store again."""

@@ -5,6 +5,8 @@ unless it changes a connection's own address or identity.
 """
 
 import asyncio
+import math
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -15,7 +17,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.common.reports import SignEvent
-from cmkms.config.files import is_missing
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.votes.names import ChainId
 from cmkms.daemon.faults import Faults
@@ -33,6 +34,7 @@ from cmkms.nodes.signer_endpoint import ChainKeys, SignerEndpoint, SigningContex
 from cmkms.problems import Problem, all_of, text_of
 from cmkms.problems.host import FormerNodesServed, NewNodeNotVoting, NodeLeftToOldSigner, NoiseIdentityMissing
 from cmkms.replica.home.key_loading import noise_identity
+from cmkms.replica.key.deferral import deferral_seconds
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.queries import is_left_out, rpc_problems, waiting_for
 from cmkms.replica.rotation.rotation import KeyRotation
@@ -184,7 +186,7 @@ class ChainNodes:
 
         # Choose the nodes to dial: the configured ones, and any that they replace but that are still being served. Dial
         # none if we could only stall them, might offer them a retired key, or would displace their signer.
-        self._defers_to_old_signer = not is_missing(oldest_key.files.home.no_dialing_marker(oldest_key.key_id))
+        self._update_deferral()
         is_unconfirmed = self._chain_id in self._rotation.unconfirmed_chains
         may_dial = not (is_left_out or is_unconfirmed or self._defers_to_old_signer)
         addresses = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
@@ -208,6 +210,13 @@ class ChainNodes:
         self.links = tuple(self._services.links.join(address, user) for address in dialable)
         self._publish_node_list()
         self._check_serving()
+
+    def _update_deferral(self) -> None:
+        # The marker belongs to the chain, so one key that can sign is enough to limit it.
+        seconds = min(deferral_seconds(key, time.time()) for key in self.served)
+        self._defers_to_old_signer = seconds > 0
+        if 0 < seconds < math.inf:
+            asyncio.get_running_loop().call_later(seconds, self.changed.set)
 
     def _update_noise_problem(self, key: OpenKey, *, lacks_identity: bool) -> None:
         if not lacks_identity:

@@ -5,7 +5,7 @@ The replica is a real process. Commands run in the test's own process, while the
 
 import asyncio
 import signal
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 
 from judge.errors import NodeSideError, RemoteSignerError
 from judge.node import SimulatedNode
@@ -71,19 +71,19 @@ class VotingNode:
             await asyncio.sleep(_BLOCK_SECONDS)
 
     async def _decide(self, height):
-        await self._signs(vote(height))
-        has_vote = await self._signs(precommit(height))
+        await self._sign(vote(height))
+        signed = await self._sign(precommit(height))
+        has_vote = signed is not None
         if has_vote:
             self.signed.append(height)
         if has_vote or not self._chain.needs_validator:
-            self._chain.add_block(has_vote=has_vote)
+            self._chain.add_block(has_vote=has_vote, signed=signed)
 
-    async def _signs(self, asked):
+    async def _sign(self, asked):
         try:
-            await self._node.sign_vote(asked)
+            return (await self._node.sign_vote(asked)).reply.vote
         except RemoteSignerError:
-            return False
-        return True
+            return None
 
 
 class MovingValidator:
@@ -104,15 +104,19 @@ class MovingValidator:
         self.peer_address = f"127.0.0.1:{free_port()}"
         self._with_tmkms = with_tmkms
 
-    def set_up(self):
-        """Create the home and start the replica. With tmkms, the node is already listening for a signer."""
+    def set_up(self, *, is_visible=True):
+        """Create the home and start the replica. With tmkms, the node is already listening for a signer.
+
+        A visible old signer is running while the home is created, and exits afterward.
+        """
         flags = ["--id", "validator", "--peer", f"validator={self.peer_address}"]
         flags += ["--http-addr", f"127.0.0.1:{free_port()}"]
         if self._with_tmkms:
             self.node.start()
         else:
             flags += ["--validator-addr", self.node.address]
-        self.succeed("init", "--from", str(self.old.path), *self.old.init_flags, *flags)
+        with self.old.running() if is_visible else nullcontext():
+            self.succeed("init", "--from", str(self.old.path), *self.old.init_flags, *flags)
         self.start_replica()
 
     def start_replica(self):
@@ -140,9 +144,9 @@ class MovingValidator:
     def activate(self, *flags, typed=None):
         return self.operator.at_home("cluster", "activate", "--timeout", str(PATIENCE), *flags, typed=typed)
 
-    def next_step(self):
-        """Return what the cutover asks for, by letting it time out at once."""
-        return self.operator.at_home("cluster", "activate", "--yes", "--timeout", "0").failed
+    def next_step(self, seconds=0):
+        """Return what the cutover asks for, by letting it time out."""
+        return self.operator.at_home("cluster", "activate", "--yes", "--timeout", str(seconds)).failed
 
     def switch_node(self):
         """Restart a node that has signed with its own key, with the replica as its signer."""
@@ -166,9 +170,9 @@ class MovingValidator:
 
 
 @contextmanager
-def moving_validator(directory, **options):
+def moving_validator(directory, *, is_visible=True, **options):
     """Yield a validator whose replica is running, and whose cutover is pending."""
     with ExitStack() as stack:
         validator = MovingValidator(directory, stack, **options)
-        validator.set_up()
+        validator.set_up(is_visible=is_visible)
         yield validator

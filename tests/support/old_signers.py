@@ -2,13 +2,14 @@
 
 import json
 import os
+import shlex
 import subprocess
 from base64 import b64encode
 from contextlib import contextmanager
 from datetime import UTC, datetime
 
 from cmkms.keys.ed25519 import Ed25519Key
-from cmkms.keys.file import encode_key
+from cmkms.keys.file import encode_key, parse_key
 from judge.signbytes import vote_sign_bytes
 from tests.support.fake_rpc import ABSENT, NodeState, commit_entry
 from tests.support.standalone_replica import KEY, precommit
@@ -18,6 +19,7 @@ CHAIN = f"moving-{os.getpid()}"
 HEIGHT = 100
 """The latest block when a test begins. It has the old signer's last vote."""
 OTHER_KEY = Ed25519Key(b"o" * 32)
+NOBODY = 65534
 REST = "11" * 20
 """The address that stands for all other validators."""
 
@@ -63,14 +65,17 @@ class Chain:
         self.missed = set()
         self._started_at = _now()
         self._times = {}
+        self._precommits = {}
 
     @property
     def needs_validator(self):
         return self.others_power <= 2
 
-    def add_block(self, *, has_vote):
+    def add_block(self, *, has_vote, signed=None):
+        """Commit a block. `signed` is the validator's precommit, if its signature matters."""
         height = self.height + 1
         self._times[height] = _now()
+        self._precommits[height] = signed
         if not has_vote:
             self.missed.add(height)
         self.height = height
@@ -92,14 +97,40 @@ class Chain:
             return None
         time = self._time_of(height)
         ours = ABSENT if height in self.missed else commit_entry(self.address, time)
-        return {"round": 0, "signatures": [ours, commit_entry(REST, time)]}
+        commit = {"round": 0}
+        if signed := self._precommits.get(height):
+            ours = commit_entry(
+                self.address, _format(datetime.fromtimestamp(signed.time.seconds, UTC)), signed.signature
+            )
+            block = signed.block_id
+            parts = {"total": block.parts_total, "hash": block.parts_hash.hex()}
+            commit["block_id"] = {"hash": block.hash.hex(), "parts": parts}
+        return commit | {"signatures": [ours, commit_entry(REST, time)]}
 
     def _time_of(self, height):
         return self._times.get(height, self._started_at)
 
 
 def _now():
-    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    return _format(datetime.now(UTC))
+
+
+def _format(time):
+    return time.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+
+
+@contextmanager
+def _idle_process(words, directory, environment, opens=os.devnull):
+    """Yield the ID of a process with this command line, whose second word is `start`, and this working directory."""
+    # To the shell, `start` is the name of a script. This one reports that it runs, and waits for its input to end.
+    script = directory / "start"
+    write(script, f"exec 3>{shlex.quote(str(opens))}; echo; read -r line\n")
+    with subprocess.Popen(
+        words, executable="/bin/sh", cwd=directory, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as process:
+        process.stdout.readline()
+        script.unlink()
+        yield process.pid
 
 
 class _Signer:
@@ -108,6 +139,11 @@ class _Signer:
     @property
     def key_aside(self):
         return self.key_file.with_name(f"{self.key_file.name}.moved-to-cmkms")
+
+    @property
+    def has_key(self):
+        """Whether the signer would load the validator's key if it started."""
+        return self.key_file.exists() and parse_key(self.key_file.read_bytes(), self.key_file).pub_key == KEY.pub_key
 
     @property
     def state(self):
@@ -161,6 +197,12 @@ class NodeHome(_Signer):
     def use_signer_at(self, address):
         self.edit('priv_validator_laddr = ""', f'priv_validator_laddr = "{address}"')
 
+    def running(self, *flags, **environment):
+        """Yield the ID of an idle process that has this node's database open, and listens for no signer."""
+        lock = self.directory / "data" / "blockstore.db" / "LOCK"
+        lock.parent.mkdir(exist_ok=True)
+        return _idle_process(["simd", "start", *flags], self.directory, environment, opens=lock)
+
     def start_without_key(self):
         """Do what a node does if it finds no key file: generate a dummy key, and reset the state."""
         self.write_key(OTHER_KEY)
@@ -195,14 +237,8 @@ class TmkmsHome(_Signer):
     def _record(self, height, step):
         write(self.state_file, json.dumps({"height": str(height), "round": "0", "step": step, "block_id": None}))
 
-    @contextmanager
-    def running(self):
-        """Yield the ID of an idle process with the command line of this tmkms."""
-        # To the shell, `start` is the name of a script. This one reports that it runs, and waits for its input to end.
-        write(self.directory.parent / "start", "echo; read -r line\n")
-        with subprocess.Popen(
-            ["tmkms", "start", "-c", self.path],
-            executable="/bin/sh", cwd=self.directory.parent, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-        ) as process:  # fmt: skip
-            process.stdout.readline()
-            yield process.pid
+    def running(self, *flags, directory=None, **environment):
+        """Yield the ID of an idle process that looks like tmkms. Without arguments, it names this configuration."""
+        if not (flags or directory or environment):
+            flags = ("-c", self.path)
+        return _idle_process(["tmkms", "start", *flags], directory or self.directory.parent, environment)

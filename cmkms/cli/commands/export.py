@@ -19,8 +19,9 @@ from msgspec.structs import replace
 
 from cmkms.cli.chain_keys import load_keys
 from cmkms.cli.deadline import Deadline, NotYetError, settled
+from cmkms.cli.key_lock import key_lock
 from cmkms.cli.migration.export import STATE_DESTINATIONS, ExportFormat, render_for, retirement
-from cmkms.cli.migration.hand_back import HandBack
+from cmkms.cli.migration.hand_back import OPERATOR_SECONDS, HandBack
 from cmkms.cli.open_chains import client_for_open_chain
 from cmkms.cli.options import HomeDir, OnlyChain, flag
 from cmkms.cli.terminal import printable
@@ -45,11 +46,10 @@ from cmkms.replica.home.offline_export import stopped_replica
 
 _EXPORT_SECONDS: Final = 10.0
 """Timeout for the node to disconnect, and then for the peers to stop signing, which normally takes 0.2 s."""
-_OPERATOR_SECONDS: Final = 3600.0
-"""Timeout for the operator to stop the node, if the command is the one to ask for that."""
 _SETTLE_SECONDS: Final = 1.0
 """How long a doubt may last before the export is refused. Reports that end it may be on their way."""
 
+_NOTHING_EXPORTED: Final = "Nothing was exported"
 _SIGN_FIRST: Final = "Start the replicas and the node, let them sign a vote, stop the node and export again"
 _RECLAIM_FIRST: Final = (
     "Use that signer's own state file, or stop it permanently and reclaim the key with `cmkms cluster activate {chain}`"
@@ -99,15 +99,16 @@ def export(
     if above is not None:
         _require_not_contradicted(keys, above)
 
-    if to not in list(ExportFormat):
-        _hand_back(home, keys, _signer_path(to, out), above)
-        return
-    signer = ExportFormat(to)
-    handover = _Handover(in_use.config.chain_id, signer, partial(_write, signer, out), above)
-    try:
-        state = handover.from_stopped_replica(keys)
-    except HomeLockedError:
-        state = handover.from_running_replicas(home, _EXPORT_SECONDS)
+    with key_lock(in_use.files.home):
+        if to not in list(ExportFormat):
+            _hand_back(home, keys, _signer_path(to, out), above)
+            return
+        signer = ExportFormat(to)
+        handover = _Handover(in_use.config.chain_id, signer, partial(_write, signer, out), above)
+        try:
+            state = handover.from_stopped_replica(keys)
+        except HomeLockedError:
+            state = handover.from_running_replicas(home, Deadline(_EXPORT_SECONDS))
     _print_next_steps(keys, state, signer)
 
 
@@ -135,17 +136,18 @@ def _write(signer: ExportFormat, out: Path | None, state: SignState) -> None:
 def _hand_back(home: str | None, keys: Sequence[LoadedKey], path: Path, above: int | None) -> None:
     """Export into the files of the signer that is configured at `path`."""
     key = keys[0]
-    back = HandBack(path, key.files.home, key.config.id, key.key.pub_key)
-    handover = _Handover(key.config.chain_id, back.format, back.install, above)
+    back = HandBack(path, key)
+    handover = _Handover(key.config.chain_id, back.signer.format, back.install, above)
     with suppress(NotRunningError):
         handover.require_no_doubt(home)  # Find that out before the validator starts to miss blocks.
-    back.require_stopped()
+    deadline = Deadline(OPERATOR_SECONDS)
+    deadline.wait_for(back.require_ready, _NOTHING_EXPORTED)
     try:
         handover.from_stopped_replica(keys)
     except HomeLockedError:
         with back.releasing_node():
-            handover.from_running_replicas(home, _OPERATOR_SECONDS)
-    back.print_next_steps(load_config(Flags(home=str(key.files.home.path)), os.environ), key.config)
+            handover.from_running_replicas(home, deadline, back.require_ready)
+    back.print_next_steps(load_config(Flags(home=str(key.files.home.path)), os.environ))
 
 
 class _Handover:
@@ -175,8 +177,10 @@ class _Handover:
         if status.doubt is not None:
             self._state_to_export(replace(status, obstacle=None))
 
-    def from_running_replicas(self, home: str | None, seconds: float) -> SignState:
-        """`seconds` limits the wait for the nodes to disconnect."""
+    def from_running_replicas(
+        self, home: str | None, deadline: Deadline, require_ready: Callable[[], None] = lambda: None
+    ) -> SignState:
+        """`deadline` limits the wait for the nodes to disconnect. `require_ready` is the last check before the stop."""
         replica = client_for_open_chain(home, self._chain_id)
         settling = Deadline(_SETTLE_SECONDS)
 
@@ -185,6 +189,7 @@ class _Handover:
             if status.doubt is not None and self._above is None and settling.remaining:
                 raise NotYetError("waiting for the guards' reports")
             self._state_to_export(status)
+            require_ready()
             # The replica checks again as it stops, so that nothing can change in between.
             return self._state_to_export(replica.call(ExportKey(despite_doubt=self._above is not None)))
 
@@ -194,7 +199,7 @@ class _Handover:
                 raise NotYetError(status.obstacle or "too few guards have stopped signing")
             return status.last
 
-        state = Deadline(seconds).wait_for(stop_local_guards, "Nothing was exported")
+        state = deadline.wait_for(stop_local_guards, _NOTHING_EXPORTED)
         with self._explaining_failure(state):
             last = Deadline(_EXPORT_SECONDS).wait_for(require_stopped)
             if last.hrs > state.hrs:  # A peer accepted another vote before it stopped.

@@ -6,6 +6,7 @@ The old signer is only read. Whatever could make the cutover fail is checked her
 import asyncio
 import shlex
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -17,13 +18,15 @@ from msgspec.structs import replace
 from cmkms.cli.home_setup import make_home
 from cmkms.cli.migration.blocks import require_current_state
 from cmkms.cli.migration.dialing import stop_dialing
-from cmkms.cli.migration.keys import read_key
-from cmkms.cli.migration.old_signer import OldSigner, SignerKind, old_signer_of, only_chain, read_state, remember
+from cmkms.cli.migration.local_node import LocalNode
+from cmkms.cli.migration.old_signer import OldSigner
+from cmkms.cli.migration.signer_search import find_signer
+from cmkms.cli.migration.signer_watch import record_of
 from cmkms.cli.migration.signers import ForeignChain, dialable
-from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.terminal import CommandPrefix, print_steps, printable
 from cmkms.common.hardening import harden_process
 from cmkms.common.tcp import listen
+from cmkms.config.cutover_record import SignerKind, save_pending
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
 from cmkms.config.ids import key_named
@@ -45,6 +48,8 @@ from cmkms.nodes.rpc.standing import Standing
 _SIGNER_PORT_OFFSET: Final = 2
 """By convention, a node with RPC on port 26657 listens for its signer on 26659. This keeps a host's nodes apart."""
 _PORTS_TO_TRY: Final = 20
+_SEI_VERSIONS: Final = ("0.35.", "0.36.")
+"""The releases of Tendermint from which Sei's descends, and whose version it still reports."""
 
 
 def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> None:
@@ -57,16 +62,22 @@ def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> No
             f"{home.path} is already a home directory. Nothing was changed. Continue with `cmkms start`, or choose a "
             "different --home"
         )
-    chain = only_chain(path, find_chains([path]))
-    signer = old_signer_of(chain)
-    key = read_key([chain])
-    signer.require_writable(signer.key)
+    signer = find_signer(path)
+    chain = signer.chain
+    if not chain.files.keys:
+        raise OperatorError(f"{chain.home}: {chain.no_key_reason}")
+    key = signer.read_key()
+    signer.require_replaceable()
+    if isinstance(signer, LocalNode):
+        signer.require_no_overrides()
 
     flags = replace(flags, id=flags.id or socket.gethostname().partition(".")[0])
     check_flags(flags)
     flags = replace(flags, rpc=split_list(flags.rpc) or (_own_rpc(chain),))
-    standing = _verified_standing(flags, chain, signer, key)
-    last = read_state(Path(signer.state), key_named(standing.network), key.pub_key)
+    standing = _verified_standing(flags, signer, key)
+    endpoints = _responding_endpoints(flags, standing, key)
+    _require_usable_on_sei(signer, endpoints, key)
+    last = signer.read_state(key_named(standing.network), key.pub_key)
     require_current_state(standing, signer, last.hrs, key.pub_key)
 
     validator_addr = flags.validator_addr or _validator_addr(chain)
@@ -93,7 +104,7 @@ def _own_rpc(chain: ForeignChain) -> str:
     raise OperatorError(f"{chain.home}: the node serves no RPC over TCP; pass --rpc with a sentry's URL")
 
 
-def _verified_standing(flags: Flags, chain: ForeignChain, signer: OldSigner, key: WholeKey) -> Standing:
+def _verified_standing(flags: Flags, signer: OldSigner, key: WholeKey) -> Standing:
     """Return the chain's view from the first endpoint, once it has shown that `key` is the validator's."""
     try:
         standing = Standing(flags.rpc[0])
@@ -103,8 +114,7 @@ def _verified_standing(flags: Flags, chain: ForeignChain, signer: OldSigner, key
             f"cannot check the key against the running node: {error}. Nothing was written. Start the node, or pass "
             "--rpc with the URL of its RPC or of a sentry's"
         ) from None
-    # A node's genesis file may be out of date, whereas tmkms signs only for the chain that it names.
-    expected = flags.chain_id or (chain.id if signer.kind is SignerKind.TMKMS else None)
+    expected = flags.chain_id or signer.chain.id
     if expected not in {None, standing.network}:
         raise OperatorError(
             f"{standing.node.name} is on chain {standing.network}, not {expected}. Nothing was written. Pass --rpc "
@@ -116,6 +126,31 @@ def _verified_standing(flags: Flags, chain: ForeignChain, signer: OldSigner, key
             f"validator of {standing.network}. Nothing was written. Name the signer that is running now"
         )
     return standing
+
+
+def _responding_endpoints(flags: Flags, first: Standing, key: WholeKey) -> list[Standing]:
+    """Return the view of each endpoint that responds. If the chain needs the key, its first vote waits for them all."""
+    standings = [first]
+    for url in flags.rpc[1:]:
+        try:
+            standings.append(Standing(url).for_key(key_named(first.network)))
+        except RpcError as error:
+            if first.needs(key.address):
+                raise OperatorError(
+                    f"the chain would halt at the cutover until every endpoint responds: {error}. Nothing was written"
+                ) from None
+    return standings
+
+
+def _require_usable_on_sei(signer: OldSigner, endpoints: Sequence[Standing], key: WholeKey) -> None:
+    is_sei = isinstance(signer, LocalNode) and signer.settings.is_sei
+    for endpoint in endpoints:
+        if endpoint.validator_address == key.address and (is_sei or endpoint.version.startswith(_SEI_VERSIONS)):
+            raise OperatorError(
+                f"{endpoint.node.name} is the validator's own node, whose RPC on Sei hangs while it waits for a "
+                "signature. Nothing was written. Pass --rpc with a sentry instead or, if you have none, use "
+                "`cmkms import` (see docs/CHAINS.md#sei)"
+            )
 
 
 def _validator_addr(chain: ForeignChain) -> tuple[str, ...]:
@@ -160,7 +195,7 @@ def _write_home(home: Home, flags: Flags, signer: OldSigner, key: WholeKey) -> N
         write_key_file(home.default_key_file, key)
     elif load_key_file(home.default_key_file).pub_key != key.pub_key:
         raise OperatorError(f"{home.default_key_file} is another validator's key; choose a different --home")
-    remember(home, key_id, signer)
+    save_pending(home, key_id, record_of(signer))
     if signer.kind is SignerKind.TMKMS:
         stop_dialing(home, key_id)
     create_durably(home.config_file, render_sample(flags).encode())

@@ -3,12 +3,10 @@
 These commands never print a private key, or replace one with another.
 """
 
-import fcntl
 import json
 import os
 import re
-from collections.abc import Generator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from shlex import quote
@@ -20,6 +18,7 @@ from msgspec.structs import replace
 from cmkms.cli.commands.key_retirement import delete_retired
 from cmkms.cli.commands.key_rotation import rotate
 from cmkms.cli.key_backup import BackedUp
+from cmkms.cli.key_lock import key_lock
 from cmkms.cli.migration.export import EXPORT_NOTE
 from cmkms.cli.options import HomeDir, MaybeChain, OnlyChain, Output, OutputFormat, flag, parse_given
 from cmkms.cli.terminal import print_json, printable
@@ -228,7 +227,7 @@ def move(
         raise OperatorError(
             f"{file} does not exist, so the key's new location cannot be recorded; create it with `cmkms init`"
         )
-    with _key_move_lock(config.home.path):
+    with key_lock(config.home):  # Otherwise, another command could erase the key that this one is about to refer to.
         target = parse_given("--to", to, partial(parse_key_reference, home=config.home.path))
         # If every key is in shares, keep them all, so that `_move` explains why they cannot be moved.
         whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
@@ -327,19 +326,6 @@ def _require_key_at_target(stores: KeyStores, owner: Owner, source: KeyReference
             f"that file to --to\n{error}"
         ) from None
     stores.probe(key, target, owner)
-
-
-@contextmanager
-def _key_move_lock(home_dir: Path) -> Generator[None]:
-    """Lock the home so that a concurrent `key move` cannot delete the key this one is about to refer to."""
-    descriptor = os.open(home_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        yield
-    except BlockingIOError:
-        raise UnavailableError("another command is moving a key in this home; wait for it to finish") from None
-    finally:
-        os.close(descriptor)
 
 
 def _config_with_key(config: NodeConfig, key_config: ChainConfig, target: KeyReference) -> str:

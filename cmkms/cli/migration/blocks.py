@@ -8,7 +8,7 @@ from cmkms.core.votes.hrs import HRS
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.types import address_of
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.replies import CommitResult
+from cmkms.nodes.rpc.replies import Commit, CommitSignature
 from cmkms.nodes.rpc.standing import Standing
 
 
@@ -26,11 +26,11 @@ def latest_standing(urls: Sequence[str], key_id: KeyId) -> Standing:
     return max(standings, key=lambda standing: standing.latest_block)
 
 
-def has_vote(result: CommitResult, pub_key: bytes) -> bool:
-    """Return True if a commit has the validator's precommit. A nil one counts, as it does for slashing."""
+def vote_in(commit: Commit, pub_key: bytes) -> CommitSignature | None:
+    """Return the validator's precommit, if a commit has it. A nil one counts, as it does for slashing."""
     address = address_of(pub_key)
-    signatures = result.signed_header.commit.signatures
-    return any(not vote.is_absent and (vote.validator_address or "").upper() == address for vote in signatures)
+    present = (vote for vote in commit.signatures if not vote.is_absent)
+    return next((vote for vote in present if (vote.validator_address or "").upper() == address), None)
 
 
 def require_current_state(standing: Standing, signer: OldSigner, last: HRS, pub_key: bytes) -> None:
@@ -40,7 +40,7 @@ def require_current_state(standing: Standing, signer: OldSigner, last: HRS, pub_
     """
     # The latest commit may not be complete yet, so examine the one before it too.
     for height in (standing.latest_block, standing.latest_block - 1):
-        if height > last.height and has_vote(standing.node.commit(height), pub_key):
+        if height > last.height and vote_in(standing.node.commit(height).signed_header.commit, pub_key):
             raise OperatorError(
                 f"block {height} has this validator's vote, but {signer.state} ends at height {last.height}. Either "
                 f"another signer is using the key, or these are not the files that {signer.name} uses. Run cmkms on "

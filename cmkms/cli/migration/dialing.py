@@ -1,8 +1,9 @@
 """Keep a replica away from a node that a remote signer is serving, and let it dial again.
 
-A node takes whichever signer connects first after it loses one. The marker is on disk, so that it outlasts a restart.
+`replica/key/deferral.py` says how the replica treats the marker that these functions write.
 """
 
+import time
 from contextlib import suppress
 
 from cmkms.config.files import is_missing
@@ -14,10 +15,20 @@ from cmkms.replica.control.requests import Reload
 
 
 def stop_dialing(home: Home, key_id: KeyId) -> None:
+    """Leave the node to another signer for as long as the replica cannot sign."""
+    _mark(home, key_id, b"")
+
+
+def pause_dialing(home: Home, key_id: KeyId) -> None:
+    """Like `stop_dialing`, but also hang up for a few seconds if the replica can sign."""
+    _mark(home, key_id, str(time.time()).encode())
+
+
+def _mark(home: Home, key_id: KeyId, content: bytes) -> None:
     marker = home.no_dialing_marker(key_id)
-    if is_missing(marker):
+    if content or is_missing(marker):
         make_private_dir(marker.parent)
-        write_durably(marker, b"")
+        write_durably(marker, content)
     _notify(home)
 
 

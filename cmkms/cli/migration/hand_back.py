@@ -4,27 +4,32 @@ The signer has to be unable to sign until its state covers every vote by cmkms. 
 before its key returns, and a node keeps `priv_validator_laddr` until both are in place.
 """
 
-import os
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
 import typer
 
-from cmkms.cli.migration.dialing import start_dialing, stop_dialing
-from cmkms.cli.migration.export import ExportFormat, render_for, retirement
-from cmkms.cli.migration.old_signer import OldSigner, SignerKind, old_signer_of, only_chain, read_state
+from cmkms.cli.deadline import Deadline, NotYetError
+from cmkms.cli.migration.dialing import pause_dialing, start_dialing, stop_dialing
+from cmkms.cli.migration.export import render_for, retirement
+from cmkms.cli.migration.local_node import LocalNode
+from cmkms.cli.migration.local_tmkms import LocalTmkms
+from cmkms.cli.migration.old_signer import name_processes
+from cmkms.cli.migration.signer_search import LocalSigner, find_signer, is_about
 from cmkms.cli.migration.signers import dialable
-from cmkms.cli.migration.sources import find_chains, read_text
-from cmkms.cli.migration.tmkms_process import running_tmkms
 from cmkms.cli.terminal import print_steps, printable
-from cmkms.config.home import Home
-from cmkms.config.model import ChainConfig, NodeConfig
-from cmkms.config.writing import with_top_level_values, write_config
+from cmkms.config.cutover_record import latest_record
+from cmkms.config.files import is_missing
+from cmkms.config.model import NodeConfig
 from cmkms.core.errors import OperatorError
-from cmkms.core.files import write_durably
-from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.keys.state_file import SignState
+from cmkms.keys.types import WholeKey
+from cmkms.replica.home.key_loading import LoadedKey
+
+OPERATOR_SECONDS: Final = 3600.0
+"""Timeout for the operator to stop a process, if the command is the one to ask for that."""
 
 
 class HandBack:
@@ -33,102 +38,121 @@ class HandBack:
     Creating it raises OperatorError if that signer could not use the key, and changes nothing.
     """
 
-    def __init__(self, path: Path, home: Home, key_id: KeyId, pub_key: bytes) -> None:
-        self._home = home
-        self._key_id = key_id
-        self._pub_key = pub_key
-        chain_id = chain_of(key_id)
-        # A node's genesis file may be out of date or too large to read, so its key identifies it instead.
-        chains = [chain for chain in find_chains([path]) if chain.node is not None or chain.id in {None, chain_id}]
-        if not chains:
-            raise OperatorError(f"{path} is not configured for chain {chain_id}. Nothing was changed")
-        self._chain = only_chain(path, chains)
-        self.signer: OldSigner = old_signer_of(self._chain)
-        self.signer.require_key(pub_key)
-        self.signer.require_writable(
-            self.signer.key, self.signer.state, *([self.signer.config] if self.is_node else [])
-        )
-        self._old_state()  # This rejects the state of another chain or key.
+    def __init__(self, path: Path, key: LoadedKey) -> None:
+        self._path = path
+        self._key = key
+        self._home = key.files.home
+        self._key_id = key.config.id
+        self._pub_key = key.key.pub_key
+        self._record = latest_record(self._home, self._key_id)
+        self.signer = self._usable_signer()
 
-    def require_stopped(self) -> None:
-        """Raise OperatorError if tmkms is running. The replicas themselves notice a running node."""
-        if not self.is_node and (pids := running_tmkms(self.signer, chain_of(self._key_id))):
+    def _find(self) -> LocalSigner:
+        return find_signer(self._path, self._key.config.chain_id, self._record)
+
+    def _usable_signer(self) -> LocalSigner:
+        signer = self._find()
+        has_key = any(signer.holds_key(path, self._pub_key) for path in (signer.key, signer.key_aside))
+        if not has_key and self._key_file_for(signer) is None:
             raise OperatorError(
-                f"tmkms is running (process {pids[0]}), and would not read the new state. Nothing was changed. Stop it"
+                f"{signer.name} does not have the key of validator {self._key.key.address}. Nothing was changed. Put "
+                f"that key at {signer.key_aside}, where it cannot sign yet, and run this command again"
             )
+        signer.require_writable(signer.key, signer.state)
+        if isinstance(signer, LocalNode):
+            signer.require_writable(signer.config.resolve())
+        signer.read_state(self._key_id, self._pub_key)  # This rejects the state of another chain or key.
+        return signer
 
-    @property
-    def is_node(self) -> bool:
-        return self.signer.kind is SignerKind.NODE
+    def _key_file_for(self, signer: LocalSigner) -> bytes | None:
+        """Return a key file for the signer from which this home took the key. Its own may have been erased since."""
+        is_old_signer = self._record is not None and is_about(self._record, signer.config)
+        key = self._key.key
+        return signer.encode_key(key) if is_old_signer and isinstance(key, WholeKey) else None
 
-    @property
-    def format(self) -> ExportFormat:
-        return ExportFormat.COMETBFT if self.is_node else ExportFormat.TMKMS
+    def require_ready(self) -> None:
+        """Check the signer again, and that it is stopped. Raises NotYetError for a node, which we have to wait for."""
+        signer = self.signer = self._usable_signer()
+        if isinstance(signer, LocalNode) and signer.processes:
+            pids = [process.pid for process in signer.processes]
+            raise NotYetError(f"Now stop the node ({name_processes(pids)}), which reads its key only when it starts.")
+        if pids := [process.pid for process in signer.signing(self._pub_key)]:
+            raise OperatorError(
+                f"tmkms is running ({name_processes(pids)}), and would not read the new state. Nothing was changed. "
+                "Stop it"
+            )
+        # Without its key file, tmkms cannot have started.
+        pids = [process.pid for process in signer.unidentified()]
+        if pids and signer.holds_key(signer.key, self._pub_key):
+            raise OperatorError(
+                f"cmkms cannot tell which chain tmkms ({name_processes(pids)}) signs for. Nothing was changed. If this "
+                f"chain's is stopped, rename {signer.key} to {signer.key_aside.name}, and run this command again"
+            )
 
     @contextmanager
     def releasing_node(self) -> Generator[None]:
         """Hang up on a node that tmkms is to serve, so that it need not stop. Dial it again if the block fails."""
-        if self.is_node or self._home.no_dialing_marker(self._key_id).exists():
+        if isinstance(self.signer, LocalNode):
             yield
             return
-        stop_dialing(self._home, self._key_id)
+        was_dialing = is_missing(self._home.no_dialing_marker(self._key_id))
+        pause_dialing(self._home, self._key_id)
         try:
             yield
         except BaseException:
-            start_dialing(self._home, self._key_id)
+            if was_dialing:
+                start_dialing(self._home, self._key_id)
             raise
 
     def install(self, state: SignState) -> None:
         """Let the signer continue after `state`."""
-        if not self.is_node:
+        if isinstance(self.signer, LocalTmkms):
             stop_dialing(self._home, self._key_id)
         self._raise_state(state)
-        self.signer.put_key_back(self._pub_key)
-        self._raise_state(state)  # A node that started while it had no key has reset the file.
-        if self.is_node:
-            config = Path(self.signer.config).resolve()
-            owner = config.stat()
-            write_config(config, with_top_level_values(read_text(config), {"priv_validator_laddr": ""}))
-            _keep_owner(config, owner)
-
-    def print_next_steps(self, config: NodeConfig, chain: ChainConfig) -> None:
+        # A supervisor may have started the signer just before that, in which case it has the old state in memory.
+        Deadline(OPERATOR_SECONDS).wait_for(self._require_no_stale_process)
         signer = self.signer
+        signer.put_key_back(self._pub_key, self._key_file_for(signer))
+        self._raise_state(state)  # A node that started while it had no key has reset the file.
+        if isinstance(signer, LocalNode):
+            signer.clear_signer_address()
+
+    def _require_no_stale_process(self) -> None:
+        signer = self.signer = self._find()
+        if pids := [process.pid for process in signer.signing(self._pub_key)]:
+            raise NotYetError(f"Stop {signer.name} ({name_processes(pids)}), which has started too early.")
+
+    def _raise_state(self, state: SignState) -> None:
+        """Write `state`, unless the signer has got that far by itself."""
+        signer = self.signer
+        if signer.read_state(self._key_id, self._pub_key).hrs < state.hrs:
+            signer.write(signer.state.resolve(), render_for(signer.format, state))
+
+    def print_next_steps(self, config: NodeConfig) -> None:
+        signer = self._find()
+        chain = self._key.config
         typer.echo(printable(f"Stopped signing for {chain.chain_id}, so that {signer.name} can continue:"))
         typer.echo(printable(f"  key     {signer.key}\n  state   {signer.state}"))
-        if self.is_node:
-            typer.echo(printable(f'  config  {signer.config}, with priv_validator_laddr = ""'))
-            steps = ["Start the node. If a flag or a variable sets priv_validator_laddr too, remove that first."]
+        if isinstance(signer, LocalNode):
+            typer.echo(printable(f"  config  {signer.config}, without a remote signer"))
+            start = "Restart the node, which has started too early" if signer.processes else "Start the node"
+            steps = [f"{start}. If a flag or a variable sets the signer's address too, remove that first."]
         else:
             # Another replica or a relay would take the node's connection from tmkms.
-            is_direct = {*map(dialable, self._chain.nodes)} == {*map(str, chain.validator_addrs)}
-            steps = [] if is_direct and len(config.peers) == 1 else [self._free_node_step()]
+            is_direct = {*map(dialable, signer.chain.nodes)} == {*map(str, chain.validator_addrs)}
+            steps = [] if is_direct and len(config.peers) == 1 else [_free_node_step(signer)]
             steps.append("Enable its service again, and start tmkms.")
+            if signer.depends_on_working_directory:
+                steps[-1] += "\nUse the same working directory as before, because that is where it finds its state."
         if len(chain.validator_addrs) > 1:
             steps.insert(0, "Disable every other node of this validator, because two signers can double-sign.")
         steps.append(f"Once a block has the validator's vote, {retirement(config, chain.chain_id)}.")
         print_steps(map(printable, steps))
 
-    def _free_node_step(self) -> str:
-        addresses = " or ".join(self._chain.nodes)
-        return (
-            "Stop the chain's relays, and keep the other replicas from dialing the node.\n"
-            f"Start the node with a priv_validator_laddr at which tmkms reaches it: {addresses}"
-        )
 
-    def _old_state(self) -> SignState:
-        return read_state(Path(self.signer.state), self._key_id, self._pub_key)
-
-    def _raise_state(self, state: SignState) -> None:
-        """Write `state`, unless the signer has got that far by itself."""
-        if self._old_state().hrs >= state.hrs:
-            return
-        file = Path(self.signer.state).resolve()
-        owner = (file if file.exists() else file.parent).stat()
-        write_durably(file, render_for(self.format, state))
-        _keep_owner(file, owner)
-
-
-def _keep_owner(file: Path, owner: os.stat_result) -> None:
-    """Give a file that root has rewritten back to the signer's user, who could not read it otherwise."""
-    if os.geteuid() == 0:
-        os.chown(file, owner.st_uid, owner.st_gid)
+def _free_node_step(tmkms: LocalTmkms) -> str:
+    addresses = " or ".join(tmkms.chain.nodes)
+    return (
+        "Stop the chain's relays, and keep the other replicas from dialing the node.\n"
+        f"Start the node with a priv_validator_laddr at which tmkms reaches it: {addresses}"
+    )

@@ -13,6 +13,8 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cmkms.config.cutover_record import set_aside_path
+
 
 class Files(Struct, frozen=True):
     """The files for one chain in one home, which may be missing or unreadable.
@@ -53,9 +55,10 @@ def locate_keys(folder: Path, keys: Sequence[str]) -> tuple[Path, ...]:
     return _distinct(path for key in keys for path in _candidates(key, folder))
 
 
-def set_aside_path(key: Path) -> Path:
-    """Return the name that a cutover gives the old signer's key file."""
-    return key.with_name(f"{key.name}.moved-to-cmkms")
+def paths_beside(configured: str, folder: Path) -> list[Path]:
+    """For the path `/a/b/c`, return `a/b/c`, `b/c` and `c` in the configuration's directory."""
+    parts = [part for part in Path(configured).parts if part not in {"/", ".."}]
+    return [folder.joinpath(*parts[start:]) for start in range(len(parts))]
 
 
 def _candidates(configured: str, folder: Path) -> list[Path]:
@@ -63,9 +66,7 @@ def _candidates(configured: str, folder: Path) -> list[Path]:
     named = folder / configured
     if os.path.isfile(_current(named)) and _is_inside(named, folder):  # noqa: PTH113 - never raises
         return [named]
-    parts = [part for part in Path(configured).parts if part not in {"/", ".."}]
-    # For `/a/b/c`, try `a/b/c`, `b/c` and `c` in the configuration's directory.
-    beside = [folder.joinpath(*parts[start:]) for start in range(len(parts))]
+    beside = paths_beside(configured, folder)
     readable = [path for path in (named, *beside) if os.access(_current(path), os.R_OK) and _current(path).is_file()]
     return readable or [named]
 

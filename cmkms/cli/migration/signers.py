@@ -14,12 +14,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.cli.migration.locations import Files, locate, locate_keys
+from cmkms.cli.migration.node_settings import NodeSettings, is_node_config
 from cmkms.config.model import Scheme
 from cmkms.config.redaction import redact_url
 from cmkms.config.syntax import parse_listen_addr, parse_log_format, parse_log_level, parse_validator_addr
 from cmkms.core.errors import OperatorError
-from cmkms.core.files import read_bounded
-from cmkms.core.json_text import read_json
 
 Document = dict[str, Any]
 
@@ -34,6 +33,8 @@ _YUBIHSM: Final = {"module": "/usr/lib/x86_64-linux-gnu/pkcs11/yubihsm_pkcs11.so
 
 _TMKMS_KEY_TYPES: Final = {"consensus": "ed25519", "account": "secp256k1"}
 
+_TMKMS_SAFETY: Final = {"max_height", "state_hook"}
+
 _PIN_FILE: Final = "priv/pin"
 
 _USUAL_REPLICAS: Final = 3
@@ -45,9 +46,6 @@ _KEPT_SETTINGS: Final[dict[str, Callable[[str], object]]] = {
     "log_level": parse_log_level,
 }
 """Go CometKMS settings to carry over, with their validators, since it accepts any log level and format."""
-
-_MAX_GENESIS_BYTES: Final = 64 * 1024 * 1024
-"""Largest genesis file to read. Some are gigabytes in size, in which case the operator supplies the chain ID."""
 
 
 class ForeignDevice(Struct, frozen=True):
@@ -78,18 +76,14 @@ class ForeignDevice(Struct, frozen=True):
         return f"{self.place} ({', '.join(details)})" if details else self.place
 
 
-class NodeSettings(Struct, frozen=True):
-    """The settings of a CometBFT node that matter for a cutover.
+class TmkmsSettings(Struct, frozen=True):
+    """The settings of a tmkms chain that matter for a cutover. Paths are as written."""
 
-    Attributes:
-        keys: The candidates for its key file, which is only a dummy once the node uses a remote signer.
-        checks_double_sign: Whether it refuses to start while recent blocks have its key's votes.
-    """
-
-    keys: tuple[Path, ...]
-    signer_laddr: str
-    rpc_laddr: str
-    checks_double_sign: bool
+    keys: tuple[str, ...]
+    state: str
+    has_json_key: bool
+    safety_settings: tuple[str, ...]
+    """The names of the settings with which it restricts what is signed, and that have no equivalent."""
 
 
 class ForeignChain(Struct, frozen=True):
@@ -104,6 +98,7 @@ class ForeignChain(Struct, frozen=True):
         devices: Keys stored in devices. There should be only one key among these and the key files.
         settings: The settings of `replica` that cmkms supports as well.
         node: The node's settings, if this is a node's home.
+        tmkms: Likewise for tmkms.
     """
 
     signer: str
@@ -119,6 +114,7 @@ class ForeignChain(Struct, frozen=True):
     replica: str = ""
     settings: Mapping[str, str] = {}
     node: NodeSettings | None = None
+    tmkms: TmkmsSettings | None = None
 
     @property
     def is_key_file(self) -> bool:
@@ -211,22 +207,29 @@ def _read_tmkms(path: Path, document: Document) -> list[ForeignChain]:
         # An "account" key (secp256k1) is used for votes only if there is no consensus key.
         has_consensus_key = devices or other_provider or any(key.get("key_type") != "account" for key in softsign_keys)
         kind = "consensus" if has_consensus_key else "account"
-        keys = [key["path"] for key in softsign_keys if key.get("key_type", "consensus") == kind]
+        # If there is also a key in a device that we cannot read, a file may be the wrong key.
+        keys = [key for key in softsign_keys if key.get("key_type", "consensus") == kind and not other_provider]
         state = chain.get("state_file", f"{name}_priv_validator_state.json")
         nodes = [node for node in document.get("validator", ()) if node["chain_id"] == name]
         left_out = _tmkms_left_out(chain, nodes, devices)
+        settings = TmkmsSettings(
+            tuple(key["path"] for key in keys),
+            state,
+            has_json_key=any(key.get("key_format") == "json" for key in keys),
+            safety_settings=tuple(sorted({name for table in (chain, *nodes) for name in _TMKMS_SAFETY & table.keys()})),
+        )
         chains.append(
             ForeignChain(
                 "tmkms",
                 path,
                 name,
-                # If there is also a key in a device that we cannot read, the file may be the wrong key.
-                locate(path.parent, [] if other_provider else keys, state),
+                locate(path.parent, settings.keys, state),
                 key_type=_TMKMS_KEY_TYPES[kind] if has_consensus_key or keys else "",
                 no_key_reason=_OTHER_PROVIDER.format(other_provider) if other_provider else _NO_KEY,
                 nodes=tuple(node["addr"] if "://" in node["addr"] else f"tcp://{node['addr']}" for node in nodes),
                 left_out=tuple(left_out),
                 devices=() if other_provider else devices,
+                tmkms=settings,
             )
         )
     return chains
@@ -363,28 +366,14 @@ def _reject_horcrux_2(path: Path, _document: Document) -> NoReturn:
 
 
 def _read_node(path: Path, document: Document) -> list[ForeignChain]:
-    """Read a CometBFT node's `config/config.toml`."""
-    folder = Path(os.path.abspath(path.parent))  # noqa: PTH100 - `config` itself may be a link to another directory
-    home = folder.parent if folder.name == "config" else folder
-    genesis = home / document.get("genesis_file", "config/genesis.json")
-    chain_id = None
-    with suppress(OperatorError, OSError, ValueError, LookupError, TypeError):
-        chain_id = str(read_json(read_bounded(genesis, _MAX_GENESIS_BYTES))["chain_id"])
-    key = document.get("priv_validator_key_file", "config/priv_validator_key.json")
-    state = document.get("priv_validator_state_file", "data/priv_validator_state.json")
-    settings = NodeSettings(
-        keys=locate_keys(home, [key]),
-        signer_laddr=str(document["priv_validator_laddr"]),
-        rpc_laddr=str(document.get("rpc", {}).get("laddr", "")),
-        checks_double_sign=int(document.get("consensus", {}).get("double_sign_check_height", 0)) > 0,
-    )
+    """Read a node's `config/config.toml`, which does not name the chain."""
+    settings = NodeSettings.parse(path, document)
     return [
         ForeignChain(
             "a CometBFT node",
             path,
-            chain_id,
             # A node with a remote signer also has a key file, which may be a dummy, and its state is out of date.
-            locate(home, [] if settings.signer_laddr else [key], state),
+            files=locate(settings.home, [] if settings.signer_laddr else [settings.key], settings.state),
             no_key_reason=(
                 "this node uses a remote signer (priv_validator_laddr is set); name that signer's configuration "
                 "instead. If the node still signs with its own key, clear that setting until the cutover"
@@ -392,12 +381,6 @@ def _read_node(path: Path, document: Document) -> list[ForeignChain]:
             node=settings,
         )
     ]
-
-
-def _read_node_035(path: Path, document: Document) -> list[ForeignChain]:
-    """Read a Tendermint 0.35 or 0.36 configuration, which has hyphenated keys and a validator table."""
-    of_validator = {f"priv-validator-{name}": value for name, value in document["priv-validator"].items()}
-    return _read_node(path, {name.replace("-", "_"): value for name, value in (document | of_validator).items()})
 
 
 def _read_cometkms(path: Path, document: Document) -> list[ForeignChain]:
@@ -435,16 +418,22 @@ def _split_commas(value: str | list[str]) -> tuple[str, ...]:
     return tuple(item.strip() for text in texts for item in text.split(",") if item.strip())
 
 
-READERS: Final[dict[str, Callable[[Path, Document], list[ForeignChain]]]] = {
+type _Reader = Callable[[Path, Document], list[ForeignChain]]
+
+_READERS: Final[dict[str, _Reader]] = {
     "providers": _read_tmkms,
     "chains": _read_cosmos_kms,
     "chainNodes": _read_horcrux,
     "thresholdMode": _read_horcrux,
     "chain-nodes": _reject_horcrux_2,
     "cosigner": _reject_horcrux_2,
-    "priv_validator_laddr": _read_node,
-    "priv-validator": _read_node_035,
     "raft_addr": _read_cometkms,
     "validator_addr": _read_cometkms,
 }
 """Maps a top-level field that is unique to one signer's configuration to the reader for it."""
+
+
+def reader_for(path: Path, document: Document) -> _Reader | None:
+    """Return the reader for a file, or None if it is no signer's configuration."""
+    otherwise = _read_node if is_node_config(path, document) else None
+    return next((reader for field, reader in _READERS.items() if field in document), otherwise)

@@ -1,26 +1,32 @@
 """Detect which signer a file or directory belongs to from its contents."""
 
+import codecs
 import json
 import os
 import re
 from collections.abc import Generator, Iterable
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, cast
 
 import yaml
-from msgspec import convert
-from msgspec.structs import asdict
+from msgspec import Struct, convert
+from msgspec.structs import asdict, replace
 
 from cmkms.cli.migration.locations import Files
-from cmkms.cli.migration.signers import READERS, Document, ForeignChain
+from cmkms.cli.migration.signers import Document, ForeignChain, reader_for
 from cmkms.config.bounded_toml import parse_toml
 from cmkms.config.files import read_text_file
 from cmkms.config.home_kind import home_kind
 from cmkms.core.errors import OperatorError
+from cmkms.core.files import read_bounded
+from cmkms.core.json_text import read_json_as
 
 MAX_FILE_BYTES: Final = 256 * 1024
 """Size limit for configuration, key and state files, which are normally a few KiB."""
+
+_MAX_GENESIS_BYTES: Final = 64 * 1024 * 1024
+"""Largest genesis file to read. Some are gigabytes in size, in which case the operator supplies the chain ID."""
 
 _CONFIG_FILES: Final = ("*.toml", "*.yaml", "*.yml", "config/config.toml")
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9+/]{43,128}={0,2}")
@@ -48,9 +54,28 @@ def explain_denied() -> Generator[None]:
         ) from None
 
 
-@explain_denied()
+class _Genesis(Struct):
+    """The only field of a genesis file that is decoded. The rest would take many times the file's size in memory."""
+
+    chain_id: str
+
+
 def find_chains(paths: Iterable[Path]) -> list[ForeignChain]:
     """Return all chains found in these files and directories. A directory may contain several homes."""
+    return [_with_genesis_chain_id(chain) for chain in find_signers(paths)]
+
+
+def _with_genesis_chain_id(chain: ForeignChain) -> ForeignChain:
+    if chain.node is not None:
+        with suppress(OperatorError, OSError, ValueError):
+            content = read_bounded(chain.node.home / chain.node.genesis, _MAX_GENESIS_BYTES)
+            return replace(chain, id=read_json_as(content.removeprefix(codecs.BOM_UTF8), _Genesis).chain_id)
+    return chain
+
+
+@explain_denied()
+def find_signers(paths: Iterable[Path]) -> list[ForeignChain]:
+    """Like `find_chains`, but leave a node's chain ID unknown instead of reading its genesis file."""
     distinct: dict[tuple[Path, str | None], ForeignChain] = {}
     for path in paths:
         _reject_cmkms_home(path)
@@ -77,16 +102,31 @@ def _reject_cmkms_home(path: Path) -> None:
             raise OperatorError(f"{directory} is a cmkms {kind}'s home, not another signer's; {_EXPECTED}")
 
 
+@explain_denied()
+def node_configs_in(directory: Path) -> list[Path]:
+    """Return the configuration of the node whose home this is, or none if it is not a node's home.
+
+    There may be two, because CometBFT itself prefers one at the top of the home, which the Cosmos SDK ignores.
+    """
+    usual = directory / "config" / "config.toml"
+    files = (directory / usual.name, usual) if usual.is_file() else ()
+    return [file for file in files if file.is_file() and any(chain.node for chain in read_config(file))]
+
+
 def _chains_in_directory(directory: Path) -> list[ForeignChain]:
     """Return the chains in a directory's configurations or, failing that, in its loose key and state files."""
+    # Nothing else in a node's home matters, unless it may be the configuration of the node's remote signer.
+    nodes = [chain for path in node_configs_in(directory) for chain in read_config(path)]
+    if any(chain.files.keys for chain in nodes):
+        return nodes
     # Look for a configuration in this directory first, and then in its subdirectories.
     for homes in ([directory], sorted(entry for entry in directory.iterdir() if entry.is_dir())):
         files = _config_files(homes)
-        if chains := [chain for path in files if path.is_file() for chain in _chains_in_config(path)]:
+        if chains := [chain for path in files if path.is_file() for chain in read_config(path)]:
             return chains
     # A node keeps its P2P key next to the validator key.
     json_files = [path for path in sorted(directory.glob("*.json")) if path.name != "node_key.json"]
-    if chains := [chain for path in json_files for chain in _chains_in_config(path)]:
+    if chains := [chain for path in json_files for chain in read_config(path)]:
         return chains
     loose = [chain for path in json_files for chain in _chains_in_key_or_state(path)]
     keys = [chain.home.name for chain in loose if chain.is_key_file]
@@ -98,14 +138,14 @@ def _chains_in_directory(directory: Path) -> list[ForeignChain]:
 
 
 def _chains_in_file(path: Path) -> list[ForeignChain]:
-    return _chains_in_config(path) or _chains_in_key_or_state(path)
+    return read_config(path) or _chains_in_key_or_state(path)
 
 
 def _config_files(homes: Iterable[Path]) -> list[Path]:
     return [file for home in homes for pattern in _CONFIG_FILES for file in sorted(home.glob(pattern))]
 
 
-def _chains_in_config(path: Path) -> list[ForeignChain]:
+def read_config(path: Path) -> list[ForeignChain]:
     """Return the chains in a signer's configuration, or none if the file is something else."""
     text = read_text(path)
     document = parse_document(text)
@@ -113,7 +153,7 @@ def _chains_in_config(path: Path) -> list[ForeignChain]:
         # Otherwise a malformed configuration would be ignored and the import would use the remaining files.
         _require_valid_syntax(path, text)
         document = {}
-    reader = next((reader for field, reader in READERS.items() if field in document), None)
+    reader = reader_for(path, document)
     if reader is None:
         return []
     try:
@@ -158,7 +198,7 @@ def _chains_in_key_or_state(path: Path) -> list[ForeignChain]:
         states = (path,) if '"last_height"' in content else ()
         return [ForeignChain("a key", path, files=Files((path,), states))]
     document = parse_document(content) or {}
-    is_config = any(field in document for field in READERS)
+    is_config = reader_for(path, document) is not None
     if not is_config and (content.startswith("{") or path.suffix == ".json"):
         return [ForeignChain("a state file", path, files=Files(states=(path,)))]
     return []

@@ -286,7 +286,7 @@ class BlockReader:
             # A proxy that drops the query string, or caches without it, returns some other commit.
             # A height of 0 means that the response omits it.
             is_final=result.canonical and commit.height in {0, height},
-            precommit=None if ours is None else _precommit(self._chain_id, commit, ours),
+            precommit=None if ours is None else precommit_of(self._chain_id, commit, ours),
             voters=frozenset(signature.validator_address for signature in present[:_MAX_VOTERS]),
             set_hash=header.validators_hash if header else "",
             proposer=header.proposer_address if header else "",
@@ -315,7 +315,7 @@ def _exact_timestamp(text: str) -> Timestamp:
     return Timestamp(seconds, nanos)
 
 
-def _precommit(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
+def precommit_of(chain_id: str, commit: Commit, signature: CommitSignature) -> Precommit | None:
     """Rebuild the precommit that a commit's signature covers, or return None if a field is missing or malformed."""
     if commit.block_id is None or signature.signature is None:
         return None

@@ -23,6 +23,7 @@ class Standing:
         status = self.node.status(seconds)
         self._sync = status.sync_info
         self.network: Final = status.node_info.network
+        self.version: Final = status.node_info.version
         self.validator_address: Final = status.validator_address
         self.latest_block: Final = self._sync.latest_block_height
         self.is_catching_up: Final = self._sync.catching_up

@@ -13,9 +13,11 @@ from cmkms.replica.commands.served_keys import current_keys, served_keys
 from cmkms.replica.control.replies import (
     KeyHistory,
     KeysReply,
+    PrecommitReply,
 )
 from cmkms.replica.control.requests import (
     Activate,
+    FindPrecommit,
     GetKeyHistory,
     GetKeys,
 )
@@ -30,6 +32,10 @@ def get_keys(context: Context, request: GetKeys) -> KeysReply:
 
 def get_key_history(context: Context, request: GetKeyHistory) -> KeyHistory:
     return _key_history(context, context.key(request))
+
+
+def find_precommit(context: Context, request: FindPrecommit) -> PrecommitReply:
+    return PrecommitReply(request.sign_bytes in context.key(request).signatures.precommits.values())
 
 
 def activate(context: Context, request: Activate) -> KeyHistory:
@@ -48,7 +54,7 @@ def activate(context: Context, request: Activate) -> KeyHistory:
         if recorded > initial.hrs:
             raise OperatorError(f"{member} has a record of {recorded.words}; the key cannot be activated below that")
     founders = tuple(member for member in replica.others.members if member in request.members)
-    replica.begin_activation(key.key_id, initial, founders)
+    replica.begin_activation(key.key_id, initial, founders, may_be_restored=request.may_be_restored)
     return _key_history(context, key)
 
 

@@ -37,6 +37,7 @@ ROUTES: Final = (
     _route(requests.GetKeys, activation.get_keys),
     _route(requests.GetKeyHistory, activation.get_key_history),
     _route(requests.Activate, activation.activate),
+    _route(requests.FindPrecommit, activation.find_precommit),
     _route(requests.GetExportStatus, export.get_export_status),
     _route(requests.ExportKey, export.export_key),
     _route(requests.ReclaimKey, export.reclaim_key),

@@ -185,6 +185,12 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         return [member for member, state in self.initial_watermarks.items() if state == UNUSED_STATE]
 
 
+class PrecommitReply(Struct, frozen=True):
+    """Whether the replica remembers that the cluster has issued a precommit."""
+
+    is_issued: bool
+
+
 class ConfirmationReply(Struct, frozen=True, kw_only=True):
     """How far the confirmation of a height has got.
 

@@ -21,6 +21,7 @@ from cmkms.replica.control.replies import (
     MachinesReply,
     MaintenanceReply,
     PlanReply,
+    PrecommitReply,
     Progress,
     RenewGuardReply,
     RotationPlanReply,
@@ -109,6 +110,14 @@ class Activate(Request[KeyHistory], tag="begin", frozen=True, kw_only=True):
 
     initial: InitialWatermark
     members: list[str]
+    may_be_restored: bool = False
+    """Whether `initial` was read from a machine that may have been restored since the key signed above it."""
+
+
+class FindPrecommit(Request[PrecommitReply], tag="precommit", frozen=True, kw_only=True):
+    """Report whether the cluster has recently issued the precommit with these sign-bytes."""
+
+    sign_bytes: bytes
 
 
 class GetConfirmation(Request[ConfirmationReply], tag="confirmation", frozen=True, kw_only=True):

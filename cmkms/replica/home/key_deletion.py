@@ -10,13 +10,14 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from cmkms.config.cutover_record import set_aside_keys
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home, read_secret
 from cmkms.config.key_reference import KeyReference
 from cmkms.config.model import NodeConfig
 from cmkms.config.rotated_keys import read_rotated_keys
 from cmkms.core.errors import CmkmsError, ConfigError, DiskError, OperatorError
-from cmkms.core.files import PRIVATE_FILE_MODE, remove_durably, why_denied
+from cmkms.core.files import PRIVATE_FILE_MODE, read_bounded, remove_durably, why_denied
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.file import parse_key
 from cmkms.keys.key_stores import KeyStores, Owner
@@ -61,12 +62,15 @@ def delete_key(
     files = [*copies_of(pub_key, config.home), *shares]
     confirm(files)
     for file in files:
-        overwrite(file)
+        if file.is_relative_to(config.home.path):
+            overwrite(file)
+        else:
+            erase(file)  # The old signer's file may be a link to the operator's backup.
     return files
 
 
 def erase(path: Path) -> None:
-    """Delete a copy of a key that is still in use, and overwrite its blocks. Raises `DiskError` on failure.
+    """Delete a copy of a key, and overwrite its blocks. Raises `DiskError` on failure.
 
     A file that has another name, as a hard link or a bind mount, may be the operator's backup and must stay intact. We
     therefore overwrite it only after the removal has succeeded and has left it without a name.
@@ -115,21 +119,24 @@ def _chains_using(config: NodeConfig, pub_key: bytes, discarded: KeyId | None) -
 
 
 def copies_of(pub_key: bytes, home: Home) -> list[Path]:
-    """Return the files in the home that contain this key, whether encrypted or not.
+    """Return the home's files that contain this key, whether encrypted or not, and any that a cutover has set aside.
 
     The identity file is always excluded, even if it holds the same key, because the guard depends on it.
     """
     if is_missing(home.priv_dir):
         return []
     files = [path for path in sorted(home.priv_dir.rglob("*")) if path.is_file() and path != home.identity_file]
-    return [path for path in files if _contains_key(path, pub_key)]
+    in_home = [path for path in files if _contains_key(path, pub_key, read_secret)]
+    # The old signer's file has whatever owner and mode that signer accepted.
+    set_aside = [path for path in set_aside_keys(home) if _contains_key(path, pub_key, read_bounded)]
+    return list(dict.fromkeys(in_home + set_aside))
 
 
-def _contains_key(path: Path, pub_key: bytes) -> bool:
+def _contains_key(path: Path, pub_key: bytes, read: Callable[[Path, int], bytes]) -> bool:
     from cmkms.keys.encrypted_file import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - the daemon never needs this
 
-    with suppress(CmkmsError):
-        content = read_secret(path, MAX_SEALED_BYTES)
+    with suppress(CmkmsError, FileNotFoundError):
+        content = read(path, MAX_SEALED_BYTES)
         with suppress(CmkmsError):
             return parse_key(content, path, type_of(pub_key)).pub_key == pub_key
         # It is not a plain key file. An encrypted one names its public key in the clear.

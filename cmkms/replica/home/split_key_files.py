@@ -26,12 +26,12 @@ class _Order(msgspec.Struct, frozen=True):
     height: int
     pub_keys: tuple[str, ...]
     files: tuple[str, ...]
-    """Relative to the home. A copy that appears later may be meant for a chain that is about to be added."""
+    """Relative to the home, or absolute. A copy that appears later may be meant for a chain that is being added."""
 
 
 def order_erasure(home: Home, key_id: KeyId, height: int, pub_keys: Iterable[bytes], files: Iterable[Path]) -> None:
     """Have the replica erase these copies of these keys once `key_id` has signed above `height`."""
-    names = tuple(str(path.relative_to(home.path)) for path in files)
+    names = tuple(str(path.relative_to(home.path) if path.is_relative_to(home.path) else path) for path in files)
     order = _Order(height, tuple(pub_key.hex() for pub_key in pub_keys), names)
     write_durably(home.erasure_order_file(key_id), msgspec.json.encode(order))
 

@@ -77,6 +77,7 @@ class Activation:
         """For a rotated key, the current key's guard. A chain's first key relies on the peer list instead."""
         self._has_heard_operator = False
         """Whether this process has seen the starting point come from an operator, rather than from a bound guard."""
+        self._may_be_restored = False
         self.members = guards.others.members
         """The replicas being activated together: the predecessor's members, or all peers that were not excluded."""
         self.is_blocked = False
@@ -84,8 +85,8 @@ class Activation:
         self.waiting_for: Problem = guards.refusal or Starting()
         """The condition that the activation is waiting for."""
 
-    def begin(self, initial: InitialWatermark, members: tuple[str, ...]) -> None:
-        """Set the key's initial watermark and the members to activate.
+    def begin(self, initial: InitialWatermark, members: tuple[str, ...], *, may_be_restored: bool = False) -> None:
+        """Set the key's initial watermark and the members to activate. See `Activate` for `may_be_restored`.
 
         Raises:
             OperatorError: If the local guard cannot take part, or `members` is not a majority that includes it.
@@ -100,6 +101,7 @@ class Activation:
                 f"the members ({', '.join(members)}) must be a majority of the replicas and include this one"
             )
         self._announcement.initial = initial
+        self._may_be_restored = may_be_restored
         self.members = members
 
     def narrow_members(self, members: tuple[str, ...]) -> None:
@@ -264,7 +266,7 @@ class Activation:
         the current key's guard has no doubt about its own record.
         """
         is_predecessor_intact = self._predecessor is None or not self._predecessor.verifier.trust.has_doubt
-        return not (self._has_heard_operator and is_predecessor_intact)
+        return self._may_be_restored or not (self._has_heard_operator and is_predecessor_intact)
 
     def _wait_and_announce(self, reason: Problem, digest: bytes = b"", *, is_routine: bool = True) -> bool:
         """Report `reason` for waiting, and announce `digest` to the peers. Return True if the announcement changed.

@@ -1,14 +1,20 @@
 """`cmkms state export --to PATH` returns the key to a node or tmkms, with a state that covers every vote by cmkms."""
 
+import json
 import os
 import shutil
+from contextlib import ExitStack
+from dataclasses import replace
 
 import pytest
 
-from tests.support.moving_validator import moving_validator
-from tests.support.old_signers import CHAIN, HEIGHT, OTHER_KEY, NodeHome, TmkmsHome
-
-NOBODY = 65534
+from cmkms.cli.migration.dialing import pause_dialing
+from cmkms.config.home import Home
+from cmkms.replica.key.deferral import PAUSE_SECONDS
+from tests.support.fake_rpc import serve
+from tests.support.moving_validator import MovingValidator, moving_validator
+from tests.support.old_signers import CHAIN, HEIGHT, NOBODY, OTHER_KEY, NodeHome, TmkmsHome
+from tests.support.timeouts import wait_until, within
 
 
 @pytest.fixture
@@ -20,7 +26,8 @@ def from_node(tmp_path):
 
 @pytest.fixture
 def from_tmkms(tmp_path):
-    with moving_validator(tmp_path, with_tmkms=True, mounted_at="/tmkms") as validator:
+    with moving_validator(tmp_path, with_tmkms=True, mounted_at="/tmkms", is_visible=False) as validator:
+        validator.chain.add_block(has_vote=False)
         validator.cut_over()
         yield validator
 
@@ -84,7 +91,7 @@ def test_second_cutover_continues_above_the_old_signers_votes(from_node):
 
     assert f"done: block {from_node.node.signed[0]} " in said
     assert from_node.node.signed[0] > last_vote
-    assert not from_node.old.key_file.exists()
+    assert not from_node.old.has_key
 
 
 class TestRefusal:
@@ -124,6 +131,19 @@ class TestRefusal:
         tmkms = TmkmsHome(tmp_path / "tmkms", signing.rpc, signing.node.address)
         tmkms.edit(CHAIN, "other-1")
         assert f"is not configured for chain {CHAIN}" in refusal(signing, tmkms)
+
+    def test_missing_state_file_is_not_created(self, signing, node):
+        node.state_file.unlink()
+        assert f"{node.state_file} does not exist" in refusal(signing, node)
+
+    def test_relative_state_file_of_an_unknown_tmkms_is_refused(self, signing, tmp_path):
+        tmkms = TmkmsHome(tmp_path / "tmkms", signing.rpc, signing.node.address, mounted_at=".")
+        assert "in its working directory" in refusal(signing, tmkms)
+
+    def test_tmkms_that_may_have_the_key_in_memory_is_refused(self, signing, tmp_path):
+        tmkms = TmkmsHome(tmp_path / "tmkms", signing.rpc, signing.node.address)
+        with tmkms.running("-c", tmp_path / "deleted.toml") as pid:
+            assert f"cannot tell which chain tmkms (process {pid}) signs for" in refusal(signing, tmkms)
 
     def test_running_tmkms_is_refused(self, signing, tmp_path):
         tmkms = TmkmsHome(tmp_path / "tmkms", signing.rpc, signing.node.address)
@@ -173,3 +193,66 @@ def test_second_export_leaves_the_signers_later_state_alone(from_node):
     before = from_node.old.files()
     assert "already been exported" in from_node.export().refused
     assert from_node.old.files() == before
+
+
+def test_state_goes_to_the_working_directory_that_tmkms_had(tmp_path):
+    with ExitStack() as stack:
+        validator = MovingValidator(tmp_path, stack, with_tmkms=True)
+        old = validator.old
+        old.edit(f'state_file = "{old.state_file}"', "")
+        # `running` starts tmkms one level above its configuration, which has a stale file of the same name beside it.
+        stale = old.directory / f"{CHAIN}_priv_validator_state.json"
+        shutil.copy(old.state_file, stale)
+        old.state_file = old.state_file.rename(tmp_path / stale.name)
+        validator.set_up()
+        validator.cut_over()
+        key = old.key_aside.read_bytes()
+
+        assert "same working directory" in validator.hand_back()
+
+        assert_can_continue(validator, key)
+        assert json.loads(stale.read_text())["height"] == str(HEIGHT)
+
+
+def test_old_key_file_is_reported_and_erased_as_a_copy_and_then_written_anew(validator):
+    old = validator.old
+    key = old.key_aside.read_bytes()
+    assert f"{old.key_aside} is an unused copy" in validator.operator.refused("key", "check")
+    validator.operator.write_secret("passphrase", "a long test passphrase")
+    validator.operator.append('[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
+
+    assert f"Deleted {old.key_aside}" in validator.succeed("key", "move", "--to", "encrypted-file:priv/key.sealed")
+    validator.succeed("key", "check")
+    validator.hand_back()
+
+    assert old.has_key
+    assert old.key_file.read_bytes().startswith(b"{") == key.startswith(b"{")  # It has the signer's own format.
+    assert old.key_file.stat().st_mode & 0o777 == 0o600
+
+
+def test_replica_dials_again_if_the_export_dies_after_hanging_up(from_tmkms):
+    connections = from_tmkms.node.connections
+    pause_dialing(Home(from_tmkms.operator.home), CHAIN)
+    wait_until(lambda: from_tmkms.node.connections > connections, within(PAUSE_SECONDS))
+    from_tmkms.node.wait_for_signature()
+
+
+def test_sei_node_goes_there_and_back_with_its_own_settings(tmp_path):
+    with ExitStack() as stack:
+        validator = MovingValidator(tmp_path, stack, with_tmkms=False)
+        old = validator.old
+        settings = 'mode = "validator"\n\n[priv-validator]\nladdr = ""\n\n[rpc]\nladdr = "tcp://127.0.0.1:1"\n'
+        old.config_file.write_text(settings)
+        sentry = stack.enter_context(serve(lambda: replace(validator.chain.node_state(), own_address="")))
+        old.init_flags = ("--rpc", sentry)
+        validator.set_up()
+        address = f'laddr = "{validator.node.address}"'
+        assert f"under [priv-validator], set:\n\n    {address}" in validator.next_step()
+        old.edit('laddr = ""', address)
+        validator.node.start()
+        assert "done: block" in validator.activate("--yes").out
+
+        validator.hand_back()
+
+        assert old.has_key
+        assert old.config_file.read_text() == settings

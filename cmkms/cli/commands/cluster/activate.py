@@ -16,7 +16,7 @@ from typing import Annotated, Final
 import typer
 
 from cmkms.cli.commands.cluster.activation_options import ActivationOptions
-from cmkms.cli.commands.cluster.cutover import pending_cutover
+from cmkms.cli.commands.cluster.cutover import run_pending_cutover
 from cmkms.cli.commands.cluster.pending_chains import PendingChains, chains_to_activate
 from cmkms.cli.commands.cluster.resume import point_to_confirmation, resume_active_chain
 from cmkms.cli.commands.cluster.starting_point import (
@@ -120,8 +120,7 @@ def activate(
     bound = None if above is None else parse_above(above)
     options = ActivationOptions(source or [], bound, never_signed, without or [], home, yes, confirm)
     _reject_conflicting_options(options)
-    if cutover := pending_cutover(chain, options, Deadline(_CUTOVER_SECONDS if seconds is None else seconds)):
-        cutover.run()
+    if run_pending_cutover(chain, options, Deadline(_CUTOVER_SECONDS if seconds is None else seconds)):
         return
 
     deadline = Deadline(_SECONDS if seconds is None else seconds)

@@ -5,9 +5,12 @@ import os
 import shutil
 import socket
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 
 import pytest
 
+from cmkms.config.cutover_record import pending_record
+from cmkms.config.home import Home
 from cmkms.keys.file import write_key_file
 from cmkms.keys.secp256k1 import Secp256k1Key
 from tests.support.fake_rpc import serve
@@ -236,6 +239,119 @@ def test_horcrux_is_refused(operator, tmp_path, rpc, name):
     horcrux = shutil.copytree(repository() / "tests/data/signers" / name, tmp_path / "horcrux")
     assert "use `cmkms import` instead" in operator.refused("init", "--from", str(horcrux), "--rpc", rpc)
     assert not operator.home.exists()
+
+
+def test_gno_node_is_refused_with_its_procedure(operator, node):
+    write(node.config_file, 'moniker = "gno"\n[consensus.priv_validator]\nlocal_signer = "priv_validator_key.json"\n')
+    assert "CHAINS.md#gnoland" in refusal(operator, node)
+
+
+def test_story_node_is_refused_with_its_procedure(operator, node):
+    write(node.config_file.with_name("story.toml"), 'network = "story"\n')
+    assert "CHAINS.md#story" in refusal(operator, node)
+
+
+def test_sei_node_is_refused_without_a_sentry(operator, node, rpc):
+    write(node.config_file, f'[priv-validator]\nladdr = ""\n[rpc]\nladdr = "{rpc.replace("http", "tcp")}"\n')
+    assert "Pass --rpc with a sentry" in refusal(operator, node)
+
+
+def test_sei_node_behind_tmkms_is_recognized_by_its_version(operator, tmkms, chain):
+    with serve(lambda: replace(chain.node_state(), node_info={"version": "0.35.0-unreleased"})) as url:
+        assert "Pass --rpc with a sentry" in refusal(operator, tmkms, "--rpc", url)
+
+
+def test_sei_node_with_autobahn_is_refused(operator, node):
+    write(node.config_file, 'autobahn-config-file = "autobahn.json"\n[priv-validator]\nladdr = ""\n')
+    assert "Autobahn" in refusal(operator, node)
+
+
+@pytest.mark.parametrize(
+    ("anchor", "line"),
+    [("reconnect = true", 'max_height = "200"'), ("[[chain]]", 'state_hook = { cmd = ["true"], fail_closed = true }')],
+)
+def test_safety_setting_of_tmkms_is_refused_by_name(operator, tmkms, anchor, line):
+    tmkms.edit(anchor, f"{anchor}\n{line}")
+    assert f"sets {line.split()[0]}, for which" in refusal(operator, tmkms)
+
+
+def test_missing_state_file_is_refused(operator, signer):
+    signer.state_file.unlink()
+    assert f"{signer.state_file} does not exist" in refusal(operator, signer)
+
+
+@pytest.mark.parametrize(("others_power", "is_refused"), [(1, True), (9, False)])
+def test_silent_endpoint_is_refused_only_if_the_chain_would_wait_for_it(
+    operator, tmkms, chain, others_power, is_refused
+):
+    chain.others_power = others_power
+    result = init(operator, tmkms, "--rpc", f"http://127.0.0.1:{free_port()}")
+    assert ("until every endpoint responds" in result.err) is is_refused
+    assert operator.home.exists() is not is_refused
+
+
+@pytest.mark.parametrize(
+    ("flags", "environment"),
+    [(["--priv_validator_laddr="], {}), ([], {"GAIAD_PRIV_VALIDATOR_STATE_FILE": "elsewhere.json"})],
+    ids=["flag", "variable"],
+)
+def test_node_whose_process_overrides_its_files_or_signer_is_refused(operator, node, flags, environment):
+    with node.running(*flags, **environment) as pid:
+        assert f"the node (process {pid}) was started with" in refusal(operator, node)
+
+
+def test_node_is_read_with_its_defaults_whatever_else_is_in_its_home(operator, node, rpc):
+    write(node.config_file, '# priv_validator_laddr = "tcp://127.0.0.1:26659"\n')
+    write(node.directory / "relayer.yaml", "chains: [a, b]\n")
+    write(node.directory / "template.yml", "{{ not yaml\n")
+    write(node.directory / "tmkms.toml", tmkms_config(CHAIN, NODE_ADDRESS, state="s", identity="i", key="k"))
+    assert created(operator, node, "--rpc", rpc).chains[0].chain_id == CHAIN
+    assert KEY.address in operator.run("import", str(node.path)).out
+
+
+def test_second_configuration_at_the_top_of_a_nodes_home_is_ambiguous(operator, node):
+    shutil.copy(node.config_file, node.directory)
+    assert "has several configurations" in refusal(operator, node)
+
+
+def test_genesis_file_is_not_read(operator, node, monkeypatch):
+    opened = []
+    real_open = os.open
+    monkeypatch.setattr(
+        os, "open", lambda path, *more, **options: opened.append(path) or real_open(path, *more, **options)
+    )
+    created(operator, node)
+    assert node.config_file in opened
+    assert node.config_file.with_name("genesis.json") not in opened
+
+
+@pytest.mark.parametrize(
+    ("flags", "variable"),
+    [
+        ([], None),
+        ([], "conf/../tmkms.toml"),
+        (["-c", "tmkms.toml"], "ignored.toml"),
+        (["-ctmkms.toml"], None),
+        (["-vc", "tmkms.toml"], None),
+        (["--config", "tmkms.toml"], None),
+        (["-v", "--config=tmkms.toml"], None),
+    ],
+)
+def test_relative_paths_are_learned_from_the_running_tmkms(operator, tmp_path, rpc, flags, variable):
+    tmkms = TmkmsHome(tmp_path / "tmkms", rpc, NODE_ADDRESS, mounted_at=".")
+    (tmkms.directory / "conf").mkdir()
+    assert "in its working directory" in refusal(operator, tmkms)
+    environment = {"TMKMS_CONFIG_FILE": variable} if variable else {}
+    with tmkms.running(*flags, directory=tmkms.directory, **environment):
+        created(operator, tmkms)
+    assert pending_record(Home(operator.home), CHAIN).state == str(tmkms.state_file)
+
+
+def test_tmkms_that_runs_twice_with_different_states_is_refused(operator, tmp_path, rpc):
+    tmkms = TmkmsHome(tmp_path / "tmkms", rpc, NODE_ADDRESS, mounted_at=".")
+    shutil.copytree(tmkms.directory, tmp_path / "copy")
+    with tmkms.running(directory=tmkms.directory), tmkms.running(directory=tmp_path / "copy"):
+        assert "tmkms is running twice" in refusal(operator, tmkms)
 
 
 def test_existing_home_is_refused_and_unchanged(operator, signer):
