@@ -8,17 +8,18 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from cmkms import __version__
 from cmkms.cluster.terms import FileTermStore
 from cmkms.common.steps import finish
 from cmkms.config.home import Home, HomeLock
 from cmkms.config.load import load_config
 from cmkms.config.value_sources import Flags
-from cmkms.core.errors import OperatorError
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.core.guard.liveness_marker import LivenessMarker
 from cmkms.core.guard.record_file import readable_record
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.keys.identity import load_identity
+from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.assembly import Keys, build_replica
 from cmkms.replica.commands.context import Context, NodeProblems
 from cmkms.replica.commands.dispatch import dispatch
@@ -124,7 +125,8 @@ class Daemon(Process):
         return replies[0]
 
     def status(self):
-        raise OperatorError("the simulated replica has no status page")
+        yield
+        return NodeStatus(self.host.name, __version__, 0.0, self.holds, chains=(self.chain_status(),))
 
     def keys_in_use(self):
         return {CHAIN: CHAIN}
