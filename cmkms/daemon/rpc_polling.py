@@ -1,7 +1,7 @@
 """Poll the endpoints in the `rpc` setting from background threads, and pass the results to the event loop.
 
 Each endpoint gets two threads, so that a query for a vote never queues behind a status poll. A third reads the voting
-power, and starts only if the validator has several nodes. Nothing ever blocks on these threads or joins them.
+power, and starts only once that is requested. Nothing ever blocks on these threads or joins them.
 """
 
 import asyncio

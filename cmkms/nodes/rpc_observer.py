@@ -74,6 +74,7 @@ class _RelayReport(Struct, frozen=True):
     needs_key: bool = False
     newest_at: float | None = None
     is_lagging: bool = False
+    is_only_validator: bool = False
 
 
 _REPORT: Final = Decoder(_RelayReport)
@@ -113,6 +114,7 @@ class PowerReport(NamedTuple):
 
     height: int
     is_needed: bool | None
+    is_only_validator: bool = False
 
 
 class _Power(NamedTuple):
@@ -249,7 +251,7 @@ class RpcObserver:
     def show_own_node(self) -> ChainObservation | None:
         """Observe the latest block of a node known to be the validator's, such as a relay's. Return None on failure."""
         observed = next(self.show_tip(), None)
-        return None if observed is None else replace(self._with_power(observed), is_own=True)
+        return None if observed is None else replace(self._with_power(observed), is_own=True, is_from_sentry=False)
 
     def inspect(self, height: int) -> tuple[ChainObservation | None, Problem | None]:
         """Run the queries of `show`, and return the blocks and the problem, if there are any."""
@@ -308,7 +310,8 @@ class RpcObserver:
         """Read the validator set at `height`, or the current one if that is 0. Any thread may call this."""
         with suppress(RpcError):
             if signs_for(self._key_id, self._node.status().node_info.network):
-                return PowerReport(height, self._read_power(height).is_needed)
+                power = self._read_power(height)
+                return PowerReport(height, power.is_needed, power.is_only_validator)
         return PowerReport(height, None)
 
     def survey(self) -> Iterator[None]:
@@ -340,6 +343,8 @@ class RpcObserver:
             newest_at=newest_at,
             is_lagging=sync.catching_up,
             is_provisional=(sync.latest_block_height, newest_at) != self._power_read_at_block,
+            is_from_sentry=status.validator_address not in self._addresses,
+            is_only_validator=self._is_only_validator,
         )
         if not observed.dated:  # `dated` is the latest block below the vote's height, or 0 if there is none.
             return observed, None
@@ -365,11 +370,17 @@ class RpcObserver:
             with suppress(RpcError):
                 self._power = self._read_power()
                 self._power_read_at_block = block
-        return replace(observed, needs_key=self._needs_key, is_provisional=False)
+        return replace(
+            observed, needs_key=self._needs_key, is_only_validator=self._is_only_validator, is_provisional=False
+        )
 
     @property
     def _needs_key(self) -> bool | None:
         return None if self._power is None else self._power.is_needed
+
+    @property
+    def _is_only_validator(self) -> bool:
+        return self._power is not None and self._power.is_only_validator
 
     def _read_power(self, height: int = 0) -> _Power:
         powers = self._node.all_powers(height)
@@ -424,7 +435,7 @@ class RpcObserver:
         peer_heights = [peer.peer_state.round_state.height for peer in dump.peers or ()]
         # A sentry learns of votes from a peer at its own height. If ours is the only validator, that peer is our own
         # node, which announces no height while it waits for a signature, so no such peer is required.
-        can_receive_votes = state.height in peer_heights or (self._power is not None and self._power.is_only_validator)
+        can_receive_votes = state.height in peer_heights or self._is_only_validator
         # If most peers are at a greater height, they no longer send the votes of this one.
         if not peer_heights or not can_receive_votes or median(peer_heights) > state.height:
             self._position = None

@@ -374,6 +374,15 @@ class OnlyOwnNodes(Problem, frozen=True):
     message = "`rpc` lists no sentry, only the validator's own node, so nothing shows the guards a vote that they lack"
 
 
+class NeededKeyLacksSentry(Problem, frozen=True):
+    code = "no-sentry"
+    message = (
+        "the chain cannot advance without this key, and only the validator's own node shows its blocks, so after a "
+        "reboot the chain will halt until you confirm a height"
+    )
+    advice = 'Add a sentry on another host to config.toml, as in rpc = "http://10.0.0.30:26657"'
+
+
 class KeyNeeded(Problem, frozen=True):
     code = "key-needed"
     message = (

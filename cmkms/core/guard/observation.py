@@ -18,6 +18,9 @@ class ChainObservation(Struct, frozen=True):
         commit_round: The round in which block `dated` was committed.
         is_provisional: Whether `needs_key` has yet to be determined for this tip. It is then unknown, or left over from
             an earlier block.
+        is_from_sentry: Whether this very tip came from a node that has none of the validator's keys. A false `is_own`
+            does not show that: the endpoint may be unidentified, or a load balancer that chose the validator's node.
+        is_only_validator: Whether the validator has all of the voting power. It is determined with `needs_key`.
     """
 
     chain_id: str
@@ -30,6 +33,8 @@ class ChainObservation(Struct, frozen=True):
     is_lagging: bool = False
     commit_round: int = 0
     is_provisional: bool = False
+    is_from_sentry: bool = False
+    is_only_validator: bool = False
 
     @property
     def dated(self) -> int:

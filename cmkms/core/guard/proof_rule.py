@@ -22,12 +22,12 @@ def may_accept(trust: Trust, record: GuardRecord, height: int, endpoints: Collec
     if trust.watch.covers(height):
         return True
     if endpoints or trust.nodes:
-        return chain_awaits_key(trust.nodes, record, height, endpoints)
+        return chain_awaits_key(trust, trust.nodes, record, height, endpoints)
     return starts_from_state_file(trust, record)
 
 
 def chain_awaits_key(
-    nodes: ByNode[ChainObservation], record: GuardRecord, height: int, endpoints: Collection[str]
+    trust: Trust, nodes: ByNode[ChainObservation], record: GuardRecord, height: int, endpoints: Collection[str]
 ) -> bool:
     """Return True if no block can follow until `height` is signed, and the record is as recent as the latest block.
 
@@ -35,8 +35,17 @@ def chain_awaits_key(
     """
     if not _knows_last_vote(record) or any(node.newest >= height for _, node in nodes):
         return False
-    stalled = {name for name, node in nodes if _stalls_without_vote(node, height) and _covers_tip(record, node)}
-    return bool(stalled) and stalled.issuperset(endpoints)
+    covered = tuple((name, node) for name, node in nodes if _covers_tip(record, node))
+    return shows_stall(trust, covered, height, endpoints)
+
+
+def shows_stall(trust: Trust, nodes: ByNode[ChainObservation], height: int, endpoints: Collection[str]) -> bool:
+    """Return True if the nodes, which must include every endpoint, show the chain waiting for this key at `height`."""
+    stalled = {name: node for name, node in nodes if _stalls_without_vote(node, height)}
+    if not stalled or not stalled.keys() >= set(endpoints):
+        return False
+    # Whatever made the guard lose votes may have taken the validator's own node back to the same block.
+    return not trust.may_have_lost_votes or any(map(_vouches_for_tip, stalled.values()))
 
 
 def starts_from_state_file(trust: Trust, record: GuardRecord) -> bool:
@@ -63,6 +72,15 @@ def _stalls_without_vote(node: ChainObservation, height: int) -> bool:
         return False
     # Any block can change the voting power, so the tip must be just below `height`.
     return node.newest == height - 1 and node.needs_key is True
+
+
+def _vouches_for_tip(node: ChainObservation) -> bool:
+    """Return True if the node's tip counts for a guard that may have been restored.
+
+    A sentry is not restored with the replica. The node of a chain's only validator may be, but it is where every block
+    comes from, so that chain need not have any other node to ask.
+    """
+    return node.is_from_sentry or node.is_only_validator
 
 
 def _covers_tip(record: GuardRecord, node: ChainObservation) -> bool:

@@ -25,6 +25,7 @@ from cmkms.nodes.rpc_observer import RpcObserver
 from cmkms.problems.host import (
     KeyNeeded,
     LoadBalancer,
+    NeededKeyLacksSentry,
     NoSentry,
     NoSlashingFigures,
     RpcCatchingUp,
@@ -127,7 +128,7 @@ def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
     sentries = []
     problems = []
     chain_id = loaded.config.chain_id
-    chain_needs_key = False
+    chain_needs_key = is_only_validator = False
     addresses = {loaded.key.address, *retired_addresses(loaded.files.home, chain_id)}
     for node in map(NodeRpc, loaded.config.rpc):
         observer = RpcObserver(node, loaded.config.id, loaded.key.address, addresses)
@@ -139,10 +140,15 @@ def diagnose_witnesses(loaded: LoadedKey) -> Iterator[Finding]:
             sentries.append(node.name)
         if blocks and blocks.needs_key:
             chain_needs_key = True
+            is_only_validator = blocks.is_only_validator
         if (count := len(observer.backends.ids)) > 1:
             yield Finding.of("doubt", "rpc", LoadBalancer(node.name, count, observer.backends.has_own_node, chain_id))
+    has_only_own_nodes = not sentries and not problems
+    if chain_needs_key and has_only_own_nodes and not is_only_validator:
+        yield Finding.of("doubt", "rpc", NeededKeyLacksSentry())
+        return
     yield _summarize_sentries(chain_id, sentries, problems)
-    if chain_needs_key and (sentries or problems):
+    if chain_needs_key and not has_only_own_nodes:
         yield Finding.of("doubt", "rpc", KeyNeeded(chain_id))
 
 

@@ -36,7 +36,7 @@ from cmkms.monitoring.times import rfc3339, short_duration
 from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import Problem, text_of
-from cmkms.problems.host import NoBlockSource, OnlyOwnNodes
+from cmkms.problems.host import NeededKeyLacksSentry, NoBlockSource, OnlyOwnNodes
 from cmkms.problems.inclusion import MissesShared, ProposalsLost, SpareNodeFails, VotesSlow
 from cmkms.problems.signing import NodeGaveUp
 from cmkms.replica.home.guard_status import guard_status
@@ -228,7 +228,9 @@ class ChainStatuses:
             yield MissesShared(shared.extent(None))
         if slow_votes:
             yield slow_votes
-        if key.rpc.are_all_own:
+        if key.lacks_needed_sentry:
+            yield NeededKeyLacksSentry()
+        elif key.rpc.are_all_own:
             yield OnlyOwnNodes()
         if key.lacks_block_source:
             yield NoBlockSource()

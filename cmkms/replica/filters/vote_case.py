@@ -130,7 +130,8 @@ class Case:
     def chain_awaits_key(self) -> bool:
         """Whether the proof rule's exception for a needed key applies, and no node shows that a vote was lost."""
         local = self._local
-        is_waived = chain_awaits_key(tuple(self._nodes.items()), local.record, self.asked.height, local.endpoints)
+        nodes = tuple(self._nodes.items())
+        is_waived = chain_awaits_key(self.trust, nodes, local.record, self.asked.height, local.endpoints)
         return is_waived and not self.has_unknown_vote
 
     @property

@@ -1,7 +1,8 @@
 """What the arbiter needs to know about the chain: its height, its pace, and whether it needs the key.
 
 Any block can change the voting power, so a refusal needs the validator set of its own height. The endpoints are queried
-for that only when a prevote would break the lock. A periodic query serves the status. With one node, there is neither.
+for that only when a prevote would break the lock. A periodic query serves the status, if the validator has several
+nodes or no sentry.
 """
 
 from collections.abc import Callable
@@ -11,6 +12,7 @@ from typing import Final, NamedTuple
 from cmkms.core.guard.observation import ChainObservation
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import unix
+from cmkms.nodes.rpc_observer import PowerReport
 from cmkms.replica.ports import Environment, RpcNodes
 from cmkms.signing.node_arbiter import FAR_HEIGHTS, Need
 
@@ -44,9 +46,9 @@ class RpcChainOutlook:
         self._queried_at = -inf
         self._endpoint_blocks: dict[str, _Block] = {}
         self._relay_blocks: dict[str, _Block] = {}
+        self._relay_power: PowerReport | None = None
+        """The voting power in the latest report from a relay, or None if there has been none."""
         self.below_ceiling = range(0)
-        self.has_relay_blocks = False
-        """Whether a relay has ever reported its node's blocks."""
 
     def observe_endpoint(self, node: str, report: OnChain, voted_height: int) -> None:
         """Note the result of polling an endpoint in `rpc`. `voted_height` is the height of the guard's watermark."""
@@ -55,7 +57,7 @@ class RpcChainOutlook:
 
     def observe_relay(self, node: str, shown: ChainObservation, voted_height: int) -> None:
         """Note a relay's report about its node."""
-        self.has_relay_blocks = True
+        self._relay_power = PowerReport(shown.height, shown.needs_key, shown.is_only_validator)
         block_time = None if shown.is_lagging else shown.newest_at
         _note_block(self._relay_blocks, node, shown.newest, block_time, voted_height)
 
@@ -68,6 +70,17 @@ class RpcChainOutlook:
         # If the endpoints disagree, assume that the key is needed.
         results = [report.is_needed for report in self._rpc.powers if report.is_needed is not None]
         return any(results) if results else None
+
+    @property
+    def has_relay_blocks(self) -> bool:
+        """Whether a relay has ever reported its node's blocks."""
+        return self._relay_power is not None
+
+    @property
+    def is_needed_among_others(self) -> bool:
+        """Whether some node shows that the chain needs this key, and none that the key is its only validator."""
+        reports = [report for report in (*self._rpc.powers, self._relay_power) if report is not None]
+        return any(report.is_needed for report in reports) and not any(report.is_only_validator for report in reports)
 
     def check_key_needed(self, height: int) -> Need:
         """Return whether the chain may need this key at `height`. If that is still `PENDING`, query the endpoints."""

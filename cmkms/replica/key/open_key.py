@@ -350,6 +350,12 @@ class OpenKey:
         return not has_source and not self.config.sign_without_proof
 
     @property
+    def lacks_needed_sentry(self) -> bool:
+        """Whether a guard that may have lost votes would halt the chain, because no sentry can waive its proof."""
+        has_only_own_nodes = not self.config.rpc or self.rpc.are_all_own
+        return has_only_own_nodes and self.outlook.is_needed_among_others and not self.config.sign_without_proof
+
+    @property
     def seconds_open(self) -> float:
         return self._context.ports.environment.clock() - self.opened_at
 
@@ -513,7 +519,7 @@ class OpenKey:
         self.update_report()
         self.skipped_heights.recheck(self.reported_status, peers)
         self.proof_forecast.step()
-        if self.nodes.has_several:
+        if self.nodes.has_several or self.rpc.are_all_own:
             self.outlook.refresh()
         self._state_at_last_step = self.guard.record, self.signatures.last
 

@@ -64,6 +64,10 @@ def _waive_proof_behind_tip(product):
     product.setattr(proof_rule, "_covers_tip", lambda _record, _node: True)
 
 
+def _waive_proof_on_own_node(product):
+    product.setattr(proof_rule, "_vouches_for_tip", lambda _node: True)
+
+
 def _confirm_despite_shown_vote(product):
     product.setattr(confirmation, "_rules_out", lambda _vote, _key, _height: False)
     _rewrite(product, vote_case.Case.is_confirmed.fget, "self.has_unknown_vote", "False")
@@ -166,6 +170,11 @@ BUGS = {
         _waive_proof_behind_tip,
         _TWICE,
         Plan.parse("3-sentry-needed", "blocks 2; vote prevote nil hidden; restore 012 2; start 012; challenge"),
+    ),
+    "needed-key-restored-with-own-node": SeededBug(
+        _waive_proof_on_own_node,
+        _TWICE,
+        Plan.parse("1-own-needed", "vote prevote A hidden; restore 0 1; start 0; challenge"),
     ),
     "confirmation-overrides-shown-vote": SeededBug(
         _confirm_despite_shown_vote,

@@ -85,6 +85,7 @@ class Chain:
             needs_key=self.needs_key,
             newest_at=self.blocks[tip - 1].time if tip else None,  # A block bears the time of the previous commit.
             commit_round=dated.round,
+            is_from_sentry=self.source == "sentry",
         )
         if self.source == "own" or self.endpoint == "stuck" or height != self.height:
             return [blocks]

@@ -239,7 +239,9 @@ class Steps:
         if is_export_undone and not self._validator.has_majority(lambda record: not record.custody.is_ours):
             self._retire_successors()  # Running one now would be the exception `other-signer`.
         chain = self._chain
-        can_waive_proof = chain.needs_key and chain.source != "none" and chain.is_as_recent_as_tip(snapshot.record.hrs)
+        can_waive_proof = (
+            chain.needs_key and chain.source == "sentry" and chain.is_as_recent_as_tip(snapshot.record.hrs)
+        )
         for signature in self._ledger.since(snapshot.step):
             signature.is_unrecorded = True
             is_remembered = self._validator.has_majority(lambda record, hrs=signature.vote.hrs: record.hrs >= hrs)

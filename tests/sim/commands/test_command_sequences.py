@@ -47,7 +47,7 @@ def test_commands_succeed_and_signing_resumes(deployment, steps):
 
 
 def test_exception_no_new_block_is_reproduced_and_excused():
-    outcome = run(Plan.parse("1-own-needed", "vote prevote A hidden; restore 0 1; start 0; challenge"))
+    outcome = run(Plan.parse("1-sentry-needed", "vote prevote A hidden; restore 0 1; start 0; challenge"))
     assert not outcome.kind, str(outcome)
     for block in "AB":
         assert any(line.endswith(f"prevote at 2/0 for {block}: signed") for line in outcome.log)

@@ -81,6 +81,7 @@ class Sentry:
             needs_key=self._needs_key,
             newest_at=self._block_time(tip),
             commit_round=chain.decisions[dated].number if dated else 0,
+            is_from_sentry=True,
         )
         self._listener.observe(SENTRY, blocks, queried_at)
         if height and height > tip:

@@ -39,6 +39,7 @@ class Chain(Struct, frozen=True, cache_hash=True):
     commits: tuple = (GENESIS,)
     votes: frozenset = frozenset()
     later_rounds: frozenset = frozenset()
+    is_only_validator: bool = False
 
     @property
     def head(self):
@@ -51,6 +52,7 @@ class Chain(Struct, frozen=True, cache_hash=True):
         made = self.commits[dated] if dated else None
         newest_at = self.commits[tip - 1] if tip else None
         shown = ChainObservation(CHAIN, height, tip, made, endpoint == OWN_NODE, self.needs_key, newest_at)
+        shown = replace(shown, is_from_sentry=endpoint != OWN_NODE, is_only_validator=self.is_only_validator)
         return Response(endpoint, replace(shown, commit_round=int(dated in self.later_rounds)))
 
 
@@ -125,6 +127,8 @@ def _sentry_views(chain, name, hrs):
     found["a round behind"] = at(hrs.height - 1, round_=hrs.round - 1)
     found["with a provisional commit"] = _altered(blocks, made=blocks.shown.made and blocks.shown.made - 0.5), votes
     found["without the voting power"] = _altered(blocks, needs_key=None), votes
+    if chain.needs_key:
+        found["balanced to the own node"] = _altered(blocks, is_from_sentry=False), votes
     found["syncing"] = _altered(found["current"][0], is_lagging=True), failed
     found["stale"] = blocks._replace(is_stale=True), votes._replace(is_stale=True)
     found["on another chain"] = _altered(blocks, chain_id="other", newest=_OLD_TIP), failed

@@ -41,7 +41,8 @@ _VISIT_SECONDS = 4
 
 def initial(setup):
     """Return a cluster that is about to be activated on a chain without blocks."""
-    world = World(NOW, Chain(setup.needs_key), (*setup.rpc, *setup.relayed), (), may_grow=setup.may_grow)
+    chain = Chain(setup.needs_key, is_only_validator=setup.is_only_validator)
+    world = World(NOW, chain, (*setup.rpc, *setup.relayed), (), may_grow=setup.may_grow)
     return _founded(world, setup.replicas, Ledger(setup.rpc, setup.has_filters), KEYS[0], NEVER_SIGNED)
 
 
@@ -300,7 +301,8 @@ def changes(world, _past):
 
 def _reset(world, group, *, is_approved):
     after = changed(world, group, world.everyone, lowers=True, is_approved=is_approved)
-    return replace(after.later(1), chain=Chain(world.chain.needs_key, was_reset=True), signatures=())
+    chain = Chain(world.chain.needs_key, was_reset=True, is_only_validator=world.chain.is_only_validator)
+    return replace(after.later(1), chain=chain, signatures=())
 
 
 def transfers(world, _past):

@@ -7,6 +7,7 @@ code or on the guards' answers.
 from typing import NamedTuple
 
 from cmkms.core.votes.hrs import HRS, Step
+from tests.sim.verification.chain import OWN_NODE
 from tests.sim.verification.cluster import COPIED, LOSSES, MEMORY, MISLED, UNANNOUNCED, Signature, World
 from tests.sim.verification.hosts import INTERRUPTED
 from tests.sim.verification.ledger import HANDED_OVER, SIGNING, reaches, shows_commit
@@ -61,8 +62,15 @@ class Trial(NamedTuple):
         may_be_vouched_for = (
             len(self.group) > self.roster.needed or host.ledger.confirmed or host.ledger.relies_on_state_file
         )
-        is_waived = self.world.chain.needs_key and self.has_latest_block(index)
+        is_waived = self.may_waive_proof(index) and self.has_latest_block(index)
         return not is_waived and self._lacks_proof(host) and not may_be_vouched_for
+
+    def may_waive_proof(self, index):
+        """Whether the chain needs the key. A guard that may be restored cannot take its own node's word for that."""
+        chain = self.world.chain
+        has_sentry = any(name != OWN_NODE for name in self.world.endpoints)
+        may_be_restored = self.world.hosts[index].ledger.may_be_restored
+        return chain.needs_key and (has_sentry or chain.is_only_validator or not may_be_restored)
 
     def has_latest_block(self, index):
         """Whether a guard's watermark has reached the key's precommit in the latest block that its endpoints show."""
@@ -113,8 +121,8 @@ def memory_restored(trial):
 
 def no_new_block(trial):
     lacking = [index for index in trial.unwarned() if trial.signature.befell([index], *LOSSES)]
-    is_recent = any(trial.has_every_response(index) and trial.has_latest_block(index) for index in lacking)
-    return trial.world.chain.needs_key and is_recent
+    waiving = [index for index in lacking if trial.may_waive_proof(index)]
+    return any(trial.has_every_response(index) and trial.has_latest_block(index) for index in waiving)
 
 
 def clock_behind(trial):

@@ -286,7 +286,7 @@ class Process(OfflineHost):
     def start(self):
         is_handed_over = self.ledger.standing is HANDED_OVER and self.home.record.custody.is_ours
         standing = HANDED_OVER if is_handed_over else INTACT if self._has_marker else RESTORED
-        self.ledger = self.ledger.cleared(standing)
+        self.ledger = replace(self.ledger.cleared(standing), is_also_restored=is_handed_over and not self._has_marker)
         self._interrupt()
         if self.ledger.has_filters:
             self.filters = filters_for(self, self.clocks.monotonic)
@@ -429,14 +429,18 @@ class Process(OfflineHost):
         self.membership = Membership(proofs[-1].roster, proofs)
         is_new = not before.armed and before.roster_id.number <= 1
         missed = proofs[-1:] if is_new else proofs[known.number - 1 :]
-        if any(proof.roster.lowered for proof in missed):
+        is_lowered = any(proof.roster.lowered for proof in missed)
+        if is_lowered:
             is_void = self.home.record.hrs < before.hrs or not before.custody.is_ours
             standing = RESTORED if standing is HANDED_OVER and is_void else standing
             self.ledger = self.ledger.cleared(standing, has_node=self.ledger.has_node)
         shrinks = any(len(proof.roster.members) // 2 < len(proof.before.members) // 2 for proof in missed)
+        is_reset_now = self.roster.lowered and approval in proofs[-1].approvals
         if standing is HANDED_OVER:
+            is_also_restored = self.ledger.is_also_restored or is_lowered or is_new or shrinks
+            self.ledger = replace(self.ledger, is_also_restored=is_also_restored and not is_reset_now)
             self._interrupt()
-        elif self.roster.lowered and approval in proofs[-1].approvals:
+        elif is_reset_now:
             self._interrupt(INTACT)
         else:
             self._interrupt(RESTORED if is_new or shrinks else None)

@@ -87,6 +87,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     when a replica reports the node. Without `has_filters`, only the proof rule applies, which ignores the node.
     `watermark_height` is from the last interruption that was not a reconnection. `has_state_file` is set from an
     activation with a state file until the process ends, or the key or the membership changes hands.
+    `is_also_restored` means that a guard which was handed over may have been restored as well.
     """
 
     rpc: tuple
@@ -102,6 +103,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     confirmed: int | None = None
     once_confirmed: int | None = None
     has_state_file: bool = False
+    is_also_restored: bool = False
     skipped: int | None = None
     deadlines: frozenset = frozenset()
     timed_out: frozenset = frozenset()
@@ -109,6 +111,10 @@ class Ledger(Struct, frozen=True, cache_hash=True):
     @property
     def has_lost_nothing(self):
         return self.standing in {SIGNING, INTACT}
+
+    @property
+    def may_be_restored(self):
+        return self.standing is RESTORED or self.is_also_restored
 
     @property
     def misses_node(self):
@@ -134,6 +140,7 @@ class Ledger(Struct, frozen=True, cache_hash=True):
             tips=tips,
             watermark_height=self.watermark_height,
             has_state_file=self.has_state_file,
+            is_also_restored=standing is HANDED_OVER and self.may_be_restored,
         )
 
     def with_reported_node(self, now):
@@ -235,6 +242,8 @@ class Ledger(Struct, frozen=True, cache_hash=True):
         if not shown or not remembered or any(_has_block(one.blocks, height) for _, one in self.endpoints):
             return False
         if not all(one and one.needs_key and not one.is_lagging and one.newest == height - 1 for one in shown):
+            return False
+        if self.may_be_restored and not any(one.is_from_sentry or one.is_only_validator for one in shown):
             return False
         position = remembered.height, remembered.round, remembered.step
         return all(not one.newest or position >= (one.newest, one.commit_round, PRECOMMIT) for one in shown)

@@ -85,6 +85,7 @@ class Setup(NamedTuple):
     walks: int = 600
     may_grow: bool = False
     has_filters: bool = True
+    is_only_validator: bool = False
 
     @property
     def cluster_starts(self):
@@ -109,6 +110,7 @@ SETUPS = {
     "relay-two-sentries": Setup(1, (SENTRY, SECOND_SENTRY), (OWN_NODE,), families=_WITH_MAIN_VIEWS),
     "needed-key": Setup(1, (SENTRY, SECOND_SENTRY), needs_key=True, families=_WITH_MAIN_VIEWS),
     "needed-own-node": Setup(1, (OWN_NODE,), needs_key=True, walks=300),
+    "only-validator": Setup(1, (OWN_NODE,), needs_key=True, is_only_validator=True, walks=300),
     "cluster": Setup(3, (SENTRY,), (OWN_NODE,), families=GROUP_EVENTS, walks=400),
     "growing": Setup(1, (SENTRY,), (OWN_NODE,), families=GROUP_EVENTS, walks=300, may_grow=True),
 }

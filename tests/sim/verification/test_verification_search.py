@@ -25,7 +25,7 @@ NEW_BLOCK = "the endpoints show a new block"
 WITNESSES = {
     "other-signer": ("sentry", ["another signer signs 2/0/3", PRECOMMIT]),
     "memory-restored": ("sentry", [MEMORY_RESTORE, PREVOTE]),
-    "no-new-block": ("needed-own-node", [*STARTS["restored"], PREVOTE]),
+    "no-new-block": ("only-validator", [*STARTS["restored"], PREVOTE]),
     "clock-behind": ("sentry", [*STARTS["clock behind"], "the sentry advances to block 1", PREVOTE]),
     "old-membership": (
         "cluster",
@@ -45,6 +45,7 @@ NEAR_MISSES = {
     "other-signer-is-committed": ("sentry", [*STARTS["interrupted"], "a block", PRECOMMIT]),
     "memory-restore-is-noticed": ("sentry", [MEMORY_RESTORE, "the clocks are corrected", PREVOTE]),
     "needed-key-without-response": ("needed-key", [*STARTS["restored"], f"{PREVOTE} (both sentries silent"]),
+    "needed-key-without-sentry": ("needed-own-node", [*STARTS["restored"], PREVOTE]),
     "restore-without-sentry": ("own-node", [*STARTS["restored"], PREVOTE]),
     "restore-without-any-endpoint": ("no-rpc", [*STARTS["restored"], PREVOTE]),
     "clock-behind-without-lag": ("sentry", [*STARTS["clock behind"], f"{PREVOTE} (sentry without votes"]),
@@ -102,6 +103,7 @@ def test_search_finds_each_seeded_bug(name):
         "unseen-export-needs-no-proof",
         "chain-without-blocks-is-proof",
         "needed-key-forgets-a-block",
+        "own-node-waives-proof",
         "no-source-is-proof",
     ],
 )

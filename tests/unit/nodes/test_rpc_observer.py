@@ -219,6 +219,20 @@ def test_voting_power_is_that_of_whichever_key_is_in_the_set(addresses, ours, th
     assert (observed.is_own, observed.needs_key) == (True, needs_key)
 
 
+@pytest.mark.parametrize(("theirs", "is_only_validator"), [(0, True), (1, False)])
+def test_reports_whether_the_key_is_the_only_validator(theirs, is_only_validator):
+    with node(power=10, rewrite=Edits({'"20"': f'"{theirs}"'})) as witness:
+        assert witness.inspect(100)[0].is_only_validator is is_only_validator
+        assert witness.query_power(0).is_only_validator is is_only_validator
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_own_node_does_not_pass_for_a_sentry_before_it_is_identified(is_own):
+    with node(own=is_own) as witness:
+        first = next(witness.show(100))
+    assert (first.is_own, first.is_from_sentry) == (False, not is_own)
+
+
 def test_tip_has_its_time_and_says_whose_node_it_is():
     with node(
         own=True, rewrite=Edits({'"sync_info": {': '"sync_info": {"latest_block_time": "1970-01-01T00:01:00Z", '})
@@ -258,6 +272,13 @@ def test_vote_above_the_requested_height_is_not_reported():
 def test_doctor_names_the_exception_that_applies(how, codes, tmp_path):
     with rpc(**{"power": 10} | how) as url:
         assert [finding.code for finding in doctor(url, tmp_path) if finding.kind == "doubt"] == codes
+
+
+@pytest.mark.parametrize(("theirs", "would_halt"), [(0, False), (20, True)])
+def test_doctor_warns_that_a_reboot_would_halt_a_chain_with_other_validators(theirs, would_halt, tmp_path):
+    with rpc(power=10, own=True, rewrite=Edits({'"20"': f'"{theirs}"'})) as url:
+        (finding,) = doctor(url, tmp_path)
+    assert ("the chain will halt" in finding.text) is would_halt
 
 
 @pytest.mark.parametrize(
@@ -301,7 +322,7 @@ def test_tip_is_dated_without_a_request():
 )
 def test_committed_height_is_reported_even_if_it_cannot_be_dated(fault):
     with node(newest=100, rewrite=Edits(fault)) as witness:
-        assert [*witness.show(100)] == [ChainObservation("c-1", 100, 100, is_provisional=True)]
+        assert [*witness.show(100)] == [ChainObservation("c-1", 100, 100, is_provisional=True, is_from_sentry=True)]
 
 
 @pytest.mark.parametrize(("newest", "is_usable"), [(0, True), (99, False)])
@@ -312,7 +333,7 @@ def test_endpoint_must_show_its_latest_commit_if_there_is_one(newest, is_usable)
 
 @pytest.mark.parametrize("made", [None, 1e9])
 def test_relay_observation_survives_encoding(made):
-    observed = ChainObservation("c-1", 5, 4, made, is_own=True, needs_key=True, commit_round=2)
+    observed = ChainObservation("c-1", 5, 4, made, is_own=True, needs_key=True, commit_round=2, is_only_validator=True)
     assert unpack(pack(observed)) == observed
 
 
@@ -320,6 +341,13 @@ def test_relay_observation_without_the_commits_round_is_invalid():
     fields = msgpack.decode(pack(ChainObservation("c-1", 5, 4, 1e9)))
     del fields["commit_round"]
     assert unpack(msgpack.encode(fields)) is None
+
+
+def test_relay_that_omits_the_only_validator_does_not_claim_it():
+    fields = msgpack.decode(pack(ChainObservation("c-1", 5, 4, needs_key=True, is_only_validator=True)))
+    del fields["is_only_validator"]
+    observed = unpack(msgpack.encode(fields))
+    assert (observed.needs_key, observed.is_only_validator, observed.is_from_sentry) == (True, False, False)
 
 
 def test_wrong_chain_reports_only_its_chain_id_and_stopped_node_nothing():

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from cmkms.core.guard.decide import Accepted, Blocked, Refused
 from cmkms.core.guard.initial_watermark import BEFORE_FIRST_BLOCK
-from cmkms.core.guard.trust_transitions import Confirmed, Interrupted, WatermarkLowered
+from cmkms.core.guard.trust_transitions import Confirmed, Interrupted, SignedElsewhere, Vouched, WatermarkLowered
 from cmkms.core.votes.hrs import end_of
 from cmkms.replica.home.offline_host import NoFilters
 from tests.support.guard_records import hrs
@@ -104,7 +104,8 @@ def test_block_is_new_only_if_its_node_has_responded_without_it(tips, is_proof):
         pytest.param((), False, id="no endpoint"),
         pytest.param((OWN,), False, id="no sentry"),
         pytest.param((NEEDED, NEEDED), True, id="the chain needs the key"),
-        pytest.param(([tip(is_own=True, needs_key=True)],), True, id="its own node says so"),
+        pytest.param((NEEDED, [tip(is_own=True, needs_key=True)]), True, id="a sentry agrees with its own node"),
+        pytest.param(([tip(is_own=True, needs_key=True, is_only_validator=True)],), True, id="the only validator"),
         pytest.param(([tip(0, needs_key=True)],), False, id="the endpoint has no blocks"),
         pytest.param((NEEDED, SILENT), False, id="a silent endpoint may have a later block"),
         pytest.param((NEEDED, [tip()]), False, id="one sentry does not know"),
@@ -118,9 +119,21 @@ def test_exception_applies_only_if_every_endpoint_shows_that_the_chain_needs_the
     assert (unfiltered(kind, *nodes).check() is None) is is_allowed
 
 
+@EITHER_DOUBT
+@pytest.mark.parametrize("is_identified", [False, True])
+def test_own_node_alone_cannot_waive_proof_for_a_guard_that_may_have_lost_votes(kind, is_identified):
+    own_node = tip(is_own=is_identified, is_from_sentry=False, needs_key=True)
+    assert unfiltered(kind, [own_node]).check() is not None
+
+
+def test_own_node_alone_waives_proof_right_after_an_activation_from_a_state_file():
+    scene = unfiltered(UNPROVEN, SILENT).then(Vouched()).then(SignedElsewhere())
+    assert scene.show([tip(is_own=True, needs_key=True)]).check() is None
+
+
 @pytest.mark.parametrize("event", [Interrupted(), WatermarkLowered()])
 def test_exception_needs_responses_from_after_the_last_interruption(event):
-    assert unfiltered(MAYBE_RESTORED, [tip(is_own=True, needs_key=True)]).then(event).check() is not None
+    assert unfiltered(MAYBE_RESTORED, NEEDED).then(event).check() is not None
 
 
 @EITHER_DOUBT

@@ -39,7 +39,7 @@ from tests.unit.core.guard.verifier_scene import (
 )
 
 NEEDED = sentry(needs_key=True)
-OWN_NEEDED = (tip(is_own=True, needs_key=True),)
+OWN_NEEDED = (tip(is_own=True, needs_key=True, is_only_validator=True),)
 OWN_UNNEEDED = (tip(is_own=True, needs_key=False),)
 MAY_HAVE_LOST_VOTES = pytest.mark.parametrize("kind", [MAYBE_RESTORED, UNPROVEN])
 EXAMPLES = {

@@ -27,7 +27,8 @@ VERIFIED, INTACT, MAYBE_RESTORED, UNPROVEN = TrustState
 
 def tip(newest=7, **more):
     """Return a node's latest block, which by default was committed before the scene began."""
-    return replace(ChainObservation(CHAIN, newest + 1, newest, made=NOW - 1.0), **more)
+    shown = ChainObservation(CHAIN, newest + 1, newest, made=NOW - 1.0, is_from_sentry=not more.get("is_own"))
+    return replace(shown, **more)
 
 
 def sentry(height=8, round_=1, voted=None, **more):
