@@ -90,7 +90,7 @@ groups:
         expr: >-
           (max by (job, chain_id, code, addr) (label_replace(cmkms_node_faulty, "code", "spare-node", "", ""))
           or on (job, chain_id, code)
-          max by (job, chain_id, code) (cmkms_warning{code!~"misses-shared|node-gave-up|confirmation-needed|no-sentry"}))
+          max by (job, chain_id, code) (cmkms_warning{code!~"misses-shared|node-gave-up|awaiting-proof|confirmation-needed|no-sentry"}))
           unless on (job) cmkms:maintenance
         for: 2m
         labels: {severity: warning}

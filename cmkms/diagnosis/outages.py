@@ -21,7 +21,6 @@ from cmkms.problems.inclusion import ChainUnseen, NodeQuiet, VotesStopped
 from cmkms.problems.manual import remedy_for
 from cmkms.problems.network import OldMembership, RelayChanged, RelayRejects, ReplicasTooFar
 from cmkms.problems.signing import (
-    ConfirmationNeeded,
     CutOff,
     KeyFails,
     LeaderCutOff,
@@ -130,7 +129,7 @@ def _task(case: Case) -> Concern | None:
     if case.task is None:
         return None
     concern = Concern.of(case.task)
-    return _with_sentries_first(case, concern) if isinstance(case.task, ConfirmationNeeded) else concern
+    return _with_sentries_first(case, concern) if isinstance(case.task, QuorumAwaitsBlock) else concern
 
 
 def _last_miss(case: Case) -> Concern | None:

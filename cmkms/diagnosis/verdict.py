@@ -25,7 +25,15 @@ from cmkms.problems.inclusion import (
     VotesStopped,
 )
 from cmkms.problems.network import OldMembership
-from cmkms.problems.signing import ConfirmationNeeded, HeightSkipped, NodeGaveUp, NodeVotesNil, OthersSign, TooFew
+from cmkms.problems.signing import (
+    ConfirmationNeeded,
+    HeightSkipped,
+    NodeGaveUp,
+    NodeVotesNil,
+    OthersSign,
+    QuorumAwaitsBlock,
+    TooFew,
+)
 
 _STUCK_VOTES: Final = frozenset({LeftBehind.code, *AWAITED_VOTES})
 """The reasons for an absent vote which show that one is due."""
@@ -170,6 +178,8 @@ def _absent_votes(case: Case) -> Verdict | None:
     chain = case.chain
     if isinstance(case.task, ConfirmationNeeded):
         return Verdict(Outcome.CONFIRMATION_NEEDED, extent="before the next vote")
+    if isinstance(case.task, QuorumAwaitsBlock):
+        return Verdict(Outcome.CANNOT_SIGN)
     if case.task:
         return Verdict(Outcome.NODE_GAVE_UP, extent="so nothing is being signed")
     if not case.has_node:

@@ -41,14 +41,15 @@ class NodeRequestsNothing(CommandWaits, frozen=True):
     )
 
 
-class NoBlockToWaitFor(Problem, frozen=True):
-    code = "begin-needs-confirmation"
-    message = "no new block can reach the guards, so they will sign nothing until you confirm a height"
-    advice = "To avoid that, pass the previous signer's final state with --from"
+class ChangeNeedsSentry(Problem, frozen=True):
+    code = "change-needs-sentry"
+    message = (
+        "this change would halt {chain}: most of the guards would wait for a new block, but the chain cannot advance "
+        "without this key, and only the validator's own node shows its blocks. Nothing was changed"
+    )
+    advice = "Add a sentry to `rpc` on every replica, including any new one, and run the command again"
 
-
-class NoBlockWithoutKey(NoBlockToWaitFor, frozen=True):
-    message = "the chain cannot advance without this key, so the guards will sign nothing until you confirm a height"
+    chain: str
 
 
 class NothingToConfirm(Problem, frozen=True):

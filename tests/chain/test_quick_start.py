@@ -183,12 +183,12 @@ def test_manual_activation_before_the_node_starts_signs_or_says_why_not(make_mac
 
     start = "copy.json" if option == "--from" else last
     said = machine.type(f"cmkms cluster activate {option} {start} --yes --confirm {CHAIN}").finish()
-    assert "no node is connected" in said or "needs a confirmation" in said
+    assert "no node is connected" in said or "chain allow-height" in said
     assert not machine.status().startswith("CAN SIGN")
     assert "allow-height" not in machine.status() or not has_rpc
     machine.node.start()
     if option == "--above":
-        assert "needs a confirmation" in said or has_rpc
+        assert "chain allow-height" in said or has_rpc
 
         def asks_for_confirmation():
             # Read the status only once, because it changes when the starting node's RPC first responds.

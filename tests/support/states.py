@@ -50,7 +50,7 @@ STORE_DOWN = "Vault at https://10.0.0.40:8200 is sealed"
 SLOW_VOTE = "node link 1.9 s, guards 2.1 ms, disk 0.60 ms"
 GUARD_STATES = {guards.PeerGuardDisabled: "fused", guards.GuardLost: "refused", membership.Inactive: "unborn"}
 GUARD_STATES |= dict.fromkeys((guards.GuardIsNew, guards.HomeIsNew), "unborn")
-_TASKS = {signing.NodeGaveUp.code, signing.ConfirmationNeeded.code}
+_TASKS = {signing.NodeGaveUp.code, signing.ConfirmationNeeded.code, signing.QuorumSeesNoBlock.code}
 
 
 def ago(seconds):
@@ -424,6 +424,7 @@ STATES = {
         "One sentry down": lambda c: c.lose_sentries(1),
         "Voting, but no sentry's RPC responds": lambda c: c.lose_sentries(),
         "No sentry in `rpc`": lambda c: c.warn(host.OnlyOwnNodes()),
+        "No sentry for a key that the chain needs": lambda c: c.warn(host.NeededKeyLacksSentry()),
         "No vote in a block yet": lambda c: c.unconfirmed(inclusion.NoRecentVote(HEIGHT - 1)).on_chain(signed=0),
         "A spare node down": lambda c: c.node("away", SPARE).warn(inclusion.SpareNodeDown(SPARE)),
         "Slow votes": lambda c: c.slow_link(),
@@ -500,17 +501,20 @@ STATES = {
     "Waiting for proof": {
         "A vote waits for a sentry": lambda c: _awaits_sentry(c).lose_sentries(),
         "A vote waits while the sentries work": lambda c: _awaits_sentry(c).included(HEIGHT - 2).idle(8),
+        "The guards see no block": lambda c: c.unverified().stall().warn(signing.QuorumSeesNoBlock()),
         "The guards wait for a block": lambda c: c.unverified().hold(signing.QuorumAwaitsBlock(), _UNPROVEN),
         "No block is coming": lambda c: c.unverified().hold(signing.QuorumAwaitsProof(CHAIN, HEIGHT + 1), _UNPROVEN),
         "A reboot while the sentries are down": lambda c: (
-            c.unverified().hold(signing.QuorumAwaitsProof(CHAIN, HEIGHT + 1), _UNPROVEN).lose_sentries()
+            c.unverified().hold(signing.QuorumSeesNoBlock(), _UNPROVEN).lose_sentries()
         ),
         "A reboot during a halt": lambda c: _needs_confirmation(c).node("away"),
         "A reboot on an idle chain": lambda c: _needs_confirmation(c).unconfirmed(
             inclusion.ChainHalted(HEIGHT - 1), "not-due"
         ),
         "A reboot during a halt, without sentries": lambda c: _needs_confirmation(c).node("away").lose_sentries(),
-        "A skipped height": lambda c: c.asked(HEIGHT + 1).unverified().view(skipped_height=HEIGHT + 1).stall(),
+        "A skipped height": lambda c: (
+            c.asked(HEIGHT + 1).unverified().view(skipped=signing.SkippedHeightHalts(CHAIN, HEIGHT + 1)).stall()
+        ),
         "A canceled confirmation": lambda c: (
             _needs_confirmation(c).node("away").warn(signing.ConfirmationCanceled(HEIGHT + 1, RELAY))
         ),

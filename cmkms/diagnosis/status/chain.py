@@ -146,7 +146,7 @@ class ChainStatuses:
             signed_elsewhere=key.on_chain.signed_elsewhere,
             rivals=key.conflicting_cluster.foreign_peers,
             chain_id=chain_id,
-            skipped_height=key.skipped_heights.blocking_height,
+            skipped=key.skipped_heights.skip_problem,
             refused=persistent_refusal(without_lost_races(recent.requests.of(chain_id), nodes), self._clock()),
             unanswered_seconds=recent.requests.unanswered_seconds(chain_id),
             nil_heights=blocks.nil_heights,

@@ -79,8 +79,8 @@ class ChainView(ClusterView, frozen=True):
     """A recent height at which the key signed outside this cluster, or 0."""
     rivals: tuple[str, ...] = ()
     """Replicas of another cluster that sign with this key."""
-    skipped_height: int = 0
-    """The height that the guards skipped if the node has not requested a higher height since, otherwise 0."""
+    skipped: HeightSkipped | None = None
+    """Set if the guards have skipped a height, and the node has not requested a higher one since."""
     chain_id: str = ""
     refused: SignEvent | None = None
     """The last refused request, if the nodes have recently sent only requests that were refused."""
@@ -261,8 +261,8 @@ def _why_height_refused(view: ChainView) -> Problem | None:
     """Return why the guards would refuse the node's request even with all replicas online, or None."""
     refused = view.refused
     watermark = view.passed
-    if view.skipped_height:
-        return HeightSkipped(view.chain_id, view.skipped_height)
+    if view.skipped:
+        return view.skipped
     if refused is None:
         return None
     node = view.name_node(refused.who)

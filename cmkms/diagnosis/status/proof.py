@@ -27,8 +27,8 @@ def operator_task(key: OpenKey, view: ChainView, abandoned: CompletedRequest | N
     if not view.served and (key.rpc.are_all_own or key.proof_forecast.chain_awaits_key):
         return None
     available = [member.replica for member in view.participants if not member.guard]
-    if confirmation_needed := key.skipped_heights.forecast(available, view.needed):
-        return confirmation_needed
+    if lack_of_proof := key.skipped_heights.forecast(available, view.needed):
+        return lack_of_proof
     # A node that is stopped will ask again when it starts, so it is merely absent.
     if abandoned is None or not view.served or not _could_sign_now(key, view, abandoned):
         return None

@@ -7,6 +7,7 @@ from cmkms.core.votes.hrs import NEVER
 from cmkms.monitoring.health import node_served_elsewhere
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.problems import text_of
+from cmkms.problems.signing import QuorumAwaitsProof
 from cmkms.replica.commands.approved_lists import explain_outdated, outdated_lists
 from cmkms.replica.commands.context import Context
 from cmkms.replica.commands.served_keys import current_keys, served_keys
@@ -67,6 +68,7 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
     live_keys = current_keys(replica, open_key)
     outdated = [] if open_key.is_active else outdated_lists(replica)
     problems = context.process.node_problems(open_key.chain_id)
+    obstacle = waiting_for(open_key)
 
     nodes = open_key.nodes.by_replica
     foreign_node = node_served_elsewhere(nodes, seconds=0)  # However briefly it has kept the replicas waiting.
@@ -81,7 +83,7 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         key_id=open_key.key_id,
         is_active=open_key.is_active or any(guard.report.phase is GuardPhase.ARMED for guard in guards.values()),
         signers=() if open_key.roster is None else tuple(member.id for member in open_key.roster.members),
-        waiting_for=text_of(waiting_for(open_key)),
+        waiting_for=text_of(obstacle),
         pub_key=open_key.pub_key.hex(),
         members=tuple(others.members),
         peer_list_error=explain_outdated(outdated) if outdated else "",
@@ -97,6 +99,8 @@ def _key_history(context: Context, open_key: OpenKey) -> KeyHistory:
         has_rpc=bool(open_key.config.rpc),
         rpc_lag=on_chain.trouble if on_chain.is_behind else "",
         lacks_block_source=open_key.lacks_block_source,
+        lacks_needed_sentry=open_key.lacks_needed_sentry,
+        awaits_confirmation=isinstance(obstacle, QuorumAwaitsProof),
         initial_watermarks={member: guard.report.state_file_signature for member, guard in guards.items()},
         guard_errors={member: guard.report.reason for member, guard in guards.items() if guard.report.reason},
         highest_vote=open_key.guards.highest_vote,

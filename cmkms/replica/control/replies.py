@@ -125,6 +125,8 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
         has_rpc: Whether `rpc` is configured at all.
         rpc_lag: Why the RPC node is considered to be behind. Empty if it is up to date.
         lacks_block_source: Whether only an operator could supply proof, because nothing shows the chain's blocks.
+        lacks_needed_sentry: Whether the chain needs the key, and no sentry can waive proof for it.
+        awaits_confirmation: Whether a vote is being held, and the status advises confirming its height.
         initial_watermarks: The initial watermark that each replica found in its home directory.
         guard_errors: The guards that refuse to start, each with the reason.
         highest_vote: The highest vote that any guard has accepted.
@@ -157,6 +159,8 @@ class KeyHistory(Struct, frozen=True, kw_only=True):
     has_rpc: bool
     rpc_lag: str = field(name="behind")
     lacks_block_source: bool = False
+    lacks_needed_sentry: bool = False
+    awaits_confirmation: bool = False
     initial_watermarks: dict[str, InitialWatermark] = field(name="found")
     guard_errors: dict[str, str] = field(name="refused")
     highest_vote: HRS = field(name="stands")

@@ -6,7 +6,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.core.guard.observation import ByNode, ChainObservation
-from cmkms.core.guard.proof_rule import chain_awaits_key, may_accept, starts_from_state_file
+from cmkms.core.guard.proof_rule import chain_awaits_key, may_accept, shows_stall, starts_from_state_file
 from cmkms.core.guard.record_format import GuardRecord
 from cmkms.core.guard.trust import Trust
 from cmkms.core.votes.hrs import HRS, NEVER, Step
@@ -133,6 +133,12 @@ class Case:
         nodes = tuple(self._nodes.items())
         is_waived = chain_awaits_key(self.trust, nodes, local.record, self.asked.height, local.endpoints)
         return is_waived and not self.has_unknown_vote
+
+    @property
+    def is_deadlocked(self) -> bool:
+        """Whether the chain is waiting for this vote, and yet the exception for a needed key does not apply."""
+        is_stalled = shows_stall(self.trust, tuple(self._nodes.items()), self.asked.height, self._local.endpoints)
+        return is_stalled and not self.is_committed and not self.chain_awaits_key
 
     @property
     def is_confirmed(self) -> bool:

@@ -42,7 +42,6 @@ from cmkms.keys.consensus import KeyInShares, key_problem
 from cmkms.keys.guard_files import GuardFiles, read_home_state, roster_to_join
 from cmkms.keys.state_file import SignState, initial_watermark
 from cmkms.monitoring.on_chain import OnChain
-from cmkms.monitoring.times import unix
 from cmkms.problems import Problem
 from cmkms.problems.guards import LocalGuardIsNew
 from cmkms.problems.membership import Inactive
@@ -52,6 +51,7 @@ from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.key.availability import Availability
 from cmkms.replica.key.catch_up import CatchUp
 from cmkms.replica.key.chain_outlook import RpcChainOutlook
+from cmkms.replica.key.chain_progress import ChainProgress
 from cmkms.replica.key.conflicting_cluster import ConflictingCluster
 from cmkms.replica.key.custody import KeyCustody
 from cmkms.replica.key.guard_transport import GuardTransport
@@ -215,8 +215,9 @@ class OpenKey:
             guards, signatures, rpc.ask, environment, send, in_shares=sharing is not None
         )
         self.outlook: Final = RpcChainOutlook(rpc, environment, partial(ports.recent.block_seconds, self.chain_id))
+        self._progress = ChainProgress(environment, self.outlook.block_seconds)
         self.proof_forecast: Final = ProofForecast(
-            guards, self.filters, rpc, environment, self.outlook.block_seconds, opened.reason
+            guards, self.filters, rpc, environment, self._progress, opened.reason
         )
         self.skipped_heights: Final = SkippedHeights(guards, self.filters, self.proof_forecast, send, log)
         self.highest_request = 0  # The highest height that nodes have requested from any replica before activation.
@@ -309,7 +310,7 @@ class OpenKey:
     def _forget_endpoint(self, name: str) -> None:
         """Discard what an endpoint has shown. It may have been removed for being on another chain, or for lying."""
         self.on_chain.forget(name)
-        self.proof_forecast.forget(name)
+        self._progress.forget(name)
         self.outlook.forget(name)
         # The verifier keeps each endpoint's latest observations, so overwrite them with empty ones.
         verifier = self.guard.verifier
@@ -596,16 +597,13 @@ class OpenKey:
 
     def _note_tip(self, node: str, observation: ChainObservation) -> None:
         if signs_for(self.key_id, observation.chain_id):
-            block_time = None if observation.is_lagging else observation.newest_at
-            self.proof_forecast.saw_tip(node, observation.newest, block_time)
+            self._progress.observe(node, observation)
 
     def observe_report(self, node: str, reported: OnChain, precommits: Iterable[tuple[bytes, bytes]]) -> None:
         """Handle the result of polling a node (see `OnChainSignatures.observe_node`)."""
         self.on_chain.observe_node(node, reported, precommits)
         self.outlook.observe_endpoint(node, reported, self.guards.report.hrs.height)
-        if reported.has_responded:
-            block_time = None if reported.is_behind else unix(reported.block_time)
-            self.proof_forecast.saw_tip(node, reported.height, block_time)
+        self._progress.observe_poll(node, reported)
         if self.on_chain.is_confirming:
             self._is_step_due = True
 

@@ -4,8 +4,8 @@ The prediction is only for display, but a guard that joins the cluster goes by t
 """
 
 import math
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from enum import Enum, auto
+from typing import Final
 
 from cmkms.cluster.peers.messages import MAX_UNIX_TIME
 from cmkms.common.reports import ProofReason, UnverifiedGuard
@@ -17,13 +17,10 @@ from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.replica.filters.ruling import Action
 from cmkms.replica.filters.vote_case import Case
 from cmkms.replica.filters.vote_filters import VoteFilters
+from cmkms.replica.key.chain_progress import ChainProgress
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Environment, RpcNodes
 
-_HALT_BLOCKS: Final = 4
-"""How many block times may pass while a chain still counts as advancing. A block's timestamp is one block old."""
-_HALT_SECONDS: Final = 4.0
-"""The lower bound on that time, for fast chains."""
 _OVERDUE_BLOCKS: Final = 10
 """For how many blocks an advancing chain may fail to supply the proof, as it does while this host's clock is ahead."""
 _OVERDUE_SECONDS: Final = 30.0
@@ -34,22 +31,26 @@ _MAX_PROBE_SECONDS: Final = 15.0
 """The interval at which the doubling stops."""
 
 
-class _Tip(NamedTuple):
-    """An endpoint's latest block, and the monotonic time since which it has had no other."""
+class Prospect(Enum):
+    """Where the proof that the guards lack can come from."""
 
-    height: int
-    since: float
+    NEW_BLOCK = auto()
+    """The chain is advancing."""
+    CONFIRMATION = auto()
+    """The chain is known to be halted, or nothing can show its blocks. Only then is a confirmation advised."""
+    UNKNOWN = auto()
+    """The endpoints are silent or behind, or their blocks have not supplied the proof in time."""
 
 
 class ProofForecast:
-    """Follows one key's guards and the progress of its chain.
+    """Follows one key's guards, and watches its chain while they need proof.
 
     Args:
         guards: The key's guards.
         filters: The local guard's filters.
         rpc: The chain's endpoints.
         environment: The clocks.
-        block_seconds: Returns the chain's usual block time.
+        progress: What the nodes show of the chain.
         reason: Why the local guard may have lost votes when it was opened.
     """
 
@@ -59,7 +60,7 @@ class ProofForecast:
         filters: VoteFilters,
         rpc: RpcNodes,
         environment: Environment,
-        block_seconds: Callable[[], float],
+        progress: ChainProgress,
         reason: ProofReason,
     ) -> None:
         self._guards = guards
@@ -67,11 +68,9 @@ class ProofForecast:
         self._filters = filters
         self._rpc = rpc
         self._clock = environment.clock
-        self._wall = environment.wall
-        self._block_seconds = block_seconds
+        self._progress = progress
         self._reason: ProofReason | None = reason
         """Why the guard has its doubt, or None if it has been without one since it was opened."""
-        self._tips: dict[str, _Tip] = {}
         self._probed_at = -math.inf
         self._awaiting_proof_since = math.inf
         """Since when some guard has been waiting for proof, or infinity if none is."""
@@ -79,28 +78,6 @@ class ProofForecast:
         """The local guard as of the last `update`, or None if it has lost no votes."""
 
     # ----------------------------------------------------------------------------------------------------------- events
-
-    def saw_tip(self, node: str, height: int, block_time: float | None) -> None:
-        """Note an endpoint's latest block, and estimate since when it has been the latest.
-
-        `block_time` is None if it is unknown, or if the endpoint is behind.
-        """
-        previous_tip = self._tips.get(node)
-        now = self._clock()
-        if previous_tip is not None and height == previous_tip.height:
-            return
-        if block_time is None:
-            # Such a block is not recent, but a first report, which a relay sends from memory, shows no halt either.
-            since = now if previous_tip is None else -math.inf
-        elif previous_tip is not None and height > previous_tip.height:
-            since = now  # We have seen the chain advance, so the block's timestamp is not needed.
-        else:
-            block_age = max(0.0, self._wall() - block_time)
-            since = now - block_age
-        self._tips[node] = _Tip(height, since)
-
-    def forget(self, node: str) -> None:
-        self._tips.pop(node, None)
 
     def saw_unknown_vote(self) -> None:
         self._reason = ProofReason.UNKNOWN_VOTE
@@ -143,19 +120,36 @@ class ProofForecast:
         record = self._guards.local.record
         if record is not None and self._is_probe_due(now):
             self._probe(record, now)
+        # Every replica gathers its own evidence of a halt, even if only the other guards are waiting.
+        if not self._progress.is_advancing and self._is_any_guard_waiting:
+            self._rpc.watch()
+
+    @property
+    def _is_any_guard_waiting(self) -> bool:
+        """Whether a guard is holding or skipping a height, or would hold the next vote."""
+        if any(guard.report.skipped for guard in self._guards.all.values()):
+            return True
+        return any(guard.needs_proof_at for guard in self.unverified.values())
 
     def _probe(self, record: GuardRecord, now: float) -> None:
         """Ask the endpoints for the key's votes at the height in progress, unless all of them are too far ahead."""
         guard_height = record.hrs.height
-        tip_heights = [tip.height for tip in self._tips.values()]
+        tip_heights = self._progress.heights
         # After a reset, an endpoint that is ahead may be on the old chain, whose votes would block the new one.
         last_height = guard_height if self._guards.membership.reset else max([guard_height, *tip_heights])
         # An endpoint shows the votes at a height only until it has committed that height. Once all are past the guard's
         # height, the query matters only if an operator may have to confirm the next one.
-        highest_useful_tip = last_height if self.needs_operator else guard_height
+        highest_useful_tip = last_height if self._may_need_operator else guard_height
         if min(tip_heights, default=0) <= highest_useful_tip:
             self._probed_at = now
             self._rpc.ask(min(last_height + 1, MAX_HEIGHT))
+        elif not self._rpc.powers:
+            self._rpc.query_power(0)
+
+    @property
+    def _may_need_operator(self) -> bool:
+        """Whether a new block is uncertain. Recent blocks promise no further one if the chain needs this key."""
+        return self.prospect is not Prospect.NEW_BLOCK or any(report.is_needed for report in self._rpc.powers)
 
     def _is_probe_due(self, now: float) -> bool:
         if not self._verifier.trust.has_doubt:
@@ -172,17 +166,29 @@ class ProofForecast:
     # ---------------------------------------------------------------------------------------------------------- queries
 
     @property
-    def is_advancing(self) -> bool:
-        """Whether an endpoint has shown a recent block."""
-        last_block_at = max((tip.since for tip in self._tips.values()), default=-math.inf)
-        block_age = self._clock() - last_block_at
-        return block_age <= max(_HALT_BLOCKS * self._block_seconds(), _HALT_SECONDS)
+    def prospect(self) -> Prospect:
+        """Where proof can come from. Every advice to confirm a height depends on this."""
+        progress = self._progress
+        has_block_source = bool(self._rpc.names or progress.heights)
+        if not has_block_source or self._is_deadlocked or progress.is_halted(self._guards.report.hrs.height):
+            return Prospect.CONFIRMATION
+        overdue_at = self._awaiting_proof_since + max(_OVERDUE_BLOCKS * progress.block_seconds(), _OVERDUE_SECONDS)
+        is_block_expected = progress.is_advancing and self._clock() < overdue_at
+        return Prospect.NEW_BLOCK if is_block_expected else Prospect.UNKNOWN
 
     @property
-    def needs_operator(self) -> bool:
-        """Whether an operator must supply the proof, because the chain is halted or has not supplied it in time."""
-        overdue_at = self._awaiting_proof_since + max(_OVERDUE_BLOCKS * self._block_seconds(), _OVERDUE_SECONDS)
-        return not self.is_advancing or self._clock() >= overdue_at
+    def _is_deadlocked(self) -> bool:
+        """Whether the chain is waiting for this key's vote while the guards are waiting for a new block."""
+        record = self._guards.local.record
+        if record is None or self.reported is None:
+            return False
+        if any(guard.report.is_intact for guard in self._guards.peers.values()):
+            return False  # That peer may be signing with members that this replica does not reach.
+        return self._next_case(record).is_deadlocked
+
+    def is_committed(self, height: int) -> bool:
+        """Return True if a node has shown the block at `height`. After a reset, that may be the old chain's."""
+        return not self._guards.membership.reset and max(self._progress.heights, default=0) >= height
 
     @property
     def chain_awaits_key(self) -> bool:
@@ -212,7 +218,7 @@ class ProofForecast:
     def _next_case(self, record: GuardRecord) -> Case:
         """Predict which vote a node will request next, and return the facts on which the filters would decide it."""
         watermark = record.hrs
-        chain_height = max((tip.height for tip in self._tips.values()), default=None)
+        chain_height = max(self._progress.heights, default=None)
         # Our precommit ends a height, unless the chain has yet to commit that height and may need another round.
         is_height_uncommitted = chain_height == watermark.height - 1
         is_height_finished = watermark.step is Step.PRECOMMIT and not is_height_uncommitted

@@ -16,15 +16,22 @@ from cmkms.monitoring.health import Participant
 from cmkms.monitoring.logs import Log
 from cmkms.monitoring.repeat_filter import RepeatFilter
 from cmkms.problems.guards import GuardAwaitsProof, SentriesSilent
-from cmkms.problems.signing import ConfirmationNeeded, QuorumAwaitsBlock, QuorumAwaitsProof
+from cmkms.problems.signing import (
+    ConfirmationNeeded,
+    HeightSkipped,
+    QuorumAwaitsBlock,
+    QuorumAwaitsProof,
+    QuorumSeesNoBlock,
+    SkippedHeightHalts,
+)
 from cmkms.replica.filters.ruling import Action
 from cmkms.replica.filters.vote_filters import VoteFilters
-from cmkms.replica.key.proof_forecast import ProofForecast
+from cmkms.replica.key.proof_forecast import ProofForecast, Prospect
 from cmkms.replica.membership.guard_set import GuardSet
 from cmkms.replica.ports import Send
 
 STANDING_SECONDS: Final = 15.0
-"""How long before we assume a chain is halted. A live chain requests the next, signable height sooner."""
+"""How long a skipped height is routine. On a live chain, the node requests the next, signable height sooner."""
 SECOND_CONFIRMATION_SECONDS: Final = 600.0
 """How long an operator's confirmation waits for a second one, where the roster requires two."""
 
@@ -162,21 +169,31 @@ class SkippedHeights:
         would_proof_complete_quorum = 0 < shortfall <= len(held_heights)
         if not would_proof_complete_quorum:
             return None
-        if not self._proof.needs_operator:
-            return QuorumAwaitsBlock()
-        return QuorumAwaitsProof(self._guards.chain_id, max(held_heights))
+        match self._proof.prospect:
+            case Prospect.NEW_BLOCK:
+                return QuorumAwaitsBlock()
+            case Prospect.UNKNOWN:
+                return QuorumSeesNoBlock()
+            case Prospect.CONFIRMATION:
+                return QuorumAwaitsProof(self._guards.chain_id, max(held_heights))
 
-    def forecast(self, available: Collection[str], needed: int) -> ConfirmationNeeded | None:
-        """Return a problem if the `available` members would hold the next vote until an operator confirms it."""
+    def forecast(self, available: Collection[str], needed: int) -> QuorumAwaitsBlock | None:
+        """Return a problem if the `available` members would hold the next vote, and no new block is expected."""
         unverified = self._proof.unverified
         unverified_guards = [unverified[member] for member in available if member in unverified]
         held_heights = [guard.needs_proof_at for guard in unverified_guards if guard.needs_proof_at]
         if not held_heights:
             return None
         has_quorum_without_them = len(available) - len(held_heights) >= needed
-        if has_quorum_without_them or not self._proof.needs_operator:
+        if has_quorum_without_them:
             return None
-        return ConfirmationNeeded(self._guards.chain_id, max(held_heights))
+        match self._proof.prospect:
+            case Prospect.NEW_BLOCK:
+                return None
+            case Prospect.UNKNOWN:
+                return QuorumSeesNoBlock()
+            case Prospect.CONFIRMATION:
+                return ConfirmationNeeded(self._guards.chain_id, max(held_heights))
 
     @property
     def silent_sentries_problem(self) -> SentriesSilent | None:
@@ -203,13 +220,16 @@ class SkippedHeights:
             self._skipping_since = self._others.clock()
 
     @property
-    def blocking_height(self) -> int:
-        """The skipped height if the chain appears to be halted there, otherwise 0."""
+    def skip_problem(self) -> HeightSkipped | None:
+        """The problem with a height that the guards have been skipping for long, unless the chain has moved on."""
         height = self._skipped_height
         if not height or self._others.clock() < self._skipping_since + STANDING_SECONDS:
-            return 0
+            return None
         is_still_skipped = height == _highest_skipped_height(self._guards.report, self._guards.peers)
-        return height if is_still_skipped else 0
+        if not is_still_skipped or self._proof.is_committed(height):
+            return None
+        kind = SkippedHeightHalts if self._proof.prospect is Prospect.CONFIRMATION else HeightSkipped
+        return kind(self._guards.chain_id, height)
 
 
 def _highest_skipped_height(own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:

@@ -7,6 +7,7 @@ from cmkms.core.guard.observation import ChainObservation, VoteObservation
 from cmkms.core.votes.hrs import HRS, Step
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import rfc3339
+from cmkms.nodes.rpc_observer import PowerReport
 from tests.sim.commands.ledger import Vote
 from tests.sim.commands.successors import signature_of
 from tests.support.votes import CHAIN
@@ -107,7 +108,7 @@ class ChainRpc:
     """The `RpcNodes` of one process."""
 
     standstills = blocks = MappingProxyType({})
-    identifying = powers = ()
+    identifying = ()
 
     def __init__(self, chain, process, _key):
         self._chain = chain
@@ -115,6 +116,7 @@ class ChainRpc:
         self.names = () if chain.source == "none" else (chain.source,)
         self.are_all_own = chain.source == "own"
         self.reports = {}
+        self.powers = ()
 
     def start(self, listener):
         self._listener = listener
@@ -133,8 +135,9 @@ class ChainRpc:
     def skip(self, _height):
         """Do nothing, because reading a commit costs nothing here."""
 
-    def query_power(self, _height):
-        """Do nothing, because only a second node needs the result."""
+    def query_power(self, height):
+        needs_key = None if self._chain.endpoint == "down" else self._chain.needs_key
+        self.powers = [PowerReport(height, needs_key) for _ in self.names]
 
     def problems(self, **_):
         return ()

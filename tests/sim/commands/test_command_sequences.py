@@ -53,6 +53,29 @@ def test_exception_no_new_block_is_reproduced_and_excused():
         assert any(line.endswith(f"prevote at 2/0 for {block}: signed") for line in outcome.log)
 
 
+@pytest.mark.parametrize(("deployment", "is_advised"), [("1-sentry-needed", True), ("1-sentry", False)])
+def test_reclaim_advises_a_confirmation_only_if_no_block_can_come(deployment, is_advised):
+    outcome = run(Plan.parse(deployment, "export 0 tmkms; successor 0; blocks 2; reclaim 0 without"))
+    assert not [line for line in outcome.log if " failed: " in line]
+    assert any("allow-height" in line for line in outcome.log) is is_advised
+
+
+@pytest.mark.parametrize(
+    ("deployment", "members", "is_refused"),
+    [
+        ("3-own-needed", "0", True),
+        ("3-own-needed", "01", False),
+        ("3-sentry-needed", "0", False),
+        ("3-own", "0", False),
+    ],
+)
+def test_membership_change_is_refused_only_if_it_would_halt_the_chain(deployment, members, is_refused):
+    outcome = run(Plan.parse(deployment, f"blocks 1; change_members 0 {members}; blocks 5"))
+    assert any("this change would halt" in line for line in outcome.log) is is_refused
+    last_request = [line for line in outcome.log if " precommit at " in line][-1]
+    assert last_request.endswith("for A: signed")
+
+
 def test_replica_survives_a_ballot_in_which_every_connected_member_has_lost_its_guard():
     first_loss = "replace_guard 1; start 1; during_next_command 6 cut 2; change_members 012 012"
     outcome = run(Plan.parse("3-own", f"{first_loss}; replace_guard 0; start 0; change_members 1 012", seed=1160))

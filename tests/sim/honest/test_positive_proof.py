@@ -13,14 +13,17 @@ from tests.sim.cluster.shorthands import restart, stop_node
 from tests.sim.honest.shorthands import DEPLOYMENTS, do, rebooted, signing
 from tests.support.votes import CHAIN, prevote
 
+WAIT = "wait"
+
 
 def healths(life):
     return [process.health() for process in life.cluster.running]
 
 
 def advice(life):
-    """Return the commands that the replicas recommend, where None means that a replica reports no outage."""
-    return {None if health.can_sign else " ".join(health.verdict.command.command) for health in healths(life)}
+    """Return the commands that the replicas recommend. None means no outage, and `WAIT` an outage without a command."""
+    commands = {(health.can_sign, health.verdict.command) for health in healths(life)}
+    return {None if can_sign else " ".join(remedy.command) if remedy else WAIT for can_sign, remedy in commands}
 
 
 @DEPLOYMENTS
@@ -34,6 +37,8 @@ def test_reboot_on_a_moving_chain_costs_one_block(tmp_path, size, threshold):
 def test_vote_on_a_halted_chain_is_held_until_an_operator_confirms(tmp_path, size, threshold):
     life = rebooted(tmp_path, size, threshold, trouble="")
     asked = life.node.ask(prevote(4))
+    life.cluster.run(8)
+    assert advice(life) == {WAIT}
     life.cluster.run(12)
     assert (asked.answer, advice(life)) == (None, {f"cmkms chain allow-height {CHAIN} 4"})
     assert do(life, "open", height=4)["ok"]
@@ -45,7 +50,7 @@ def test_confirmation_works_after_the_chain_has_moved_on(tmp_path, size, thresho
     life = rebooted(tmp_path, size, threshold)
     assert not any(life.block() for _ in range(4))
     assert life.node.asked[-1].took < 0.1
-    assert advice(life) == {f"cmkms chain allow-height {CHAIN} 7"}
+    assert advice(life) == {WAIT}
     assert {(health.verdict.code, health.held) for health in healths(life)} == {("awaiting-proof", "verification")}
     assert not do(life, "open", height=4)["needs_second_replica"]
     assert life.block()
@@ -82,7 +87,7 @@ def test_replica_that_did_not_reboot_reports_the_outage_too(tmp_path):
     life.cluster.start(*others)
     life.cluster.run(3)
     assert not life.block()
-    assert advice(life) == {f"cmkms chain allow-height {CHAIN} 4"}
+    assert advice(life) == {WAIT}
 
 
 def test_one_unproven_guard_costs_only_the_fault_tolerance(tmp_path):

@@ -15,6 +15,7 @@ from cmkms.monitoring.verdict import Outcome
 from cmkms.problems.signing import ConfirmationCanceled
 from tests.sim.cluster.operators import change, renew_guard
 from tests.sim.cluster.shorthands import restart, stop_node
+from tests.sim.honest.scenario import Life
 from tests.sim.honest.shorthands import DEPLOYMENTS, do, rebooted, signing
 from tests.sim.honest.snapshots import Validator
 from tests.support.votes import CHAIN, prevote
@@ -46,9 +47,8 @@ def shown(chain):
 
 
 @DEPLOYMENTS
-@pytest.mark.parametrize("trouble", ["", "silent", "behind"])
-def test_confirmation_is_suggested_before_the_node_returns_and_then_lets_it_vote(tmp_path, size, threshold, trouble):
-    life = halted(rebooted(tmp_path, size, threshold, trouble))
+def test_confirmation_is_suggested_before_the_node_returns_and_then_lets_it_vote(tmp_path, size, threshold):
+    life = halted(rebooted(tmp_path, size, threshold, trouble=""))
     assert (commands(life), {one.can_sign for one in statuses(life)}) == ({f"{CONFIRM} 4"}, {False})
     assert shown(statuses(life)[0]) == (Outcome.CONFIRMATION_NEEDED, "unverified at 3")
     do(life, "open", height=4)
@@ -56,8 +56,39 @@ def test_confirmation_is_suggested_before_the_node_returns_and_then_lets_it_vote
     assert life.block()
 
 
+def test_silent_sentry_is_no_evidence_of_a_halt_but_a_confirmation_still_works(tmp_path):
+    life = halted(rebooted(tmp_path, trouble="silent"))
+    assert commands(life) == {None}
+    assert {(one.verdict.code, one.can_sign, one.verdict.passes_check) for one in statuses(life)} == {
+        ("awaiting-proof", False, False)
+    }
+    do(life, "open", height=4)
+    assert life.block()
+
+
+def test_confirmation_is_suggested_at_once_if_the_chain_waits_for_a_key_without_a_waiver(tmp_path):
+    life = signing(tmp_path)
+    life.chain.needs_key = True
+    import_a_state(life)
+    life.cluster.run(2)
+    assert commands(life) == {f"{CONFIRM} 4"}
+
+
+def test_own_node_of_a_needed_key_must_be_watched_before_a_confirmation_is_suggested(tmp_path):
+    """That node may have been restored with the replica, and be about to catch up."""
+    life = Life(tmp_path, 1, 1, "own", forgets=True)
+    life.chain.needs_key = True
+    assert all(life.block() for _ in range(3))
+    life.node.give_up()
+    restart(life.cluster)
+    asked = life.node.ask(prevote(4))
+    life.cluster.run(8)
+    assert commands(life) == {None}
+    assert (commands(halted(life)), asked.answer) == ({f"{CONFIRM} 4"}, None)
+
+
 def test_warning_returns_if_the_node_restarts_before_its_vote(tmp_path):
-    life = halted(rebooted(tmp_path))
+    life = halted(rebooted(tmp_path, trouble=""))
     do(life, "open", height=4)
     life.node.connect("node-0")
     life.cluster.run(2)
@@ -77,7 +108,7 @@ def test_status_names_the_node_whose_exit_canceled_the_confirmation(tmp_path):
     def warning():
         return status(replica).warnings.get(ConfirmationCanceled.code)
 
-    life = halted(rebooted(tmp_path))
+    life = halted(rebooted(tmp_path, trouble=""))
     replica = life.cluster.process("node-0")
     crash()
     assert warning() is None
@@ -111,7 +142,7 @@ def test_guard_that_alone_accepted_a_vote_is_not_shown_at_that_height(tmp_path):
 
 
 def test_confirmation_is_suggested_if_one_guard_refuses_while_the_others_still_wait_for_a_sentry(tmp_path):
-    life = halted(rebooted(tmp_path))
+    life = halted(rebooted(tmp_path, trouble=""))
     life.node.connect("node-0")
     life.cluster.run(2)
     early = life.cluster.process("node-1").open_key
@@ -157,12 +188,12 @@ def suggestions(life, blocks):
     return found
 
 
-def test_advancing_chain_gets_half_a_minute_to_supply_the_proof(tmp_path):
+def test_no_confirmation_is_suggested_if_an_advancing_chain_fails_to_supply_the_proof(tmp_path):
     life = rebooted(tmp_path, trouble="")
     life.chain.began = ClockAhead(life.chain.began)
     found = suggestions(life, 36)
-    assert found[2:27] == [({None}, {"awaiting-proof"})] * 25
-    assert found[-1] == ({f"{CONFIRM} {life.chain.height - 1}"}, {"awaiting-proof"})
+    assert found[2:] == [({None}, {"awaiting-proof"})] * 34
+    assert all("clock" in one.verdict.advice for one in statuses(life))
 
 
 class ClockAhead(dict):

@@ -8,7 +8,8 @@ from cmkms.cluster.peers.messages import UnsignedHeight
 from cmkms.core.guard.trust_transitions import Confirmed
 from cmkms.monitoring.health import Participant
 from cmkms.problems.guards import GuardAwaitsProof, Offline
-from cmkms.problems.signing import QuorumAwaitsBlock
+from cmkms.problems.signing import QuorumAwaitsBlock, QuorumSeesNoBlock
+from cmkms.replica.key.proof_forecast import Prospect
 from cmkms.replica.key.skipped_heights import SkippedHeights
 from tests.support.votes import CHAIN
 
@@ -33,7 +34,7 @@ class Guards:
         self.roster = SimpleNamespace(min_reports=2)
         self.report = SimpleNamespace(roster_id=1, custody=None)
         self.local = SimpleNamespace(verifier=SimpleNamespace(apply=self.events.append))
-        self.proof = SimpleNamespace(update=lambda: None, needs_operator=True)
+        self.proof = SimpleNamespace(update=lambda: None, prospect=Prospect.CONFIRMATION)
         self.logged = []
         log = SimpleNamespace(warning=lambda _event, **fields: self.logged.append(fields["replica"]))
         self.heights = SkippedHeights(self, None, self.proof, lambda _member, message: self.sent.append(message), log)
@@ -108,7 +109,11 @@ def test_confirmation_is_advised_only_if_it_would_restore_the_quorum(problems, h
     assert (problem and problem.height) == height
 
 
-def test_no_confirmation_is_advised_while_a_new_block_is_expected():
+@pytest.mark.parametrize(
+    ("prospect", "expected"), [(Prospect.NEW_BLOCK, QuorumAwaitsBlock()), (Prospect.UNKNOWN, QuorumSeesNoBlock())]
+)
+def test_no_confirmation_is_advised_without_evidence_of_a_halt(prospect, expected):
     guards = Guards()
-    guards.proof.needs_operator = False
-    assert guards.heights.quorum_problem([Participant("", GuardAwaitsProof(8))], 1) == QuorumAwaitsBlock()
+    guards.proof.prospect = prospect
+    problem = guards.heights.quorum_problem([Participant("", GuardAwaitsProof(8))], 1)
+    assert (problem, problem.remedy) == (expected, None)

@@ -6,7 +6,7 @@ chain is already active.
 """
 
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,7 @@ import typer
 from cmkms.cli.commands.cluster.activation_options import ActivationOptions
 from cmkms.cli.commands.cluster.cutover import run_pending_cutover
 from cmkms.cli.commands.cluster.pending_chains import PendingChains, chains_to_activate
-from cmkms.cli.commands.cluster.resume import point_to_confirmation, resume_active_chain
+from cmkms.cli.commands.cluster.resume import resume_active_chain
 from cmkms.cli.commands.cluster.starting_point import (
     ASKING_SECONDS,
     StartingPoint,
@@ -29,6 +29,7 @@ from cmkms.cli.commands.cluster.starting_point import (
     other_signer,
     parse_above,
 )
+from cmkms.cli.commands.cluster.verdicts import held_chains, print_verdicts
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.open_chains import saved_config
@@ -46,8 +47,6 @@ from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.nodes.rpc.schedule import INACTIVE_SECONDS
 from cmkms.nodes.rpc.standing import Standing
-from cmkms.problems import Problem
-from cmkms.problems.commands import NoBlockToWaitFor, NoBlockWithoutKey
 from cmkms.problems.host import NoBlockSource
 from cmkms.replica.control.replies import (
     KeyHistory,
@@ -154,9 +153,6 @@ def activate(
     # The first vote may have to wait for a failing RPC endpoint.
     _warn((history.chain_id, f"rpc: {problem}") for history in histories for problem in history.rpc_problems)
     _warn((history.chain_id, str(NoBlockSource())) for history in histories if history.lacks_block_source)
-    reasons = chains.apply_to_ready(lambda history: _why_unproven(history, points[history.key_id], options))
-    unproven = {chain: str(reason) for chain, reason in reasons.items() if reason}
-    _warn(unproven.items())
     if not chains.is_single:
         _skip_chains_with_warnings(chains, points)
     for key_id in chains.ready:
@@ -168,8 +164,8 @@ def activate(
         keys = "this key" if chains.is_single else "these keys"
         ask_operator(f"Have you permanently stopped every other signer for {keys}?", yes=options.yes)
         _activate(replica, chains, points, options, require_request)
-        chains.poll_until(lambda history: _require_active(history, awaits_operator=history.key_id in unproven))
-        _print_activated(chains, unproven)
+        chains.poll_until(_require_active)
+        _print_activated(chains, home)
 
     _warn(((name, reason) for name, reason in chains.problems.items() if name not in already_reported), "failed")
     if chains.problems:
@@ -250,18 +246,6 @@ def _starting_point(options: ActivationOptions, history: KeyHistory) -> Starting
     if error is not None and _chain_needs_validator(options.home, history):
         raise error
     return point
-
-
-def _why_unproven(history: KeyHistory, point: StartingPoint, options: ActivationOptions) -> Problem | None:
-    """Return why the guards would wait for a confirmation after this activation, or None."""
-    if options.never_signed or point.is_from_state_file:
-        return None
-    if history.lacks_block_source:
-        return NoBlockToWaitFor()
-    chain = _chain_config(options.home, history.key_id)
-    if chain is None or chain.sign_without_proof:
-        return None
-    return NoBlockWithoutKey() if _chain_needs_validator(options.home, history) else None
 
 
 def _chain_config(home: str | None, key_id: KeyId) -> ChainConfig | None:
@@ -354,26 +338,24 @@ def _activate(
     chains.poll_until(request_activation, "activating")
 
 
-def _print_activated(chains: PendingChains, unproven: Collection[KeyId]) -> None:
+def _print_activated(chains: PendingChains, home: str | None) -> None:
     """Say which members can now sign for which chains, and what any of those chains is still waiting for."""
-    for chain in chains.ready:
-        if chain in unproven:
-            typer.echo(printable(f"done: {chain} is active, and needs a confirmation before it signs"))
-            history = chains.histories[chain]
-            point_to_confirmation(history, max(history.requested_height, history.highest_vote.height + 1))
-    ready = [chain for chain in chains.ready if chain not in unproven]
-    signing = ((", ".join(chains.histories[chain].signers), chain) for chain in ready)
-    for members, names in group_by_text(signing).items():
+    histories = [chains.histories[chain] for chain in chains.ready]
+    held = held_chains(home, {history.chain_id for history in histories})
+    signing = [history for history in histories if history.chain_id not in held]
+    for members, names in group_by_text((", ".join(history.signers), history.key_id) for history in signing).items():
         typer.echo(f"done: {members} can sign for {name_some(names)}")
-    _warn((chain, reason) for chain in ready if (reason := chains.histories[chain].waiting_for))
-    _warn((chain, _NO_NODE) for chain in ready if not chains.histories[chain].chain_node_count)
+    if held:
+        typer.echo(printable(f"done: activated {name_some([*held])}"))
+    print_verdicts(held)
+    _warn((history.key_id, _NO_NODE) for history in signing if not history.chain_node_count)
 
 
-def _require_active(history: KeyHistory, *, awaits_operator: bool) -> None:
+def _require_active(history: KeyHistory) -> None:
     """Raise NotYetError until the key can sign, or lacks only a confirmation or its chain's first block."""
     if not history.is_active:
         raise NotYetError(history.waiting_for or "its guards are not ready yet")
     has_no_blocks = history.rpc_responds and not history.latest_block
-    lacks_only_proof = history.skipped_height > 0 and (has_no_blocks or awaits_operator)
-    if history.waiting_for and not lacks_only_proof:
+    awaits_first_block = history.skipped_height > 0 and has_no_blocks
+    if history.waiting_for and not history.awaits_confirmation and not awaits_first_block:
         raise NotYetError(history.waiting_for)

@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.commands.cluster.approval import approve, require_signing_to_resume
 from cmkms.cli.commands.cluster.relay_step import print_relay_step
 from cmkms.cli.deadline import Deadline, NotYetError, settled
 from cmkms.cli.home_setup import command_for_home
@@ -70,6 +70,8 @@ def add(
     joining = [peer.id for peer in new.values() if not _is_member(peer, cluster)]
     if joining:
         require_active(home, {*map(chain_of, cluster.members)}, distrusted=joining)
+        for key_id, members in cluster.members.items():
+            require_signing_to_resume(ReplicaClient(home, chain_of(key_id)), members, {*members, *joining}, joining)
     own_entry = _entry_for_first_peers(home, cluster, new.values())
     confirm("Continue?", yes=yes)
 
@@ -230,6 +232,8 @@ def remove(
         names = ", ".join(sorted(unknown))
         raise OperatorError(f"unknown or already removed: {names}; {_describe_members(cluster)}")
     require_active(home, {*map(chain_of, cluster.members)}, distrusted=removed)
+    for key_id, members in cluster.members.items():
+        require_signing_to_resume(ReplicaClient(home, chain_of(key_id)), members, {*members} - removed)
     # Show one line for each chain. Reversing the keys lets its first one overwrite the others.
     members_by_chain = {chain_of(key): members for key, members in reversed(cluster.members.items())}
     for chain, members in members_by_chain.items():

@@ -17,7 +17,9 @@ from cmkms.cli.deadline import Deadline, NotYetError, WaitAbortedError
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import printable
 from cmkms.core.errors import OperatorError
+from cmkms.core.guard.roster_id import majority
 from cmkms.core.votes.names import ChainId, KeyId
+from cmkms.problems.commands import ChangeNeedsSentry
 from cmkms.replica.control.replies import (
     PlanReply,
     Progress,
@@ -25,6 +27,7 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import (
     ApproveChange,
+    GetKeyHistory,
     GetMachines,
     GetProgress,
     PlanChange,
@@ -79,6 +82,23 @@ def approve(
             raise NotYetError("; ".join(dict.fromkeys(reasons)))
 
     deadline.wait_for(advance, _RESUME_ADVICE)
+
+
+def require_signing_to_resume(
+    replica: ReplicaClient, before: Collection[str], after: Collection[str], new: Collection[str] = ()
+) -> None:
+    """Raise OperatorError if changing the members would halt a chain whose validator is signing.
+
+    The `new` guards need proof, which a majority of the others supplies unless that majority gets smaller. Failing
+    that, a chain that needs the key stops until a sentry waives the proof or an operator confirms a height.
+    """
+    needed = majority(len(after))
+    if needed >= majority(len(before)) and len(after) - len(new) >= needed:
+        return
+    history = replica.call(GetKeyHistory())
+    is_signing = history.chain_node_count > 0 and not history.waiting_for
+    if is_signing and history.lacks_needed_sentry:
+        raise OperatorError(ChangeNeedsSentry(history.chain_id))
 
 
 class _NotApprovedError(NotYetError):

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from cmkms.cli.commands.cluster.approval import approve
+from cmkms.cli.commands.cluster.approval import approve, require_signing_to_resume
 from cmkms.cli.commands.cluster.relay_step import print_relay_step
 from cmkms.cli.commands.cluster.split_key import split_keys
 from cmkms.cli.deadline import Deadline
@@ -76,6 +76,7 @@ def change(
     if not plan.has_effect and not any(needs_change(key) for key in others if key.is_current):
         # Without `allow_no_effect`, this raises with an explanation of why nothing changes.
         plan = replica.for_key(in_use).call(PlanChange(members=member))
+    require_signing_to_resume(replica, plan.former_members, plan.members, plan.new)
     show_plan(plan)
     if plan_only:
         return

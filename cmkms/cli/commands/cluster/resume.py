@@ -14,14 +14,14 @@ from cmkms.cli.commands.cluster.pending_chains import ask_history
 from cmkms.cli.commands.cluster.starting_point import (
     last_signature,
 )
+from cmkms.cli.commands.cluster.verdicts import held_chains, print_verdicts
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.migration.dialing import start_dialing
 from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, home_at
-from cmkms.cli.terminal import confirm_by_chain_id, printable
+from cmkms.cli.terminal import confirm_by_chain_id
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
 from cmkms.keys.state_file import SignState, render_state
-from cmkms.problems.signing import UNSIGNED
 from cmkms.replica.control.replies import (
     KeyHistory,
 )
@@ -57,16 +57,7 @@ def resume_active_chain(
         typer.echo(f"done: reclaimed the key for {chain}")
     else:
         typer.echo(f"chain {chain} is already active, at {last.words}; nothing was changed")
-        if history.skipped_height:
-            point_to_confirmation(history, history.skipped_height)
-
-
-def point_to_confirmation(history: KeyHistory, height: int) -> None:
-    advice = (
-        f"The guards are not signing height {height}, because the key may already have signed it. Only if "
-        f"{UNSIGNED.format(height=height)}, run `cmkms chain allow-height {quote(history.chain_id)} {height}`"
-    )
-    typer.echo(printable(advice), err=True)
+    print_verdicts(held_chains(options.home, {chain}))
 
 
 def _raise_guards(
@@ -140,7 +131,4 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline
             )
         return current
 
-    history = deadline.wait_for(require_reclaimed)
-    proof = "once you run `cmkms chain allow-height`" if history.lacks_block_source else "after the next block"
-    typer.echo(f"{', '.join(history.signers)} will resume signing {proof}")
-    return history
+    return deadline.wait_for(require_reclaimed)
