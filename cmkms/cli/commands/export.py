@@ -136,7 +136,7 @@ def _write(signer: ExportFormat, out: Path | None, state: SignState) -> None:
 def _hand_back(home: str | None, keys: Sequence[LoadedKey], path: Path, above: int | None) -> None:
     """Export into the files of the signer that is configured at `path`."""
     key = keys[0]
-    back = HandBack(path, key)
+    back = HandBack(path, load_config(Flags(home=str(key.files.home.path)), os.environ), key)
     handover = _Handover(key.config.chain_id, back.signer.format, back.install, above)
     with suppress(NotRunningError):
         handover.require_no_doubt(home)  # Find that out before the validator starts to miss blocks.
@@ -147,7 +147,7 @@ def _hand_back(home: str | None, keys: Sequence[LoadedKey], path: Path, above: i
     except HomeLockedError:
         with back.releasing_node():
             handover.from_running_replicas(home, deadline, back.require_ready)
-    back.print_next_steps(load_config(Flags(home=str(key.files.home.path)), os.environ))
+    back.print_next_steps()
 
 
 class _Handover:

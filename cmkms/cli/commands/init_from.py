@@ -44,6 +44,7 @@ from cmkms.keys.types import WholeKey
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.nodes.rpc.standing import Standing
+from cmkms.problems.host import NeededKeyLacksSentry
 
 _SIGNER_PORT_OFFSET: Final = 2
 """By convention, a node with RPC on port 26657 listens for its signer on 26659. This keeps a host's nodes apart."""
@@ -90,6 +91,9 @@ def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> No
     check_flags(flags)
     _write_home(home, flags, signer, key)
     _print_result(home, flags, signer, key, standing)
+    has_sentry = any(endpoint.validator_address != key.address for endpoint in endpoints)
+    if standing.needs(key.address) and len(standing.powers) > 1 and not has_sentry:
+        typer.echo(printable(f"\nwarning: {NeededKeyLacksSentry()}"), err=True)
 
 
 def _own_rpc(chain: ForeignChain) -> str:
@@ -108,7 +112,7 @@ def _verified_standing(flags: Flags, signer: OldSigner, key: WholeKey) -> Standi
     """Return the chain's view from the first endpoint, once it has shown that `key` is the validator's."""
     try:
         standing = Standing(flags.rpc[0])
-        is_validator = standing.validator_address == key.address or key.address in standing.powers
+        is_validator = key.address in standing.powers or standing.validator_address == key.address
     except RpcError as error:
         raise OperatorError(
             f"cannot check the key against the running node: {error}. Nothing was written. Start the node, or pass "

@@ -6,6 +6,7 @@ before its key returns, and a node keeps `priv_validator_laddr` until both are i
 
 from collections.abc import Generator
 from contextlib import contextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -24,9 +25,10 @@ from cmkms.config.cutover_record import latest_record
 from cmkms.config.files import is_missing
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import OperatorError
+from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.state_file import SignState
 from cmkms.keys.types import WholeKey
-from cmkms.replica.home.key_loading import LoadedKey
+from cmkms.replica.home.key_loading import LoadedKey, load_key
 
 OPERATOR_SECONDS: Final = 3600.0
 """Timeout for the operator to stop a process, if the command is the one to ask for that."""
@@ -38,7 +40,8 @@ class HandBack:
     Creating it raises OperatorError if that signer could not use the key, and changes nothing.
     """
 
-    def __init__(self, path: Path, key: LoadedKey) -> None:
+    def __init__(self, path: Path, config: NodeConfig, key: LoadedKey) -> None:
+        self._config = config
         self._path = path
         self._key = key
         self._home = key.files.home
@@ -52,8 +55,7 @@ class HandBack:
 
     def _usable_signer(self) -> LocalSigner:
         signer = self._find()
-        has_key = any(signer.holds_key(path, self._pub_key) for path in (signer.key, signer.key_aside))
-        if not has_key and self._key_file_for(signer) is None:
+        if not self._has_key(signer) and self._new_key_file(signer) is None:
             raise OperatorError(
                 f"{signer.name} does not have the key of validator {self._key.key.address}. Nothing was changed. Put "
                 f"that key at {signer.key_aside}, where it cannot sign yet, and run this command again"
@@ -64,11 +66,19 @@ class HandBack:
         signer.read_state(self._key_id, self._pub_key)  # This rejects the state of another chain or key.
         return signer
 
-    def _key_file_for(self, signer: LocalSigner) -> bytes | None:
+    def _has_key(self, signer: LocalSigner) -> bool:
+        return any(signer.holds_key(path, self._pub_key) for path in (signer.key, signer.key_aside))
+
+    def _new_key_file(self, signer: LocalSigner) -> bytes | None:
         """Return a key file for the signer from which this home took the key. Its own may have been erased since."""
-        is_old_signer = self._record is not None and is_about(self._record, signer.config)
-        key = self._key.key
-        return signer.encode_key(key) if is_old_signer and isinstance(key, WholeKey) else None
+        if self._record is None or not is_about(self._record, signer.config):
+            return None
+        return signer.encode_key(self._secret) if isinstance(self._secret, WholeKey) else None
+
+    @cached_property
+    def _secret(self) -> ConsensusKey:
+        """The key itself, if its store reveals it. An export does not otherwise ask for a passphrase."""
+        return load_key(self._config, self._key.config).key
 
     def require_ready(self) -> None:
         """Check the signer again, and that it is stopped. Raises NotYetError for a node, which we have to wait for."""
@@ -112,7 +122,7 @@ class HandBack:
         # A supervisor may have started the signer just before that, in which case it has the old state in memory.
         Deadline(OPERATOR_SECONDS).wait_for(self._require_no_stale_process)
         signer = self.signer
-        signer.put_key_back(self._pub_key, self._key_file_for(signer))
+        signer.put_key_back(self._pub_key, None if self._has_key(signer) else self._new_key_file(signer))
         self._raise_state(state)  # A node that started while it had no key has reset the file.
         if isinstance(signer, LocalNode):
             signer.clear_signer_address()
@@ -128,7 +138,8 @@ class HandBack:
         if signer.read_state(self._key_id, self._pub_key).hrs < state.hrs:
             signer.write(signer.state.resolve(), render_for(signer.format, state))
 
-    def print_next_steps(self, config: NodeConfig) -> None:
+    def print_next_steps(self) -> None:
+        config = self._config
         signer = self._find()
         chain = self._key.config
         typer.echo(printable(f"Stopped signing for {chain.chain_id}, so that {signer.name} can continue:"))

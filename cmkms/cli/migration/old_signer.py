@@ -122,7 +122,7 @@ class OldSigner(ABC):
         """Undo `set_key_aside`. `replacement` is the key file to write if the one that was set aside is gone."""
         if self.holds_key(self.key, pub_key):
             return
-        if replacement is not None and not self.holds_key(self.key_aside, pub_key):
+        if replacement is not None:
             _keep(self.key_aside)
             self.write(self.key_aside, replacement)
         _keep(self.key)

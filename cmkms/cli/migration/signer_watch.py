@@ -98,5 +98,7 @@ class SignerWatch:
     def require_rest(self, *, has_later_block: bool) -> None:
         """Raise NotYetError until an invisible signer would have had to vote, if it were still running."""
         if not self.is_visible and not has_later_block and self._rest.remaining:
-            signer = self.signer
-            raise NotYetError(f"Waiting for {signer.state} to stay unchanged, because {signer.name} is not visible.")
+            raise NotYetError(
+                f"Waiting for {self.signer.state} to stay unchanged until the next block, or for {_REST_SECONDS:g} s, "
+                f"because the process of {self.signer.name} is not visible."
+            )

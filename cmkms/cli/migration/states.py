@@ -13,6 +13,7 @@ from msgspec import Struct
 from cmkms.cli.migration.keys import narrow_to, public_key_of
 from cmkms.cli.migration.signers import SHARE_STATE, ForeignChain
 from cmkms.cli.migration.sources import explain_denied, find_chains, parse_document, read_text
+from cmkms.config.cutover_record import set_aside_path
 from cmkms.config.files import is_missing
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import read_bounded
@@ -57,12 +58,18 @@ def read_last_signature(paths: Sequence[Path], key_id: KeyId, pub_key: bytes) ->
             f"{_OTHERWISE}"
         )
     _require_enough_homes(sources)
-    keys = {path: public_key_of(path, chain, pub_key) for chain in sources for path in chain.files.keys}
+    keys = {path: _key_at(path, chain, pub_key) for chain in sources for path in chain.files.keys}
     _require_our_key(keys, pub_key)
 
     state, where = last_signature_of(sources, key_id, partial(signed_by, pub_key))
     is_key_beside_every_state = all(chain.files.keys for chain in sources) and None not in keys.values()
     return LastSignature(state, where, is_proven=state.signature is not None or is_key_beside_every_state)
+
+
+def _key_at(path: Path, chain: ForeignChain, pub_key: bytes) -> bytes | None:
+    """Return the public key to which a state belongs. If ours has been set aside, the file itself is only a dummy."""
+    is_set_aside = public_key_of(set_aside_path(path), chain, pub_key) == pub_key
+    return pub_key if is_set_aside else public_key_of(path, chain, pub_key)
 
 
 def _require_enough_homes(sources: Sequence[ForeignChain]) -> None:

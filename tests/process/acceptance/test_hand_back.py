@@ -256,3 +256,20 @@ def test_sei_node_goes_there_and_back_with_its_own_settings(tmp_path):
 
         assert old.has_key
         assert old.config_file.read_text() == settings
+
+
+def test_reclaim_waits_for_the_old_signers_exit_and_takes_its_key_again(tmp_path):
+    with moving_validator(tmp_path, with_tmkms=False) as validator:
+        old = validator.old
+        validator.cut_over()
+        validator.hand_back()
+        reclaim = ("cluster", "activate", "--confirm", CHAIN, "--from", str(old.path))
+        with old.running() as pid:
+            assert f"the node is running (process {pid})" in validator.operator.refused(*reclaim)
+        assert old.has_key
+
+        assert "done: reclaimed" in validator.succeed(*reclaim)
+
+        assert not old.has_key
+        validator.switch_node()
+        validator.node.wait_for_signature()

@@ -6,18 +6,28 @@ import time
 from contextlib import nullcontext
 from itertools import count
 
-from tests.sim.commands.bugs import BUGS
-from tests.sim.commands.plans import DEPLOYMENTS, Plan, plan_for
+from tests.sim.commands import bugs, plans
+from tests.sim.commands.cutover import bugs as cutover_bugs
+from tests.sim.commands.cutover import plans as cutover_plans
+from tests.sim.commands.plans import Plan
 from tests.sim.commands.search import run, shrink
 
+BUGS = bugs.BUGS | cutover_bugs.BUGS
+DEPLOYMENTS = {*plans.DEPLOYMENTS, *cutover_plans.DEPLOYMENTS}
 _PROGRESS_SECONDS = 60.0
+
+
+def plan_for(seed, deployment=None):
+    """Return a plan for this deployment or, without one, for a cutover if the seed is odd."""
+    is_cutover = deployment in cutover_plans.DEPLOYMENTS if deployment else seed % 2
+    return (cutover_plans if is_cutover else plans).plan_for(seed, deployment)
 
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.sim.commands", description=__doc__)
     parser.add_argument("--minutes", type=float, default=1.0, help="how long to search")
     parser.add_argument("--seed", type=int, default=0, help="the first seed")
-    parser.add_argument("--deployment", choices=sorted(set(DEPLOYMENTS)), help="default: a random one for each seed")
+    parser.add_argument("--deployment", choices=sorted(DEPLOYMENTS), help="default: a random one for each seed")
     parser.add_argument("--bug", choices=BUGS, help="put this fault back, and stop at the first failure")
     parser.add_argument("--replay", metavar="STEPS", help="run these steps, separated by semicolons, and print the log")
     options = parser.parse_args()

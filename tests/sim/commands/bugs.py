@@ -44,7 +44,7 @@ class SeededBug(NamedTuple):
             yield
 
 
-def _rewrite(product, function, old, new):
+def rewrite(product, function, old, new):
     """Replace a piece of a function's source code."""
     function = inspect.unwrap(function)
     source = textwrap.dedent(inspect.getsource(function))
@@ -56,8 +56,8 @@ def _rewrite(product, function, old, new):
 
 def _waive_proof_without_sentry(product):
     """Make every guard behave as if `sign_without_proof` were set, which was once the default."""
-    _rewrite(product, GuardVerifier._check_new_vote, "not self._host.signs_without_proof", "False")
-    _rewrite(product, vote_case.Case._is_excused.fget, "self._local.signs_without_proof", "True")
+    rewrite(product, GuardVerifier._check_new_vote, "not self._host.signs_without_proof", "False")
+    rewrite(product, vote_case.Case._is_excused.fget, "self._local.signs_without_proof", "True")
 
 
 def _waive_proof_behind_tip(product):
@@ -70,7 +70,7 @@ def _waive_proof_on_own_node(product):
 
 def _confirm_despite_shown_vote(product):
     product.setattr(confirmation, "_rules_out", lambda _vote, _key, _height: False)
-    _rewrite(product, vote_case.Case.is_confirmed.fget, "self.has_unknown_vote", "False")
+    rewrite(product, vote_case.Case.is_confirmed.fget, "self.has_unknown_vote", "False")
 
 
 def _ignore_doubt(doubt, guess, product):
@@ -113,7 +113,7 @@ def _store_unsigned_vote(product):
         return start if is_new else rules.watermark_after_install(watermark, missed)
 
     product.setattr(voting, "watermark_after_install", watermark_after_install)
-    _rewrite(product, voting.VotingGuard.install, "if self.verifier.trust.has_doubt:", "if False:")
+    rewrite(product, voting.VotingGuard.install, "if self.verifier.trust.has_doubt:", "if False:")
 
 
 def _count_writes_in_marker(product):

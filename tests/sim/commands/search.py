@@ -5,6 +5,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+from tests.sim.commands.cutover import plans as cutover_plans
+from tests.sim.commands.cutover.machine import Machine, Setup
+from tests.sim.commands.cutover.steps import Steps as CutoverSteps
 from tests.sim.commands.ledger import PropertyError
 from tests.sim.commands.plans import Plan
 from tests.sim.commands.steps import Steps
@@ -35,10 +38,14 @@ def run(plan):
     kind = detail = ""
     taken = []
     with TemporaryDirectory(prefix="cmkms-commands-") as folder:
-        validator = Validator(Path(folder), Deployment.parse(plan.deployment), plan.seed)
+        if plan.deployment in cutover_plans.DEPLOYMENTS:
+            validator = Machine(Path(folder), Setup.parse(plan.deployment), plan.seed)
+            steps = CutoverSteps(validator)
+        else:
+            validator = Validator(Path(folder), Deployment.parse(plan.deployment), plan.seed)
+            steps = Steps(validator)
         try:
             with validator.opened():
-                steps = Steps(validator)
                 steps.begin()
                 for step in plan.steps:
                     taken.append(step)

@@ -49,7 +49,7 @@ class Shell:
     def run(self, *words):
         output = io.StringIO()
         with redirect_stdout(output), redirect_stderr(output), pytest.raises(SystemExit) as ending:
-            _command_line().main([*map(str, words)], prog_name="cmkms")
+            command_line().main([*map(str, words)], prog_name="cmkms")
         if "Usage:" in output.getvalue():
             raise AssertionError(output.getvalue())
         return Result(not ending.value.code, output.getvalue())
@@ -99,7 +99,7 @@ class Shell:
 
 
 @cache
-def _command_line():
+def command_line():
     return get_command(app)
 
 

@@ -27,7 +27,7 @@ from cmkms.cli.commands.cluster.starting_point import (
     halts_chain,
     missing_request,
 )
-from cmkms.cli.deadline import Deadline, NotYetError
+from cmkms.cli.deadline import Deadline, NotYetError, settled
 from cmkms.cli.key_lock import key_lock
 from cmkms.cli.migration.blocks import latest_standing, require_current_state
 from cmkms.cli.migration.dialing import start_dialing, stop_dialing
@@ -42,6 +42,7 @@ from cmkms.cli.terminal import confirm, printable
 from cmkms.config.cutover_record import SignerKind, finish, pending_record
 from cmkms.config.files import is_missing
 from cmkms.config.model import ChainConfig
+from cmkms.core.errors import OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.votes.hrs import HRS, NEVER
@@ -52,6 +53,8 @@ from cmkms.replica.control.replies import KeyHistory
 from cmkms.replica.control.requests import Activate
 
 _RESUME: Final = "Run `cmkms cluster activate` again to continue"
+_CONNECT_SECONDS: Final = 1.0
+"""How long the replica may take to dial the node before we tell the operator that none is connected."""
 
 
 def run_pending_cutover(chain: str | None, options: ActivationOptions, deadline: Deadline) -> bool:
@@ -229,7 +232,7 @@ class Cutover:
                 f"Now stop tmkms ({name_processes(pids)}) and disable its service. Leave the node running."
             )
         start_dialing(self._home, self._chain.id)
-        history = self._history()
+        history = settled(self._history, lambda history: not history.chain_node_count, _CONNECT_SECONDS)
         if history.foreign_node:
             raise NotYetError(f"The node at {history.foreign_node} is still using another signer. Stop that signer.")
         if not history.chain_node_count:
@@ -253,7 +256,13 @@ class Cutover:
                 confirm_warnings(history.key_id, point, options)
                 self._accepted_warnings.update(point.warnings)
         else:
-            require_current_state(standing, self._watch.signer, last, self._pub_key)
+            try:
+                require_current_state(standing, self._watch.signer, last, self._pub_key)
+            except OperatorError as error:
+                raise OperatorError(
+                    f"{error}. If this machine was restored from a snapshot instead, run `cmkms cluster activate "
+                    f"--above {standing.latest_block}`"
+                ) from None
             # The chain has moved on during the switch, which is all that the warnings could be about.
             point = find(history, [] if last == NEVER else [str(file)], None)
         if is_needed and (error := halts_chain(history, point)):

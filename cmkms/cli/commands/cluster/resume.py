@@ -16,9 +16,12 @@ from cmkms.cli.commands.cluster.starting_point import (
 )
 from cmkms.cli.commands.cluster.verdicts import held_chains, print_verdicts
 from cmkms.cli.deadline import Deadline, NotYetError
+from cmkms.cli.key_lock import key_lock
 from cmkms.cli.migration.dialing import start_dialing
+from cmkms.cli.migration.take_back import take_key_back
 from cmkms.cli.replica_client import ON_A_SECOND_REPLICA, ReplicaClient, home_at
 from cmkms.cli.terminal import confirm_by_chain_id
+from cmkms.config.home import Home
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
 from cmkms.keys.state_file import SignState, render_state
@@ -35,9 +38,10 @@ def resume_active_chain(
 ) -> None:
     """Reclaim an exported key, and raise the guards if another signer has used the key."""
     is_reclaim = history.is_exported
-    if is_reclaim:
-        history = _reclaim_key(replica, history, deadline, options.confirm)
     home = home_at(options.home)
+    if is_reclaim:
+        with key_lock(home):  # An export may still be returning the key.
+            history = _reclaim_key(home, replica, history, deadline, options.confirm)
     if home.no_dialing_marker(history.key_id).exists():  # An export to tmkms has left the node to it.
         start_dialing(home, history.key_id)
     state = None
@@ -110,7 +114,9 @@ def _read_state(replica: ReplicaClient, in_use: KeyHistory, source: list[str]) -
         raise
 
 
-def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline, confirm: str | None) -> KeyHistory:
+def _reclaim_key(
+    home: Home, replica: ReplicaClient, history: KeyHistory, deadline: Deadline, confirm: str | None
+) -> KeyHistory:
     """Resume signing after the state was exported or a conflicting signer was detected."""
     if history.is_taken:
         typer.echo("another signer was detected using this key", err=True)
@@ -120,6 +126,7 @@ def _reclaim_key(replica: ReplicaClient, history: KeyHistory, deadline: Deadline
         hold = "on the exported key"
     purpose = f"lift the hold {hold} and resume signing, confirming that every other signer is permanently stopped"
     confirm_by_chain_id(history.key_id, confirm, purpose)
+    take_key_back(home, history.key_id, bytes.fromhex(history.pub_key))
     # The replica refuses until a quorum is connected, which takes a moment after a start.
     needs_second_replica = deadline.wait_for(lambda: replica.call(ReclaimKey())).needs_second_replica
 

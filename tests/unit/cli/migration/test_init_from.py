@@ -275,6 +275,19 @@ def test_safety_setting_of_tmkms_is_refused_by_name(operator, tmkms, anchor, lin
     assert f"sets {line.split()[0]}, for which" in refusal(operator, tmkms)
 
 
+@pytest.mark.parametrize(
+    ("others_power", "has_sentry", "is_warned"), [(1, False, True), (1, True, False), (9, False, False)]
+)
+def test_needed_key_without_a_sentry_is_told_what_a_reboot_takes(
+    operator, tmkms, chain, others_power, has_sentry, is_warned
+):
+    chain.others_power = others_power
+    with serve(lambda: replace(chain.node_state(), own_address="")) as sentry:
+        result = init(operator, tmkms, *(("--rpc", sentry) if has_sentry else ()))
+    assert result.code == 0
+    assert ("after a reboot the chain will halt until you confirm" in result.err) is is_warned
+
+
 def test_missing_state_file_is_refused(operator, signer):
     signer.state_file.unlink()
     assert f"{signer.state_file} does not exist" in refusal(operator, signer)

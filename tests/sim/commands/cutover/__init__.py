@@ -1,0 +1,1 @@
+"""The guided cutover and the way back, with a model of the old signer. See the README of the command search."""
