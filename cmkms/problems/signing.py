@@ -215,22 +215,25 @@ class HeightSkipped(Problem, frozen=True):
     code = "height-skipped"
     message = (
         "height {height} is being skipped because this key may have signed it, before a restore or through another "
-        "signer, and no endpoint shows whether the chain is waiting there"
-    )
-    advice = "Check the node and the endpoints in `rpc`. See docs/INCIDENTS.md#skipped-height"
-
-    chain: str
-    height: int
-
-
-class SkippedHeightHalts(HeightSkipped, frozen=True):
-    message = (
-        "height {height} is being skipped because this key may have signed it, before a restore or through another "
         "signer, and the chain appears to be waiting there"
     )
     advice = f"Only if {UNSIGNED}, run {{run}}, and then restart the node"
     command = "cmkms chain allow-height {chain} {height}"
     first = f"make sure that {UNSIGNED}"
+
+    chain: str
+    height: int
+
+
+class HeightSkippedUnseen(Problem, frozen=True):
+    code = "height-skipped"
+    message = (
+        "height {height} is being skipped because this key may have signed it, before a restore or through another "
+        "signer, and no endpoint shows whether the chain is waiting there"
+    )
+    advice = "Check the node and the endpoints in `rpc`. See docs/INCIDENTS.md#skipped-height"
+
+    height: int
 
 
 class QuorumAwaitsBlock(Problem, frozen=True):
@@ -242,8 +245,8 @@ class QuorumAwaitsBlock(Problem, frozen=True):
 class QuorumSeesNoBlock(QuorumAwaitsBlock, frozen=True):
     message = "too few guards can vote, because they may have lost votes, and no endpoint has shown them a new block"
     advice = (
-        "Signing resumes once one does. If that takes long, check that the node and the endpoints in `rpc` are in "
-        "sync, and that this host's clock is not ahead. See docs/INCIDENTS.md#waiting-for-proof"
+        "Wait for a new block. If none arrives, check that the endpoints in `rpc` are up and in sync, and that this "
+        "host's clock is not ahead. See docs/INCIDENTS.md#waiting-for-proof"
     )
 
 

@@ -513,7 +513,7 @@ STATES = {
         ),
         "A reboot during a halt, without sentries": lambda c: _needs_confirmation(c).node("away").lose_sentries(),
         "A skipped height": lambda c: (
-            c.asked(HEIGHT + 1).unverified().view(skipped=signing.SkippedHeightHalts(CHAIN, HEIGHT + 1)).stall()
+            c.asked(HEIGHT + 1).unverified().view(skipped=signing.HeightSkipped(CHAIN, HEIGHT + 1)).stall()
         ),
         "A canceled confirmation": lambda c: (
             _needs_confirmation(c).node("away").warn(signing.ConfirmationCanceled(HEIGHT + 1, RELAY))

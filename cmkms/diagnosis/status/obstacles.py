@@ -29,7 +29,6 @@ from cmkms.problems import Problem
 from cmkms.problems.problem import THE_NODE
 from cmkms.problems.signing import (
     ChainReset,
-    HeightSkipped,
     Jailed,
     LeaderCutOff,
     NodeBehind,
@@ -79,7 +78,7 @@ class ChainView(ClusterView, frozen=True):
     """A recent height at which the key signed outside this cluster, or 0."""
     rivals: tuple[str, ...] = ()
     """Replicas of another cluster that sign with this key."""
-    skipped: HeightSkipped | None = None
+    skipped: Problem | None = None
     """Set if the guards have skipped a height, and the node has not requested a higher one since."""
     chain_id: str = ""
     refused: SignEvent | None = None

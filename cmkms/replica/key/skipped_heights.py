@@ -19,10 +19,10 @@ from cmkms.problems.guards import GuardAwaitsProof, SentriesSilent
 from cmkms.problems.signing import (
     ConfirmationNeeded,
     HeightSkipped,
+    HeightSkippedUnseen,
     QuorumAwaitsBlock,
     QuorumAwaitsProof,
     QuorumSeesNoBlock,
-    SkippedHeightHalts,
 )
 from cmkms.replica.filters.ruling import Action
 from cmkms.replica.filters.vote_filters import VoteFilters
@@ -220,7 +220,7 @@ class SkippedHeights:
             self._skipping_since = self._others.clock()
 
     @property
-    def skip_problem(self) -> HeightSkipped | None:
+    def skip_problem(self) -> HeightSkipped | HeightSkippedUnseen | None:
         """The problem with a height that the guards have been skipping for long, unless the chain has moved on."""
         height = self._skipped_height
         if not height or self._others.clock() < self._skipping_since + STANDING_SECONDS:
@@ -228,8 +228,9 @@ class SkippedHeights:
         is_still_skipped = height == _highest_skipped_height(self._guards.report, self._guards.peers)
         if not is_still_skipped or self._proof.is_committed(height):
             return None
-        kind = SkippedHeightHalts if self._proof.prospect is Prospect.CONFIRMATION else HeightSkipped
-        return kind(self._guards.chain_id, height)
+        if self._proof.prospect is Prospect.CONFIRMATION:
+            return HeightSkipped(self._guards.chain_id, height)
+        return HeightSkippedUnseen(height)
 
 
 def _highest_skipped_height(own: GuardStatus, peers: Mapping[str, ObservedGuard]) -> int:

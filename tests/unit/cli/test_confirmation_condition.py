@@ -6,12 +6,7 @@ from cmkms.cli.height_confirmation import condition
 from cmkms.common.reports import ProofReason
 from cmkms.monitoring.chain_status import GuardEvidence, ProofEvidence
 from cmkms.problems.manual import remedy_for
-from cmkms.problems.signing import (
-    ConfirmationNeeded,
-    NodeGaveUpBeforeConfirmation,
-    QuorumAwaitsProof,
-    SkippedHeightHalts,
-)
+from cmkms.problems.signing import ConfirmationNeeded, HeightSkipped, NodeGaveUpBeforeConfirmation, QuorumAwaitsProof
 from tests.support.markdown import repository
 
 CONDITION = "this key has signed nothing at height 9 or above"
@@ -29,7 +24,7 @@ def test_prompt_states_the_condition_and_warns_of_any_unknown_vote(reason, shown
     assert ("WARNING" in prompt) is (bool(shown) or reason is ProofReason.UNKNOWN_VOTE)
 
 
-@pytest.mark.parametrize("kind", [ConfirmationNeeded, SkippedHeightHalts, QuorumAwaitsProof])
+@pytest.mark.parametrize("kind", [ConfirmationNeeded, HeightSkipped, QuorumAwaitsProof])
 def test_status_states_the_condition(kind):
     problem = kind("c-1", 9)
     assert CONDITION in str(problem)

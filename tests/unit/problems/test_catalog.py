@@ -13,7 +13,7 @@ from cmkms.problems.manual import entries, outline, problem_types, search
 from cmkms.problems.membership import ReadyToBegin
 from cmkms.problems.problem import ANY_REPLICA, EVERY_REPLICA
 from cmkms.problems.shares import SplitNotOrdered, TooManyUnconfirmed
-from cmkms.problems.signing import AtReplica, SkippedHeightHalts, TooFew
+from cmkms.problems.signing import AtReplica, HeightSkipped, TooFew
 from tests.support.command_tree import complaint
 from tests.support.problems import sample
 
@@ -62,7 +62,7 @@ def test_advice_states_the_condition_before_a_command_that_lifts_a_hold():
 
 
 def test_message_contains_the_quoted_command():
-    assert "`cmkms chain allow-height 'a b' 9`" in str(SkippedHeightHalts("a b", 9))
+    assert "`cmkms chain allow-height 'a b' 9`" in str(HeightSkipped("a b", 9))
 
 
 def test_remedy_names_the_replica_unless_it_is_the_local_one():

@@ -72,7 +72,17 @@ def test_unknown_power_is_queried_more_often(is_needed, queries):
 @pytest.mark.parametrize(("chain", "others", "expected"), [(CHAIN, 2, True), (CHAIN, 3, False), ("other-1", 3, None)])
 def test_key_is_needed_from_exactly_a_third_and_only_its_own_chain_can_tell(chain, others, expected):
     with sentry((), others=others) as url:
-        assert RpcObserver(NodeRpc(url), chain, KEY.address).query_power(HEIGHT) == (HEIGHT, expected)
+        assert RpcObserver(NodeRpc(url), chain, KEY.address).query_power(HEIGHT) == PowerReport(HEIGHT, expected)
+
+
+@pytest.mark.parametrize(
+    ("needs_key", "is_only_validator", "expected"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+def test_relay_shows_whether_the_key_is_needed_among_other_validators(needs_key, is_only_validator, expected):
+    outlook = RpcChainOutlook(SimpleNamespace(powers=()), SimpleNamespace(clock=None, wall=None), lambda: 1.0)
+    shown = ChainObservation(CHAIN, 9, 8, needs_key=needs_key, is_only_validator=is_only_validator)
+    outlook.observe_relay("relay", shown, 8)
+    assert outlook.is_needed_among_others is expected
 
 
 def block(height, age, **fields):

@@ -93,6 +93,15 @@ async def test_promotion_of_the_only_sentry_is_a_warning_that_fails_no_check(rep
             voting.cancel()
 
 
+async def test_status_says_beforehand_that_a_reboot_would_halt_the_chain(replica, node):
+    with sentry((), others=1, is_own=lambda: True) as url:
+        config = replica.home / "config.toml"
+        config.write_text(config.read_text() + f'rpc = "{url}"\n')
+        await replica.start(never_signed=True)
+        await node.sign_vote(vote(HEIGHT + MAX_LAG_BLOCKS))
+        await replica.wait_for_status(lambda chain: "the chain will halt" in chain["warnings"].get("no-sentry", ""))
+
+
 async def test_maintenance_window_is_validated_and_shown_in_status(replica):
     await replica.start(never_signed=True)
     assert (await replica.invoke("maintenance", "on", "--for", "25h")).exit_code == 2
