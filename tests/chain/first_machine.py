@@ -26,6 +26,7 @@ CHAIN = f"testnet-{os.getpid()}"
 SECONDS = within(20.0)
 SOLE = (10,)
 TENTH = (10, 90)
+HALF = (10, 10)
 
 _README = [line for fence in fences((repository() / "README.md").read_text()) for line in fence.text.splitlines()]
 
@@ -81,12 +82,14 @@ class Machine:
         self.cost_of_restart = 0
         self.node, *others = validators(make_node, CHAIN, powers, AT_THE_USUAL_PACE, keeps_its_key=not with_tmkms)
         self.witness = others[0] if others else self.node
+        self.is_needed = 3 * powers[0] >= sum(powers)
         self.address = self.node.validator_address()
         self.home = directory / ".cmkms"
         (directory / ".gaia").symlink_to(self.node.home)
         self.tmkms = self._install_tmkms() if with_tmkms else None
         self.key_file = directory / "tmkms.key" if with_tmkms else self.node.home / "config" / "priv_validator_key.json"
-        self.state_file = directory / "state.json" if with_tmkms else self.node.home / "data/priv_validator_state.json"
+        self.state_file = self.node.home / "data/priv_validator_state.json"
+        self._key = self.key_file.read_bytes()
         if self.tmkms:
             self.tmkms.start()
         for node in (self.node, *others):
@@ -101,11 +104,18 @@ class Machine:
         key, identity, config = (self.directory / name for name in ("tmkms.key", "identity.key", "tmkms.toml"))
         for arguments in (("import", self.node.key_file, key), ("keygen", "-t", "consensus", identity)):
             subprocess.run([tmkms, "softsign", *arguments], check=True, capture_output=True)
-        state = self.directory / "state.json"
-        config.write_text(tmkms_config(CHAIN, self.node.laddr, state=state, identity=identity, key=key))
-        process = Child([tmkms, "start", "-c", str(config)], self.directory / "tmkms.log")
+        # As in tmkms's own example, the state's path is relative, and so depends on the working directory.
+        config.write_text(tmkms_config(CHAIN, self.node.laddr, state="state.json", identity=identity, key=key))
+        (working_directory := self.directory / "run").mkdir()
+        words = ["env", "-C", str(working_directory), tmkms, "start", "-c", str(config)]
+        process = Child(words, self.directory / "tmkms.log")
         self._ended.callback(process.stop)
         return process
+
+    @property
+    def has_key(self):
+        """Whether the old signer would load the validator's key if it started."""
+        return self.key_file.exists() and self.key_file.read_bytes() == self._key
 
     def type(self, line, answer=""):
         """Start a command. With tmkms, its configuration takes the place of the node's home."""
@@ -157,7 +167,7 @@ class Machine:
             return self.node.height() >= self.witness.height() > 0 and not self._is_catching_up()
 
         wait_until(is_back, SECONDS, "the node has caught up", self.node.logs)
-        self.cost_of_restart = 0 if self.witness is self.node else self.node.height() - self._stopped_at
+        self.cost_of_restart = 0 if self.is_needed else self.node.height() - self._stopped_at
 
     def _is_catching_up(self):
         return self.node.ask("status")["sync_info"]["catching_up"]

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from tests.chain.first_machine import CHAIN, SECONDS, SOLE, TENTH, Machine, in_readme
+from tests.chain.first_machine import CHAIN, HALF, SECONDS, SOLE, TENTH, Machine, in_readme
 from tests.support.binaries import COMETBFT_0_38, TMKMS
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until
@@ -19,7 +19,7 @@ PROGRAMS = (COMETBFT_0_38, TMKMS)
 _ALLOWED_MISSES = 3
 
 either_signer = pytest.mark.parametrize("with_tmkms", [False, True], ids=["node", "tmkms"])
-either_power = pytest.mark.parametrize("powers", [SOLE, TENTH], ids=["sole", "tenth"])
+either_power = pytest.mark.parametrize("powers", [SOLE, HALF, TENTH], ids=["sole", "half", "tenth"])
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def make_machine(tmp_path, make_node, ended):
 
 
 def allowed_misses(machine):
-    return 0 if machine.witness is machine.node else _ALLOWED_MISSES + machine.cost_of_restart
+    return 0 if machine.is_needed else _ALLOWED_MISSES + machine.cost_of_restart
 
 
 def assert_signing(machine):
@@ -49,9 +49,10 @@ def test_validator_moves_to_cmkms_and_back(make_machine, powers, with_tmkms, fig
     activation = machine.activate()
     machine.follow(activation)
     said = activation.finish()
+    assert "allow-height" not in said
     first_vote, reported = map(int, re.search(r"done: block (\d+) .* Missed blocks: (\d+)", said).groups())
     assert not machine.missed(first_vote, first_vote)
-    assert not machine.key_file.exists()
+    assert not machine.has_key
     assert_signing(machine)
     assert "nothing was changed" in machine.activate().finish()
     between = machine.wait_for_vote()
@@ -85,8 +86,24 @@ def test_second_cutover_follows_the_way_back(make_machine, powers, with_tmkms):
     activation = machine.activate()
     machine.follow(activation)
     assert "done: block" in activation.finish()
-    assert not machine.key_file.exists()
+    assert not machine.has_key
     assert_signing(machine)
+
+
+@either_signer
+def test_way_back_works_after_the_old_key_file_was_erased(make_machine, with_tmkms):
+    machine = make_machine(SOLE, with_tmkms)
+    machine.set_up()
+    activation = machine.activate()
+    machine.follow(activation)
+    activation.finish()
+    advice = re.search(r"shred -u \S+", machine.type("cmkms key check").finish(2))[0]
+    machine.type(advice).finish()
+    machine.type("cmkms key check").finish()
+
+    machine.go_back()
+
+    machine.wait_for_vote()
 
 
 def test_waiting_replica_does_not_displace_tmkms(make_machine):
@@ -98,7 +115,7 @@ def test_waiting_replica_does_not_displace_tmkms(make_machine):
         machine.tmkms.start()
         machine.wait_for_vote()
     assert "nothing was changed" in machine.activate(answer="n\n").finish(1)
-    assert machine.key_file.exists()
+    assert machine.has_key
 
 
 @either_signer
@@ -116,7 +133,7 @@ def test_interrupted_cutover_continues(make_machine, with_tmkms, number):
     activation.end(number)
     if not with_tmkms:
         machine.node.kill_9()
-        machine.node.start()  # Without its key, the node resets its state.
+        machine.node.start()
 
     assert "done: block" in machine.activate().finish()
     assert_signing(machine)
@@ -146,6 +163,7 @@ def test_sole_validator_resumes_in_any_order(make_machine, order):
         activation.expect("The old key is now")
         activation.end()
         machine.node.kill_9()
+        machine.key_file.unlink()  # Without even a dummy key, the node resets its state.
         machine.node.start()
         wait_until(lambda: json.loads(machine.state_file.read_text())["height"] == "0", SECONDS)
         activation = machine.activate()

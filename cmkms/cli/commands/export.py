@@ -94,8 +94,7 @@ def export(
     keys = [in_use, *(key for key in other_keys if guard_recovery.may_have_been_active(key.files))]
     for key in keys:
         guard_recovery.refuse_export(key.files)
-    if out is not None:
-        _require_creatable(out)
+    _require_creatable(out)
     if above is not None:
         _require_not_contradicted(keys, above)
 
@@ -108,7 +107,7 @@ def export(
         try:
             state = handover.from_stopped_replica(keys)
         except HomeLockedError:
-            state = handover.from_running_replicas(home, Deadline(_EXPORT_SECONDS))
+            state = handover.from_running_replicas(home, Deadline(_EXPORT_SECONDS), partial(_require_creatable, out))
     _print_next_steps(keys, state, signer)
 
 
@@ -178,7 +177,7 @@ class _Handover:
             self._state_to_export(replace(status, obstacle=None))
 
     def from_running_replicas(
-        self, home: str | None, deadline: Deadline, require_ready: Callable[[], None] = lambda: None
+        self, home: str | None, deadline: Deadline, require_ready: Callable[[], None]
     ) -> SignState:
         """`deadline` limits the wait for the nodes to disconnect. `require_ready` is the last check before the stop."""
         replica = client_for_open_chain(home, self._chain_id)
@@ -241,8 +240,10 @@ class _Handover:
             raise
 
 
-def _require_creatable(out: Path) -> None:
+def _require_creatable(out: Path | None) -> None:
     """Raise the error that creating `out` would, so that a bad path is reported before signing stops."""
+    if out is None:
+        return
     if os.path.lexists(out):
         raise AlreadyThereError(out)
     # Use another name, so that an interruption cannot leave something that passes for the exported state.

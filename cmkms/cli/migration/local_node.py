@@ -14,7 +14,7 @@ from cmkms.cli.migration.export import ExportFormat
 from cmkms.cli.migration.locations import locate
 from cmkms.cli.migration.node_settings import SIGNER_SETTING, SIGNER_TABLE, NodeSettings
 from cmkms.cli.migration.old_signer import OldSigner
-from cmkms.cli.migration.processes import Process, visible_processes
+from cmkms.cli.migration.process import Process, visible_processes
 from cmkms.cli.migration.signers import ForeignChain
 from cmkms.cli.migration.sources import read_text
 from cmkms.config.cutover_record import SignerKind

@@ -18,7 +18,7 @@ from cmkms.cli.migration.export import ExportFormat, key_for_tmkms
 from cmkms.cli.migration.keys import public_key_of
 from cmkms.cli.migration.locations import Files, paths_beside
 from cmkms.cli.migration.old_signer import USE_IMPORT, OldSigner
-from cmkms.cli.migration.processes import Process, visible_processes
+from cmkms.cli.migration.process import Process, visible_processes
 from cmkms.cli.migration.signers import ForeignChain, TmkmsSettings
 from cmkms.cli.migration.sources import read_config, read_text
 from cmkms.config.cutover_record import SignerKind

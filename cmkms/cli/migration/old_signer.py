@@ -14,7 +14,7 @@ from typing import ClassVar, Final
 from cmkms.cli.migration.export import ExportFormat
 from cmkms.cli.migration.keys import public_key_of, read_key
 from cmkms.cli.migration.locations import Files
-from cmkms.cli.migration.processes import Process
+from cmkms.cli.migration.process import Process
 from cmkms.cli.migration.signers import ForeignChain
 from cmkms.cli.migration.states import describe_ambiguity, read_state_file
 from cmkms.config.cutover_record import SignerKind, set_aside_path

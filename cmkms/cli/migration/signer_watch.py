@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.migration.old_signer import OldSigner
-from cmkms.cli.migration.processes import is_observable, is_running
+from cmkms.cli.migration.process import is_observable, is_running
 from cmkms.cli.migration.signer_search import LocalSigner, find_signer
 from cmkms.config.cutover_record import CutoverRecord, save_pending
 from cmkms.config.home import Home

@@ -99,7 +99,7 @@ def activate(
     """Activate a new cluster so that it starts signing.
 
     In a home from `cmkms init --from`, this leads through the cutover while the old signer is still running, and
-    returns when a block has the vote. If it is interrupted, run it again.
+    returns when a block has a vote by cmkms. If it is interrupted, run it again.
 
     Otherwise, run this once, on any replica, when all replicas are running and every previous signer has been stopped.
     If `rpc` is configured, the replicas look up what the key has signed and no options are needed. Otherwise, specify

@@ -33,7 +33,7 @@ from cmkms.cli.migration.blocks import latest_standing, require_current_state
 from cmkms.cli.migration.dialing import start_dialing, stop_dialing
 from cmkms.cli.migration.local_node import LocalNode
 from cmkms.cli.migration.old_signer import name_processes
-from cmkms.cli.migration.processes import boot_time
+from cmkms.cli.migration.process import boot_time
 from cmkms.cli.migration.signer_watch import SignerWatch
 from cmkms.cli.migration.states import read_state_file
 from cmkms.cli.open_chains import saved_config

@@ -45,26 +45,20 @@ class FirstVote:
         standing = latest_standing(self._chain.rpc, self._chain.id)
         if address_of(pub_key) not in standing.powers and not standing.is_catching_up:
             raise WaitAbortedError(
-                f"cmkms has taken over for {chain_id}, but no block can show that, because the validator is not in the "
-                "active set. Check `cmkms status` once it is"
+                "cmkms has taken over, but no block can show that, because the validator is not in the active set. "
+                "Run `cmkms cluster activate` again once it is"
             )
-        reason = self._why_not_signing()
+        chains = [chain for chain in ask_status(self._home).chains if chain.chain_id == chain_id]
+        for chain in chains:
+            if chain.verdict.is_danger:
+                raise OperatorError(chain.verdict.explanation)
         if not self._search(standing, pub_key):
-            raise NotYetError(f"Waiting for a block with the validator's vote{f': {reason}' if reason else '.'}")
+            reasons = [chain.verdict.explanation for chain in chains if not chain.can_sign]
+            raise NotYetError(": ".join(["Waiting for a block with the validator's vote", *reasons]))
         summary = f"done: block {self._height} of {chain_id} has the validator's vote, signed by cmkms"
         if self._can_count_misses:
             summary += f". Missed blocks: {self._count_misses(standing, pub_key)}"
         return summary
-
-    def _why_not_signing(self) -> str:
-        for chain in ask_status(self._home).chains:
-            if chain.chain_id != self._chain.chain_id:
-                continue
-            if chain.verdict.is_danger:
-                raise OperatorError(chain.verdict.explanation)
-            if not chain.can_sign:
-                return chain.verdict.explanation
-        return ""
 
     def _search(self, standing: Standing, pub_key: bytes) -> bool:
         """Advance to the first block with a vote that the replica has issued. Return False if there is none yet."""

@@ -12,7 +12,7 @@ import pytest
 import typer
 
 from cmkms.cli.commands import init_from
-from cmkms.cli.migration import processes
+from cmkms.cli.migration import process
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.rpc.endpoint import Endpoint, RpcError
 from cmkms.problems import Verbatim
@@ -139,7 +139,7 @@ class Machine:
 
         with pytest.MonkeyPatch.context() as patch, self.terminals.installed(), pytest.MonkeyPatch.context() as inner:
             patch.setattr(Ed25519Key, "sign", sign)
-            patch.setattr(processes, "PROC", self.proc.path)
+            patch.setattr(process, "PROC", self.proc.path)
             patch.setattr(typer, "confirm", self._answer)
             patch.setattr(init_from, "harden_process", lambda: None)
             patch.setattr(init_from, "_first_free", lambda address: address)
@@ -268,7 +268,7 @@ class Machine:
         shutil.rmtree(self.disk)
         shutil.copytree(snapshot.folder, self.disk)
         self.node.height = snapshot.node_height
-        self.node.is_restored = True
+        self.node.is_restored = any(hrs.height == snapshot.node_height + 1 for hrs in self.ledger.signatures)
         lost = self.ledger.signatures.keys() - snapshot.signed
         for hrs in lost:
             self.ledger.signatures[hrs].is_unrecorded = True

@@ -1,4 +1,4 @@
-"""No sequence around a cutover double-signs or strands the validator, and the search notices a fault that is put back."""
+"""No sequence around a cutover double-signs or strands the validator, and the search notices each known fault."""
 
 import pytest
 
