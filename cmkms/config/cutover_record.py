@@ -81,10 +81,19 @@ def latest_record(home: Home, key_id: KeyId) -> CutoverRecord | None:
     return pending_record(home, key_id) or _read(home.former_signer_file(key_id))
 
 
+def record_about(home: Home, config: Path) -> CutoverRecord | None:
+    """Return a cutover from the signer with this configuration file. After a fork, it was for another chain ID."""
+    return next((record for record in _records(home) if Path(record.config).resolve() == config.resolve()), None)
+
+
 def set_aside_keys(home: Home) -> list[Path]:
     """Return where this home's cutovers put the old signers' key files, which may have been deleted since."""
-    records = map(_read, sorted(home.cutover_dir.glob("*.json")) + sorted(home.cutover_dir.glob("*.former")))
-    return [set_aside_path(Path(record.key)) for record in records if record is not None]
+    return [set_aside_path(Path(record.key)) for record in _records(home)]
+
+
+def _records(home: Home) -> list[CutoverRecord]:
+    files = [*home.cutover_dir.glob("*.json"), *home.cutover_dir.glob("*.former")]
+    return [record for file in files if (record := _read(file)) is not None]
 
 
 def _read(file: Path) -> CutoverRecord | None:

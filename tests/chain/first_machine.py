@@ -15,7 +15,7 @@ import pytest
 from tests.chain.commits import Flag
 from tests.chain.networks import AT_THE_USUAL_PACE, validators
 from tests.chain.node import set_value
-from tests.support.binaries import TMKMS, Unavailable, binary
+from tests.support.binaries import COMETBFT_0_38, TMKMS, Unavailable, binary
 from tests.support.logged_process import Child
 from tests.support.markdown import fences, repository
 from tests.support.old_signers import tmkms_config
@@ -74,13 +74,15 @@ class Command:
 class Machine:
     """The validator's machine, on a chain with these voting powers. The first is the validator's."""
 
-    def __init__(self, directory, make_node, ended, powers, *, with_tmkms):
+    def __init__(self, directory, make_node, ended, powers, *, with_tmkms, program=COMETBFT_0_38):
         self.directory = directory
         self._ended = ended
         self._commands = 0
         self._stopped_at = 0
         self.cost_of_restart = 0
-        self.node, *others = validators(make_node, CHAIN, powers, AT_THE_USUAL_PACE, keeps_its_key=not with_tmkms)
+        self.node, *others = validators(
+            make_node, CHAIN, powers, AT_THE_USUAL_PACE, program, keeps_its_key=not with_tmkms
+        )
         self.witness = others[0] if others else self.node
         self.is_needed = 3 * powers[0] >= sum(powers)
         self.address = self.node.validator_address()

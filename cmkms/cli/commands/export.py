@@ -145,7 +145,7 @@ def _hand_back(home: str | None, keys: Sequence[LoadedKey], path: Path, above: i
         handover.from_stopped_replica(keys)
     except HomeLockedError:
         with back.releasing_node():
-            handover.from_running_replicas(home, deadline, back.require_ready)
+            handover.from_running_replicas(home, deadline, back.require_still_ready)
     back.print_next_steps()
 
 

@@ -8,6 +8,7 @@ import shlex
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -23,6 +24,7 @@ from cmkms.cli.migration.old_signer import OldSigner
 from cmkms.cli.migration.signer_search import find_signer
 from cmkms.cli.migration.signer_watch import record_of
 from cmkms.cli.migration.signers import ForeignChain, dialable
+from cmkms.cli.migration.states import read_state_file
 from cmkms.cli.terminal import CommandPrefix, print_steps, printable
 from cmkms.common.hardening import harden_process
 from cmkms.common.tcp import listen
@@ -40,7 +42,7 @@ from cmkms.config.writing import check_flags, render_sample, with_standalone_pee
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
 from cmkms.keys.file import load_key_file, write_key_file
-from cmkms.keys.types import WholeKey
+from cmkms.keys.types import WholeKey, signed_by
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.nodes.rpc.standing import Standing
@@ -78,7 +80,7 @@ def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> No
     standing = _verified_standing(flags, signer, key)
     endpoints = _responding_endpoints(flags, standing, key)
     _require_usable_on_sei(signer, endpoints, key)
-    last = signer.read_state(key_named(standing.network), key.pub_key)
+    last = read_state_file(signer.state, key_named(standing.network), partial(signed_by, key.pub_key))
     require_current_state(standing, signer, last.hrs, key.pub_key)
 
     validator_addr = flags.validator_addr or _validator_addr(chain)

@@ -4,6 +4,7 @@ The signer has to be unable to sign until its state covers every vote by cmkms. 
 before its key returns, and a node keeps `priv_validator_laddr` until both are in place.
 """
 
+import time
 from collections.abc import Generator
 from contextlib import contextmanager
 from functools import cached_property
@@ -18,20 +19,24 @@ from cmkms.cli.migration.export import render_for, retirement
 from cmkms.cli.migration.local_node import LocalNode
 from cmkms.cli.migration.local_tmkms import LocalTmkms
 from cmkms.cli.migration.old_signer import name_processes
-from cmkms.cli.migration.signer_search import LocalSigner, find_signer, is_about
+from cmkms.cli.migration.signer_search import LocalSigner, find_signer
 from cmkms.cli.migration.signers import dialable
+from cmkms.cli.migration.states import read_state_file
 from cmkms.cli.terminal import print_steps, printable
-from cmkms.config.cutover_record import latest_record
+from cmkms.config.cutover_record import record_about
 from cmkms.config.files import is_missing
 from cmkms.config.model import NodeConfig
 from cmkms.core.errors import OperatorError
+from cmkms.core.votes.hrs import HRS
 from cmkms.keys.consensus import ConsensusKey
 from cmkms.keys.state_file import SignState
-from cmkms.keys.types import WholeKey
+from cmkms.keys.types import WholeKey, signed_by
 from cmkms.replica.home.key_loading import LoadedKey, load_key
 
 OPERATOR_SECONDS: Final = 3600.0
 """Timeout for the operator to stop a process, if the command is the one to ask for that."""
+_RECONNECT_SECONDS: Final = 1.0
+"""How long a replica may take to reach a running node again after a restart or a broken connection."""
 
 
 class HandBack:
@@ -47,11 +52,11 @@ class HandBack:
         self._home = key.files.home
         self._key_id = key.config.id
         self._pub_key = key.key.pub_key
-        self._record = latest_record(self._home, self._key_id)
+        self._has_seen_node = False
         self.signer = self._usable_signer()
 
     def _find(self) -> LocalSigner:
-        return find_signer(self._path, self._key.config.chain_id, self._record)
+        return find_signer(self._path, self._home, self._key.config.chain_id)
 
     def _usable_signer(self) -> LocalSigner:
         signer = self._find()
@@ -63,15 +68,23 @@ class HandBack:
         signer.require_writable(signer.key, signer.state)
         if isinstance(signer, LocalNode):
             signer.require_writable(signer.config.resolve())
-        signer.read_state(self._key_id, self._pub_key)  # This rejects the state of another chain or key.
+        self._last_vote(signer)  # This rejects the state of another chain or key.
         return signer
+
+    def _last_vote(self, signer: LocalSigner) -> HRS:
+        # The signer from which this home took over has last signed with whichever key the validator had then.
+        is_old_signer = record_about(self._home, signer.config) is not None
+        state = read_state_file(
+            signer.state, self._key_id, lambda *signed: is_old_signer or signed_by(self._pub_key, *signed)
+        )
+        return state.hrs
 
     def _has_key(self, signer: LocalSigner) -> bool:
         return any(signer.holds_key(path, self._pub_key) for path in (signer.key, signer.key_aside))
 
     def _new_key_file(self, signer: LocalSigner) -> bytes | None:
         """Return a key file for the signer from which this home took the key. Its own may have been erased since."""
-        if self._record is None or not is_about(self._record, signer.config):
+        if record_about(self._home, signer.config) is None:
             return None
         return signer.encode_key(self._secret) if isinstance(self._secret, WholeKey) else None
 
@@ -84,6 +97,7 @@ class HandBack:
         """Check the signer again, and that it is stopped. Raises NotYetError for a node, which we have to wait for."""
         signer = self.signer = self._usable_signer()
         if isinstance(signer, LocalNode) and signer.processes:
+            self._has_seen_node = True
             pids = [process.pid for process in signer.processes]
             raise NotYetError(f"Now stop the node ({name_processes(pids)}), which reads its key only when it starts.")
         if pids := [process.pid for process in signer.signing(self._pub_key)]:
@@ -98,6 +112,12 @@ class HandBack:
                 f"cmkms cannot tell which chain tmkms ({name_processes(pids)}) signs for. Nothing was changed. If this "
                 f"chain's is stopped, rename {signer.key} to {signer.key_aside.name}, and run this command again"
             )
+
+    def require_still_ready(self) -> None:
+        """Like `require_ready`, for the moment at which the replica has no node."""
+        if isinstance(self.signer, LocalNode) and not self._has_seen_node:
+            time.sleep(_RECONNECT_SECONDS)  # If the node is merely reconnecting, the replica then refuses the export.
+        self.require_ready()
 
     @contextmanager
     def releasing_node(self) -> Generator[None]:
@@ -135,7 +155,7 @@ class HandBack:
     def _raise_state(self, state: SignState) -> None:
         """Write `state`, unless the signer has got that far by itself."""
         signer = self.signer
-        if signer.read_state(self._key_id, self._pub_key).hrs < state.hrs:
+        if self._last_vote(signer) < state.hrs:
             signer.write(signer.state.resolve(), render_for(signer.format, state))
 
     def print_next_steps(self) -> None:

@@ -7,7 +7,6 @@ Only these two can be cut over under guidance, because each keeps one key and it
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from typing import ClassVar, Final
 
@@ -16,14 +15,12 @@ from cmkms.cli.migration.keys import public_key_of, read_key
 from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.process import Process
 from cmkms.cli.migration.signers import ForeignChain
-from cmkms.cli.migration.states import describe_ambiguity, read_state_file
+from cmkms.cli.migration.states import describe_ambiguity
 from cmkms.config.cutover_record import SignerKind, set_aside_path
 from cmkms.config.files import is_missing
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import PRIVATE_FILE_MODE, rename_durably, user_name, write_durably
-from cmkms.core.votes.names import KeyId
-from cmkms.keys.state_file import SignState
-from cmkms.keys.types import WholeKey, signed_by
+from cmkms.keys.types import WholeKey
 
 USE_IMPORT: Final = "use `cmkms import` instead (see docs/MIGRATING.md)"
 
@@ -100,9 +97,6 @@ class OldSigner(ABC):
         if os.geteuid() == 0:
             os.chown(staged, model.st_uid, model.st_gid)
         rename_durably(staged, file)
-
-    def read_state(self, key_id: KeyId, pub_key: bytes) -> SignState:
-        return read_state_file(self.state, key_id, partial(signed_by, pub_key))
 
     def read_key(self) -> WholeKey:
         return read_key([ForeignChain(self.name, self.config, files=Files((self.key,)), key_type=self.chain.key_type)])

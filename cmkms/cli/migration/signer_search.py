@@ -6,19 +6,20 @@ from cmkms.cli.migration.local_node import LocalNode
 from cmkms.cli.migration.local_tmkms import LocalTmkms
 from cmkms.cli.migration.old_signer import USE_IMPORT
 from cmkms.cli.migration.sources import find_signers, node_configs_in
-from cmkms.config.cutover_record import CutoverRecord
+from cmkms.config.cutover_record import record_about
+from cmkms.config.home import Home
 from cmkms.core.errors import OperatorError
 
 type LocalSigner = LocalNode | LocalTmkms
 
 
-def find_signer(path: Path, chain_id: str | None = None, record: CutoverRecord | None = None) -> LocalSigner:
+def find_signer(path: Path, home: Home | None = None, chain_id: str | None = None) -> LocalSigner:
     """Return the signer that is configured at `path`, or raise OperatorError unless it is a node or tmkms.
 
     Args:
         path: A configuration file, or a directory that has one.
+        home: The home that may remember this signer.
         chain_id: The chain to select, if tmkms serves several. A node is identified by its key instead.
-        record: The home's last cutover, which may have been from another signer.
     """
     found = find_signers(node_configs_in(path) or [path])
     if not any(chain.node or chain.tmkms for chain in found):
@@ -33,11 +34,6 @@ def find_signer(path: Path, chain_id: str | None = None, record: CutoverRecord |
         if chain.node is not None:
             return LocalNode(chain, chain.node)
         if chain.tmkms is not None:
-            learned_paths = record.learned_paths if record is not None and is_about(record, chain.home) else {}
-            return LocalTmkms(chain, chain.tmkms, learned_paths)
+            record = None if home is None else record_about(home, chain.home)
+            return LocalTmkms(chain, chain.tmkms, {} if record is None else record.learned_paths)
     raise OperatorError(f"{path} is not configured for chain {chain_id}. Nothing was changed")
-
-
-def is_about(record: CutoverRecord, config: Path) -> bool:
-    """Return True if a cutover was from the signer with this configuration file."""
-    return Path(record.config).resolve() == config.resolve()

@@ -54,7 +54,7 @@ class SignerWatch:
     def look(self) -> None:
         """Read the signer's configuration, processes and state again. Raises OperatorError if they are unusable."""
         before = self.record
-        signer = find_signer(Path(before.config), chain_of(self._key_id), before)
+        signer = find_signer(Path(before.config), self._home, chain_of(self._key_id))
         self.signer = signer
         # A process stays alive for a while after it has closed its databases, or after its configuration has changed.
         found = [process.id for process in signer.processes]

@@ -5,6 +5,7 @@ KeyError or TypeError if the configuration is incomplete.
 """
 
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -32,8 +33,6 @@ _YUBIHSM: Final = {"module": "/usr/lib/x86_64-linux-gnu/pkcs11/yubihsm_pkcs11.so
 """The PKCS#11 module path in Yubico's packages, and the token label that it reports for every device."""
 
 _TMKMS_KEY_TYPES: Final = {"consensus": "ed25519", "account": "secp256k1"}
-
-_TMKMS_SAFETY: Final = {"max_height", "state_hook"}
 
 _PIN_FILE: Final = "priv/pin"
 
@@ -216,7 +215,7 @@ def _read_tmkms(path: Path, document: Document) -> list[ForeignChain]:
             tuple(key["path"] for key in keys),
             state,
             has_json_key=any(key.get("key_format") == "json" for key in keys),
-            safety_settings=tuple(sorted({name for table in (chain, *nodes) for name in _TMKMS_SAFETY & table.keys()})),
+            safety_settings=_tmkms_safety_settings(chain, nodes),
         )
         chains.append(
             ForeignChain(
@@ -233,6 +232,15 @@ def _read_tmkms(path: Path, document: Document) -> list[ForeignChain]:
             )
         )
     return chains
+
+
+def _tmkms_safety_settings(chain: Document, nodes: list[Document]) -> tuple[str, ...]:
+    is_set = {
+        "state_hook": "state_hook" in chain,
+        "max_height": any("max_height" in node for node in nodes),
+        "a node ID in addr": any(re.match(r"(?:tcp://)?\w+@", node["addr"]) for node in nodes),  # See `dialable`.
+    }
+    return tuple(name for name in is_set if is_set[name])
 
 
 def _tmkms_left_out(chain: Document, nodes: list[Document], devices: tuple[ForeignDevice, ...]) -> list[str]:

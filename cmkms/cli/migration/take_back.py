@@ -20,14 +20,19 @@ def take_key_back(home: Home, key_id: KeyId, pub_key: bytes) -> None:
     record = latest_record(home, key_id)
     if record is None or is_missing(Path(record.config)) or is_missing(Path(record.state)):
         return  # It has been removed, so there is only the operator's word.
-    signer = find_signer(Path(record.config), chain_of(key_id), record)
+    try:
+        signer = find_signer(Path(record.config), home, chain_of(key_id))
+    except OperatorError as error:
+        raise OperatorError(
+            f"{error}. If that signer is gone for good, delete {home.former_signer_file(key_id)}"
+        ) from None
     _require_stopped(signer, pub_key)
     if not signer.holds_key(signer.key, pub_key):
         return
     signer.set_key_aside(pub_key)
     try:
         # It may have started just before it lost its key.
-        _require_stopped(find_signer(signer.config, chain_of(key_id), record), pub_key)
+        _require_stopped(find_signer(signer.config, home, chain_of(key_id)), pub_key)
     except OperatorError:
         signer.put_key_back(pub_key)
         raise

@@ -10,6 +10,7 @@ import pytest
 
 from cmkms.cli.migration.dialing import pause_dialing
 from cmkms.config.home import Home
+from cmkms.keys.file import encode_key
 from cmkms.replica.key.deferral import PAUSE_SECONDS
 from tests.support.fake_rpc import serve
 from tests.support.moving_validator import MovingValidator, moving_validator
@@ -273,3 +274,13 @@ def test_reclaim_waits_for_the_old_signers_exit_and_takes_its_key_again(tmp_path
         assert not old.has_key
         validator.switch_node()
         validator.node.wait_for_signature()
+
+
+def test_node_that_last_signed_with_an_earlier_key_gets_the_current_one(from_node):
+    """After a rotation, the old signer's key and the signature in its state are both out of date."""
+    old = from_node.old
+    old.key_aside.write_bytes(encode_key(OTHER_KEY))
+    old.record_precommit(HEIGHT, OTHER_KEY)
+    from_node.hand_back()
+    assert old.has_key
+    assert int(old.state["height"]) >= from_node.node.signed[-1]

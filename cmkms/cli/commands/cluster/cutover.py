@@ -265,8 +265,8 @@ class Cutover:
                 ) from None
             # The chain has moved on during the switch, which is all that the warnings could be about.
             point = find(history, [] if last == NEVER else [str(file)], None)
-        if is_needed and (error := halts_chain(history, point)):
-            raise error
+        if is_needed and (refusal := halts_chain(history, point)):
+            raise refusal
         return point.initial
 
     def _last_state(self) -> tuple[Path, HRS]:

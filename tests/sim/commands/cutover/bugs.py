@@ -96,7 +96,9 @@ BUGS = {
         _look_beside_configuration, _BY_OLD_SIGNER, Plan.parse("tmkms-own", f"{_THERE}; export; obey")
     ),
     "restored-machine": SeededBug(
-        _waive_proof_on_own_node, _TWICE, Plan.parse("node-own-needed", f"{_THERE}; snapshot; wait 3; restore; wait 3")
+        _waive_proof_on_own_node,
+        _TWICE,
+        Plan.parse("node-own-needed", f"{_THERE}; wait 0.2; snapshot; wait 3; restore; wait 3"),
     ),
     "restored-cutover-is-repeated": SeededBug(
         _trust_state_from_before_boot,

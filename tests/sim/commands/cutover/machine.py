@@ -13,6 +13,7 @@ import typer
 
 from cmkms.cli.commands import init_from
 from cmkms.cli.migration import process
+from cmkms.common.reports import SignEvent
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.rpc.endpoint import Endpoint, RpcError
 from cmkms.problems import Verbatim
@@ -30,6 +31,7 @@ from tests.sim.commands.cutover.programs import OLD_SIGNER, SIGNER_ADDRESS, Node
 from tests.sim.commands.cutover.terminal import Terminals
 from tests.sim.commands.hosts import Daemon, Host
 from tests.sim.commands.ledger import CMKMS, Ledger, PropertyError
+from tests.support.votes import CHAIN
 
 _TICK_SECONDS = 0.2
 _RPC_SECONDS = 0.003
@@ -83,6 +85,11 @@ class _Replica(Daemon):
         def answer(response):
             is_signed = isinstance(response, Signed)
             self._machine.trace.tell("node", f"{vote}: {'signed' if is_signed else response}")
+            hrs = vote.hrs
+            outcome = ("signed",) if is_signed else ("refused", response.because.value)
+            kind = hrs.step.name.lower()
+            event = SignEvent(CHAIN, kind, hrs.height, hrs.round, int(hrs.step), vote.block.hash, "sentry", *outcome)
+            self.ports.recent.record_request(event)
             self.host.events.later(0, lambda: respond(is_signed))
 
         pending = PendingRequest(vote.request, answer)

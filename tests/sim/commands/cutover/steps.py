@@ -226,6 +226,7 @@ class Steps:
             r"not taken over": self._activate_anew,
             r"cluster activate --above (\d+)": self._activate_above,
             r"exported to another signer": self._resolve_export,
+            r"allow-height \S+ (\d+) .* Then start the node": self._confirm_while_stopped,
             r"allow-height \S+ (\d+)": self._confirm_height,
         }
         found = [(match, remedy) for pattern, remedy in remedies.items() for match in re.finditer(pattern, message)]
@@ -265,6 +266,13 @@ class Steps:
             self.start("old")
         else:
             self.reclaim()
+
+    def _confirm_while_stopped(self, height):
+        self._stop_nodes()
+        self.wait(_STEP_SECONDS)
+        self._confirm_height(height)
+        self.wait(_STEP_SECONDS)
+        self.start("node")
 
     def _confirm_height(self, height):
         machine = self._machine

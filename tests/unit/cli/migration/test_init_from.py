@@ -288,6 +288,11 @@ def test_needed_key_without_a_sentry_is_told_what_a_reboot_takes(
     assert ("after a reboot the chain will halt until you confirm" in result.err) is is_warned
 
 
+def test_node_id_that_tmkms_checks_is_refused(operator, tmkms):
+    tmkms.edit("tcp://", f"tcp://{'ab' * 20}@")
+    assert "sets a node ID in addr" in refusal(operator, tmkms)
+
+
 def test_missing_state_file_is_refused(operator, signer):
     signer.state_file.unlink()
     assert f"{signer.state_file} does not exist" in refusal(operator, signer)
