@@ -19,6 +19,10 @@ _RULES_AND_EFFECTS = {
         "proof is waived only for a guard that has the key's vote in the latest block",
         "Restored guards sign without proof whenever the chain needs the key",
     ),
+    "needed-key-restored-with-own-node": (
+        "a node that can be restored with the replica cannot waive proof",
+        "A restored guard signs without proof on the word of the validator's own node",
+    ),
     "confirmation-overrides-shown-vote": (
         "a confirmation does not open a round in which a node shows a vote that the guards lack",
         "A mistaken confirmation is accepted although the sentry contradicts it",
