@@ -82,6 +82,20 @@ class RestoreHarness:
     def run(self, *words):
         return run_on(self.cluster, *words)
 
+    def unadvised_confirmation(self):
+        """Return the command for the current height, which the status must not suggest while no endpoint responds."""
+
+        def is_waiting():
+            with suppress(SignerProcessError):  # The replica may still be starting.
+                status = unwrapped(self.run("status"))
+                assert "allow-height" not in status
+                return "too few guards" in status
+            return False
+
+        wait_until(is_waiting, _BLOCKS_SECONDS, "the guards wait for proof", self.cluster.logs)
+        chain = self.first.genesis()["chain_id"]
+        return "chain", "allow-height", chain, str(self.nodes[1].height() + 1), "--confirm", chain
+
     def advised_confirmation(self, after="too few guards"):
         """Wait until the status says that the guards need proof, and return the command that it gives."""
 
@@ -121,7 +135,7 @@ def reboot_while_the_chain_waits(world):
     return stood
 
 
-def confirm_after_a_reboot(world, *, may_refuse=False):
+def confirm_after_a_reboot(world, *, may_refuse=False, is_advised=True):
     """Check that a halted chain resumes after a reboot, but only once the operator has followed the status.
 
     The guards hold the vote while a sentry shows the halt. Otherwise they refuse it, and the node must be restarted.
@@ -137,7 +151,7 @@ def confirm_after_a_reboot(world, *, may_refuse=False):
 
     refusals = logged(REFUSAL)
     stood = reboot_while_the_chain_waits(world)
-    command = world.advised_confirmation()
+    command = world.advised_confirmation() if is_advised else world.unadvised_confirmation()
     # The node reconnects every 5 s to repeat a held request. That voids a confirmation, so confirm just afterward.
     connections = logged(_CONNECTED) + 2
     is_refused = is_refused_before(lambda: logged(_CONNECTED) >= connections, "the node retries twice")

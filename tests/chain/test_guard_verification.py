@@ -40,7 +40,7 @@ def test_few_blocks_are_missed_after_a_restart(make_node, ended, figure, rpc, mo
     world.forget_notes()
     cluster.start_all()
     if rpc in ("none", "silent"):
-        command = world.advised_confirmation()
+        command = world.advised_confirmation() if rpc == "none" else world.unadvised_confirmation()
         assert len(world.absent(3)) == 3
         world.run(*command)
     costs["machines rebooted"] = world.missed()
@@ -70,7 +70,8 @@ def test_relay_verifies_rebooted_guards_while_the_sentry_is_down(make_node, ende
     [("sentry", False), ("sentry", True), ("silent", False), ("silent", True), ("own", False), ("none", False)],
 )
 def test_halted_chain_resumes_after_a_reboot_and_a_confirmation(make_node, ended, rpc, has_relay):
-    confirm_after_a_reboot(RestoreHarness(make_node, ended, rpc, has_relay=has_relay), may_refuse=rpc != "sentry")
+    world = RestoreHarness(make_node, ended, rpc, has_relay=has_relay)
+    confirm_after_a_reboot(world, may_refuse=rpc != "sentry", is_advised=has_relay or rpc != "silent")
 
 
 @pytest.mark.parametrize("has_relay", [False, True])

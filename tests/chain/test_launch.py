@@ -54,7 +54,7 @@ def launch(make_node, ended, powers, initial_height):
     outputs = []
     wait_until(lambda: activate(cluster, outputs), READY_SECONDS, "activation", cluster.logs)
     is_needed = 3 * powers[0] >= sum(powers)
-    assert ("chain allow-height" in outputs[0]) == is_needed
+    assert ("chain allow-height" in run_on(cluster, "status")) == is_needed
     if is_needed:
         run_on(cluster, "chain", "allow-height", "launch-1", str(initial_height), "--confirm", "launch-1")
     for node in others[:-1]:

@@ -137,7 +137,10 @@ class Case:
     @property
     def is_deadlocked(self) -> bool:
         """Whether the chain is waiting for this vote, and yet the exception for a needed key does not apply."""
-        is_stalled = shows_stall(self.trust, tuple(self._nodes.items()), self.asked.height, self._local.endpoints)
+        # A chain without blocks is waiting for its first one, whatever its initial height.
+        has_blocks = any(node.newest for node in self._nodes.values())
+        height = self.asked.height if has_blocks else 1
+        is_stalled = shows_stall(self.trust, tuple(self._nodes.items()), height, self._local.endpoints)
         return is_stalled and not self.is_committed and not self.chain_awaits_key
 
     @property

@@ -96,7 +96,7 @@ async def activate_again(site, replica, _run):
         result = await replica.run("cluster", "activate", CHAIN, *options, "--yes", *CONFIRM)
         assert "nothing was changed" in result.text
         assert not await site.signs_doubtful_vote()
-    assert f"cmkms chain allow-height {CHAIN} {HEIGHT}" in result.text
+    assert "too few guards can vote" in result.text
 
 
 @use("start", "cluster retry-activation")
