@@ -8,13 +8,13 @@ import signal
 import pytest
 
 from tests.chain.first_machine import CHAIN, HALF, SECONDS, SOLE, TENTH, Machine, in_readme
-from tests.support.binaries import COMETBFT_0_38, TMKMS
+from tests.support.binaries import COMETBFT_0_38, COMETBFT_0_40, COMETBFT_1, TMKMS
 from tests.support.ports import free_port
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(400)]
 
-PROGRAMS = (COMETBFT_0_38, TMKMS)
+PROGRAMS = (COMETBFT_0_38, COMETBFT_0_40, COMETBFT_1, TMKMS)
 
 _ALLOWED_MISSES = 3
 
@@ -88,6 +88,17 @@ def test_second_cutover_follows_the_way_back(make_machine, powers, with_tmkms):
     assert "done: block" in activation.finish()
     assert not machine.has_key
     assert_signing(machine)
+
+
+@pytest.mark.parametrize("program", [COMETBFT_0_40, COMETBFT_1], ids=str)
+def test_process_of_a_later_release_is_recognized(tmp_path, make_node, ended, program):
+    machine = Machine(tmp_path, make_node, ended, SOLE, with_tmkms=False, program=program)
+    machine.set_up()
+    activation = machine.activate()  # This answers only one prompt, and an invisible node would take two.
+    machine.follow(activation)
+    assert "done: block" in activation.finish()
+    machine.go_back()
+    machine.wait_for_vote()
 
 
 @either_signer

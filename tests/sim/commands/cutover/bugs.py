@@ -98,7 +98,7 @@ BUGS = {
     "restored-machine": SeededBug(
         _waive_proof_on_own_node,
         _TWICE,
-        Plan.parse("node-own-needed", f"{_THERE}; wait 0.2; snapshot; wait 3; restore; wait 3"),
+        Plan.parse("node-own-needed", f"{_THERE}; snapshot; wait 3; restore; wait 3"),
     ),
     "restored-cutover-is-repeated": SeededBug(
         _trust_state_from_before_boot,

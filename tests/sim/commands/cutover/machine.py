@@ -5,6 +5,7 @@ import shutil
 import time
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ import typer
 from cmkms.cli.commands import init_from
 from cmkms.cli.migration import process
 from cmkms.common.reports import SignEvent
+from cmkms.core.votes.hrs import Step
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.nodes.rpc.endpoint import Endpoint, RpcError
 from cmkms.problems import Verbatim
@@ -58,7 +60,7 @@ class Setup(NamedTuple):
 class Snapshot(NamedTuple):
     """A copy of the machine's disk, and what it lacks."""
 
-    folder: object
+    folder: Path
     node_height: int
     chain_height: int
     signed: frozenset
@@ -274,8 +276,10 @@ class Machine:
     def restore(self, snapshot):
         shutil.rmtree(self.disk)
         shutil.copytree(snapshot.folder, self.disk)
-        self.node.height = snapshot.node_height
-        self.node.is_restored = any(hrs.height == snapshot.node_height + 1 for hrs in self.ledger.signatures)
+        # The node replays its log, and so finishes the height that it had precommitted.
+        precommitted = [hrs.height for hrs in snapshot.signed if hrs.step is Step.PRECOMMIT]
+        self.node.height = min(max([snapshot.node_height, *precommitted]), self.chain.height - 1)
+        self.node.is_restored = any(hrs.height == self.node.height + 1 for hrs in self.ledger.signatures)
         lost = self.ledger.signatures.keys() - snapshot.signed
         for hrs in lost:
             self.ledger.signatures[hrs].is_unrecorded = True
