@@ -46,16 +46,16 @@ class SignerWatch:
         self.signing_pids: list[int] = []
         """The processes that may be signing with the key."""
         self._is_end_confirmed = False
+        self._has_hidden_writer = False
         self._resting_state: bytes | None = None
         self._rest = Deadline(_REST_SECONDS)
-        self.signer: LocalSigner
         self.look()
 
     def look(self) -> None:
         """Read the signer's configuration, processes and state again. Raises OperatorError if they are unusable."""
         before = self.record
         signer = find_signer(Path(before.config), self._home, chain_of(self._key_id))
-        self.signer = signer
+        self.signer: LocalSigner = signer
         # A process stays alive for a while after it has closed its databases, or after its configuration has changed.
         found = [process.id for process in signer.processes]
         lingering = [process for process in before.processes if process not in found and is_running(process)]
@@ -66,9 +66,9 @@ class SignerWatch:
         # Read the state last, so that it is final if no process was signing a moment ago.
         state = None if self.signing_pids else read_bounded(signer.state, MAX_STATE_FILE_BYTES)
         if state != self._resting_state:
-            has_hidden_writer = state is not None and self._resting_state is not None
-            if has_hidden_writer:
-                processes = tuple(found)
+            if state is not None and self._resting_state is not None:
+                self._has_hidden_writer = True
+                processes = tuple(found)  # The next run must not rely on the exits that we have seen either.
             self._resting_state = state
             self._rest = Deadline(_REST_SECONDS)
             self._is_end_confirmed = False
@@ -88,7 +88,9 @@ class SignerWatch:
     @property
     def is_visible(self) -> bool:
         """Whether we have seen the signer's process, so that its absence now shows that it has exited."""
-        return any(map(is_observable, self.record.processes)) and not self.signer.unidentified()
+        if self._has_hidden_writer or self.signer.unidentified():
+            return False
+        return any(map(is_observable, self.record.processes))
 
     @property
     def final_state(self) -> bytes | None:

@@ -7,6 +7,8 @@ import re
 import pytest
 
 from cmkms.cli.key_lock import key_lock
+from cmkms.cli.migration.signer_watch import SignerWatch
+from cmkms.config.cutover_record import pending_record
 from cmkms.config.home import Home
 from cmkms.keys.file import parse_key
 from tests.support.moving_validator import moving_validator
@@ -189,6 +191,18 @@ def test_invisible_signer_needs_a_confirmation_and_a_state_at_rest(tmp_path, wit
         result = validator.activate(typed=answers)
     assert question in result.err
     assert "done: block" in result.out
+
+
+def test_state_that_changes_after_the_exit_voids_that_evidence(from_tmkms):
+    home = Home(from_tmkms.operator.home)
+    watch = SignerWatch(home, CHAIN, KEY.pub_key, pending_record(home, CHAIN))
+    assert watch.final_state == from_tmkms.old.state_file.read_bytes()
+
+    from_tmkms.old.record_prevote(HEIGHT + 1)
+    watch.look()
+
+    assert watch.final_state is None
+    assert "No tmkms is visible here" in from_tmkms.activate(typed="n\n").failed
 
 
 def test_vote_that_cmkms_has_not_issued_is_no_success(from_node):
