@@ -237,7 +237,7 @@ def test_only_known_modules_delete_files():
         "cmkms/cli/commands/export.py",  # The probe that precedes an export.
         "cmkms/cli/commands/identity.py",  # A peer's fingerprint or a relay's ID.
         "cmkms/cli/migration/dialing.py",  # A marker.
-        "cmkms/cli/migration/old_signer.py",  # The record of a cutover. The old key is only renamed.
+        "cmkms/config/cutover_record.py",  # The copy of the old signer's state.
         "cmkms/cluster/peers/trust_on_first_use.py",  # Just a parameter name.
         "cmkms/core/files.py",  # Temporary files.
         "cmkms/daemon/startup.py",  # Temporary files.
