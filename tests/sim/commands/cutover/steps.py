@@ -4,8 +4,10 @@ A command keeps running while later steps are taken. The operator is careless bu
 anything at any time, but answer no prompt falsely, and confirm no height that the key may have signed.
 """
 
+import math
 import re
 
+from cmkms.replica.key.chain_progress import HALT_SECONDS
 from tests.sim.commands.cutover.programs import SIGNER_ADDRESS
 from tests.sim.commands.ledger import PropertyError
 from tests.support.votes import CHAIN
@@ -16,6 +18,8 @@ _READ_SECONDS = 2.5
 _VOTE_SECONDS = 7.0
 """Time for a restart, a new block and a vote."""
 _MAX_REMEDIES = 14
+_STATUSES_PER_HALT = math.ceil(HALT_SECONDS / _VOTE_SECONDS)
+"""How many times the operator reads the status until the replica has seen enough to call the chain halted."""
 
 
 class Steps:
@@ -172,7 +176,7 @@ class Steps:
     def _sign_as_advised(self):
         """Return True once the validator signs, or False if that takes a confirmation which would be false."""
         machine = self._machine
-        message = ""
+        statuses = [""]
         for _ in range(_MAX_REMEDIES):
             if self._is_signing():
                 return True
@@ -180,11 +184,13 @@ class Steps:
             if terminal is None or not self._follow(self._read(terminal)):
                 terminal = self._run("status")
                 self.wait(_READ_SECONDS, until=lambda: terminal.is_over)  # noqa: B023 - called at once
-                message = self._read(terminal)
-                self._follow(message)
-        if "allow-height" in message and not machine.ledger.may_confirm(machine.chain.height):
+                statuses.append(self._read(terminal))
+                self._follow(statuses[-1])
+        # An operator who cannot confirm restarts the node, after which a halt has to be watched anew.
+        is_advised = any("allow-height" in status for status in statuses[-_STATUSES_PER_HALT:])
+        if is_advised and not machine.ledger.may_confirm(machine.chain.height):
             return False
-        raise PropertyError("stranded", message)
+        raise PropertyError("stranded", statuses[-1])
 
     def _is_signing(self):
         chain = self._machine.chain
