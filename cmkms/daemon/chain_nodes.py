@@ -5,10 +5,10 @@ unless it changes a connection's own address or identity.
 """
 
 import asyncio
-import math
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import product
 from typing import Final
@@ -34,7 +34,7 @@ from cmkms.nodes.signer_endpoint import ChainKeys, SignerEndpoint, SigningContex
 from cmkms.problems import Problem, all_of, text_of
 from cmkms.problems.host import FormerNodesServed, NewNodeNotVoting, NodeLeftToOldSigner, NoiseIdentityMissing
 from cmkms.replica.home.key_loading import noise_identity
-from cmkms.replica.key.deferral import deferral_seconds
+from cmkms.replica.key.deferral import RECHECK_SECONDS, must_defer
 from cmkms.replica.key.open_key import OpenKey
 from cmkms.replica.key.queries import is_left_out, rpc_problems, waiting_for
 from cmkms.replica.rotation.rotation import KeyRotation
@@ -174,7 +174,8 @@ class ChainNodes:
         while True:
             self.changed.clear()
             self._update_links()
-            await self.changed.wait()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self.changed.wait(), RECHECK_SECONDS if self._defers_to_old_signer else None)
 
     def _update_links(self) -> None:
         """Open and close links so that they match the configured nodes. A link that is still needed stays open."""
@@ -186,7 +187,7 @@ class ChainNodes:
 
         # Choose the nodes to dial: the configured ones, and any that they replace but that are still being served. Dial
         # none if we could only stall them, might offer them a retired key, or would displace their signer.
-        self._update_deferral()
+        self._defers_to_old_signer = all(must_defer(key, time.time()) for key in self.served)
         is_unconfirmed = self._chain_id in self._rotation.unconfirmed_chains
         may_dial = not (is_left_out or is_unconfirmed or self._defers_to_old_signer)
         addresses = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
@@ -210,13 +211,6 @@ class ChainNodes:
         self.links = tuple(self._services.links.join(address, user) for address in dialable)
         self._publish_node_list()
         self._check_serving()
-
-    def _update_deferral(self) -> None:
-        # The marker belongs to the chain, so one key that can sign is enough to limit it.
-        seconds = min(deferral_seconds(key, time.time()) for key in self.served)
-        self._defers_to_old_signer = seconds > 0
-        if 0 < seconds < math.inf:
-            asyncio.get_running_loop().call_later(seconds, self.changed.set)
 
     def _update_noise_problem(self, key: OpenKey, *, lacks_identity: bool) -> None:
         if not lacks_identity:

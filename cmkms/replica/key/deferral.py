@@ -5,7 +5,6 @@ that can sign honors that marker only briefly, which is all that an export needs
 waits for something else, therefore cannot keep it from signing.
 """
 
-import math
 from contextlib import suppress
 from typing import Final
 
@@ -16,18 +15,18 @@ from cmkms.replica.key.open_key import OpenKey
 
 PAUSE_SECONDS: Final = 5.0
 """How long an export has to stop the guards after it has asked the replica to hang up. It normally takes 0.2 s."""
+RECHECK_SECONDS: Final = 0.5
+"""How often a replica that defers looks again, because a command may be killed before it can announce a change."""
 _MAX_MARKER_BYTES: Final = 64
 
 
-def deferral_seconds(key: OpenKey, now: float) -> float:
-    """Return for how long after the Unix time `now` the replica must not dial the key's nodes."""
+def must_defer(key: OpenKey, now: float) -> bool:
+    """Return True if the replica must not dial the key's nodes at the Unix time `now`."""
     marker = key.files.home.no_dialing_marker(key.key_id)
     if is_missing(marker):
-        return 0.0
+        return False
     if not key.is_active or not key.custody.own.is_ours:
-        return math.inf
+        return True
     with suppress(CmkmsError, OSError, ValueError):  # Only an export's marker has the time at which it was written.
-        age = now - float(read_bounded(marker, _MAX_MARKER_BYTES))
-        if 0 <= age < PAUSE_SECONDS:
-            return PAUSE_SECONDS - age
-    return 0.0
+        return 0 <= now - float(read_bounded(marker, _MAX_MARKER_BYTES)) < PAUSE_SECONDS
+    return False

@@ -11,7 +11,7 @@ import pytest
 from cmkms.cli.migration.dialing import pause_dialing
 from cmkms.config.home import Home
 from cmkms.keys.file import encode_key
-from cmkms.replica.key.deferral import PAUSE_SECONDS
+from cmkms.replica.key.deferral import PAUSE_SECONDS, RECHECK_SECONDS
 from tests.support.fake_rpc import serve
 from tests.support.moving_validator import MovingValidator, moving_validator
 from tests.support.old_signers import CHAIN, HEIGHT, NOBODY, OTHER_KEY, NodeHome, TmkmsHome
@@ -236,6 +236,13 @@ def test_replica_dials_again_if_the_export_dies_after_hanging_up(from_tmkms):
     pause_dialing(Home(from_tmkms.operator.home), CHAIN)
     wait_until(lambda: from_tmkms.node.connections > connections, within(PAUSE_SECONDS))
     from_tmkms.node.wait_for_signature()
+
+
+def test_replica_dials_again_if_a_reclaim_dies_before_it_can_say_so(from_tmkms):
+    from_tmkms.hand_back()
+    connections = from_tmkms.node.connections
+    Home(from_tmkms.operator.home).no_dialing_marker(CHAIN).unlink()
+    wait_until(lambda: from_tmkms.node.connections > connections, within(RECHECK_SECONDS + 2))
 
 
 def test_sei_node_goes_there_and_back_with_its_own_settings(tmp_path):

@@ -1,6 +1,5 @@
 """Faults that the cutover and the way back once had, or that one missing check would bring back."""
 
-import math
 from contextlib import nullcontext
 
 from cmkms.cli.commands.cluster import cutover, resume
@@ -56,7 +55,7 @@ def _trust_state_from_before_boot(product):
 
 
 def _honor_marker_forever(product):
-    product.setattr(deferral, "deferral_seconds", lambda key, _now: math.inf if _has_marker(key) else 0)
+    product.setattr(deferral, "must_defer", lambda key, _now: _has_marker(key))
 
 
 def _has_marker(key):

@@ -75,10 +75,9 @@ class _Replica(Daemon):
         self.reload(None)
 
     def reload(self, _removed):
-        seconds = deferral.deferral_seconds(self.open_key, time.time())
-        self.is_dialing = seconds == 0
-        if 0 < seconds <= deferral.PAUSE_SECONDS:
-            self.later(seconds + 0.001, partial(self.reload, None))
+        self.is_dialing = not deferral.must_defer(self.open_key, time.time())
+        if not self.is_dialing:
+            self.later(deferral.RECHECK_SECONDS, partial(self.reload, None))
 
     def request(self, vote, respond):
         """Submit a node's request, and return it. The response follows in a later event."""
@@ -136,6 +135,8 @@ class Machine:
         self._forgotten = set()
         """The votes that the old signer would contradict, because a restore has given it back its key and old state."""
         self._dialed_at = 0.0
+        self._offline_exports = []
+        """The exports that began while the replica was stopped, which lock its home for as long as they run."""
 
     @contextmanager
     def opened(self):
@@ -203,7 +204,10 @@ class Machine:
 
     def run(self, *words):
         self.trace.tell("operator", f"$ cmkms {' '.join(map(str, words))}")
-        return self.terminals.open(*words, "--home", self.home)
+        terminal = self.terminals.open(*words, "--home", self.home)
+        if words[0] == "state" and self.replica is None:
+            self._offline_exports.append(terminal)
+        return terminal
 
     def create_home(self):
         flags = ("--id", _REPLICA, "--rpc", "http://127.0.0.1:2", "--validator-addr", SIGNER_ADDRESS)
@@ -214,7 +218,7 @@ class Machine:
         self.terminals.host = self._hosts[_REPLICA] = self.host
 
     def start_replica(self):
-        is_home_locked = any(terminal.words[0] == "state" for terminal in self.terminals.running)
+        is_home_locked = any(terminal in self._offline_exports for terminal in self.terminals.running)
         if self.replica is None and not is_home_locked:
             self.host.process = _Replica(self)
             self.links.started(self.replica)
