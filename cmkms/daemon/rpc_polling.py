@@ -128,9 +128,9 @@ class PolledNodes:
         for node in self._polled:
             node.reader.blocks.read_by_peers.append(height)
 
-    def watch(self) -> None:
+    def watch(self, *, is_for_proof: bool = True) -> None:
         for node in self._polled:
-            node.watch()
+            node.watch(is_for_proof=is_for_proof)
 
     def query_power(self, height: int, /) -> None:
         for node in self._polled:
@@ -196,6 +196,7 @@ class _PolledNode:
         self._last_vote_height = 0
         """The height of our last vote, or 0 if it is unknown."""
         self._query_requested_at = -math.inf
+        self._watched_at = -math.inf
         self._recent_heights = deque[int](maxlen=_PROMPT_QUERIES)
         self.report: OnChain | None = None
         self.blocks: Mapping[int, Block] = {}
@@ -249,13 +250,19 @@ class _PolledNode:
         self._requested_polls.add(poll)
         self._poll_worker.wake()
 
-    def watch(self) -> None:
+    def watch(self, *, is_for_proof: bool) -> None:
         """Query the endpoint for its tip, unless a vote is doing so or the endpoint needs a rest."""
         interval = _THROTTLED_POLL_SECONDS if self._node.endpoint.was_throttled else _WATCH_SECONDS
-        if (now := self._clock()) >= self._query_requested_at + interval:
-            self._queried_height = 0  # Without a height, only the tip is queried.
+        now = self._clock()
+        # A query for the status must not delay one for proof, which could then miss the block that it needs.
+        last_query_at = self._query_requested_at if is_for_proof else max(self._query_requested_at, self._watched_at)
+        if now < last_query_at + interval:
+            return
+        self._queried_height = 0  # Without a height, only the tip is queried.
+        self._watched_at = now
+        if is_for_proof:
             self._query_requested_at = now
-            self._vote_worker.wake()
+        self._vote_worker.wake()
 
     def query_power(self, height: int) -> None:
         self._power_height = height

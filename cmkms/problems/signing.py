@@ -245,8 +245,8 @@ class QuorumAwaitsBlock(Problem, frozen=True):
 class QuorumSeesNoBlock(QuorumAwaitsBlock, frozen=True):
     message = "too few guards can vote, because they may have lost votes, and no endpoint has shown them a new block"
     advice = (
-        "Wait for a new block. If none arrives, check that the endpoints in `rpc` are up and in sync, and that this "
-        "host's clock is not ahead. See docs/INCIDENTS.md#waiting-for-proof"
+        "Wait for a new block. If none arrives, check that a node is connected, that the endpoints in `rpc` are up "
+        "and in sync, and that this host's clock is not ahead. See docs/INCIDENTS.md#waiting-for-proof"
     )
 
 

@@ -25,6 +25,8 @@ _OVERDUE_BLOCKS: Final = 10
 """For how many blocks an advancing chain may fail to supply the proof, as it does while this host's clock is ahead."""
 _OVERDUE_SECONDS: Final = 30.0
 """The lower bound on that time, for fast chains."""
+_HALTED_HEIGHTS: Final = 4
+"""How many heights the node must request in vain before its signing counts as halted. A cutover skips at most two."""
 _MIN_PROBE_SECONDS: Final = 1.0
 """The first interval between two queries for the votes. It doubles, because their response can be large."""
 _MAX_PROBE_SECONDS: Final = 15.0
@@ -37,7 +39,7 @@ class Prospect(Enum):
     NEW_BLOCK = auto()
     """The chain is advancing."""
     CONFIRMATION = auto()
-    """The chain is known to be halted, or nothing can show its blocks. Only then is a confirmation advised."""
+    """The chain or the validator is known to be halted, or nothing can show the blocks, so an operator must."""
     UNKNOWN = auto()
     """The endpoints are silent or behind, or their blocks have not supplied the proof in time."""
 
@@ -74,6 +76,8 @@ class ProofForecast:
         self._probed_at = -math.inf
         self._awaiting_proof_since = math.inf
         """Since when some guard has been waiting for proof, or infinity if none is."""
+        self._first_held_height = 0
+        """The height at which that wait began, or 0."""
         self.reported: UnverifiedGuard | None = None
         """The local guard as of the last `update`, or None if it has lost no votes."""
 
@@ -112,17 +116,24 @@ class ProofForecast:
         Without that query, an operator could be invited to confirm a height at which a sentry shows a lost vote.
         """
         now = self._clock()
-        awaits_proof = any(guard.report.awaits_proof for guard in self._guards.all.values())
-        if awaits_proof:
+        if held_height := self._held_height:
             self._awaiting_proof_since = min(self._awaiting_proof_since, now)
+            self._first_held_height = self._first_held_height or held_height
         else:
             self._awaiting_proof_since = math.inf
+            self._first_held_height = 0
         record = self._guards.local.record
         if record is not None and self._is_probe_due(now):
             self._probe(record, now)
         # Every replica gathers its own evidence of a halt, even if only the other guards are waiting.
         if not self._progress.is_advancing and self._is_any_guard_waiting:
-            self._rpc.watch()
+            self._rpc.watch(is_for_proof=False)
+
+    @property
+    def _held_height(self) -> int:
+        """The latest height that a guard has held or refused for lack of proof, or 0 if none is waiting for it."""
+        reports = (guard.report for guard in self._guards.all.values())
+        return max((report.skipped for report in reports if report.awaits_proof), default=0)
 
     @property
     def _is_any_guard_waiting(self) -> bool:
@@ -174,7 +185,18 @@ class ProofForecast:
             return Prospect.CONFIRMATION
         overdue_at = self._awaiting_proof_since + max(_OVERDUE_BLOCKS * progress.block_seconds(), _OVERDUE_SECONDS)
         is_block_expected = progress.is_advancing and self._clock() < overdue_at
-        return Prospect.NEW_BLOCK if is_block_expected else Prospect.UNKNOWN
+        if is_block_expected:
+            return Prospect.NEW_BLOCK
+        return Prospect.CONFIRMATION if self._has_node_left_endpoints_behind else Prospect.UNKNOWN
+
+    @property
+    def _has_node_left_endpoints_behind(self) -> bool:
+        """Whether the node has gone through several heights without a vote, and no endpoint has shown any of them.
+
+        If one has, the node may only be catching up after a restore, through heights that the key has signed.
+        """
+        first = self._first_held_height
+        return first > 0 and self._held_height - first + 1 >= _HALTED_HEIGHTS and not self.is_committed(first)
 
     @property
     def _is_deadlocked(self) -> bool:

@@ -80,7 +80,7 @@ class LedgerRpc:
     def skip(self, height):
         self.skipped.append(height)
 
-    def watch(self):
+    def watch(self, **_):
         pass
 
     def query_power(self, _height):

@@ -126,7 +126,7 @@ class ChainRpc:
         if height:
             self._query(height)
 
-    def watch(self):
+    def watch(self, **_):
         self._query(0)
 
     def poll(self, _poll, _voted):

@@ -50,7 +50,7 @@ def test_confirmation_works_after_the_chain_has_moved_on(tmp_path, size, thresho
     life = rebooted(tmp_path, size, threshold)
     assert not any(life.block() for _ in range(4))
     assert life.node.asked[-1].took < 0.1
-    assert advice(life) == {WAIT}
+    assert advice(life) == {f"cmkms chain allow-height {CHAIN} 7"}
     assert {(health.verdict.code, health.held) for health in healths(life)} == {("awaiting-proof", "verification")}
     assert not do(life, "open", height=4)["needs_second_replica"]
     assert life.block()

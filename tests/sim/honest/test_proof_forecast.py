@@ -66,6 +66,14 @@ def test_silent_sentry_is_no_evidence_of_a_halt_but_a_confirmation_still_works(t
     assert life.block()
 
 
+def test_confirmation_is_suggested_once_the_node_has_gone_on_without_the_sentry(tmp_path):
+    life = halted(rebooted(tmp_path, trouble="silent"))
+    assert not any(life.block() for _ in range(3))
+    assert commands(life) == {None}
+    assert not life.block()
+    assert commands(life) == {f"{CONFIRM} 7"}
+
+
 def test_confirmation_is_suggested_at_once_if_the_chain_waits_for_a_key_without_a_waiver(tmp_path):
     life = signing(tmp_path)
     life.chain.needs_key = True

@@ -45,7 +45,7 @@ class Sentry:
         else:
             self.poll(Poll.THOROUGH, 0)
 
-    def watch(self):
+    def watch(self, **_):
         self._respond(partial(self._show, None, self._host.clock()))
 
     def poll(self, poll, _voted):

@@ -75,6 +75,17 @@ async def test_tip_is_watched_once_a_second_unless_a_vote_is_querying():
     assert [shown.height for shown, _ in scene.shown] == [100, 50, 100]
 
 
+async def test_watching_for_a_halt_does_not_delay_the_first_query_for_proof():
+    with polled() as scene:
+        scene.nodes.watch(is_for_proof=False)
+        await eventually(lambda: len(scene.shown) == 1, within(3))
+        scene.nodes.watch()
+        await eventually(lambda: len(scene.shown) == 2, within(3))
+        scene.nodes.watch(is_for_proof=False)
+        await asyncio.sleep(0.15)
+    assert len(scene.shown) == 2
+
+
 async def test_removed_sentry_is_freed_without_a_garbage_collection(request):
     request.addfinalizer(gc.enable)
     gc.disable()

@@ -165,6 +165,9 @@ class Steps:
         machine = self._machine
         self._planned.clear()
         machine.spare.stop()
+        for terminal in machine.terminals.all[:-1]:
+            if terminal.is_over:
+                self._read(terminal)  # What it says is out of date.
         for terminal in machine.terminals.running:
             terminal.after_step.clear()
         if self._sign_as_advised():
@@ -223,7 +226,8 @@ class Steps:
             r"[Ss]top tmkms|tmkms is running": lambda: self.stop("old"),
             r"[Ss]top the node": self._stop_nodes,
             r"start tmkms": self._start_old_signer,
-            r"Start the node|Bring the endpoints in `rpc` back|endpoints in `rpc` are up": lambda: self.start("node"),
+            r"Start the node|Bring the endpoints in `rpc` back": lambda: self.start("node"),
+            r"check that a node is connected": self._check_connection,
             r"Set the signer's address": self.edit,
             r"no replica is running": lambda: self.start("replica"),
             r"no node is connected|to check the connection": self._check_node,
@@ -255,6 +259,10 @@ class Steps:
         """Make sure that the node runs, and listens at the address that the replica dials."""
         self.edit()
         self.restart()
+
+    def _check_connection(self):
+        if self._machine.node.connection is None:
+            self._check_node()
 
     def _activate_anew(self):
         """Start over, since the operator no longer looks at a terminal whose instructions they have undone."""
