@@ -18,8 +18,8 @@ _READ_SECONDS = 2.5
 _VOTE_SECONDS = 7.0
 """Time for a restart, a new block and a vote."""
 _MAX_REMEDIES = 14
-_STATUSES_PER_HALT = math.ceil(HALT_SECONDS / _VOTE_SECONDS)
-"""How many times the operator reads the status until the replica has seen enough to call the chain halted."""
+_MESSAGES_PER_HALT = math.ceil(HALT_SECONDS / _VOTE_SECONDS)
+"""How many messages the operator reads until the replica has seen enough to call the chain halted."""
 
 
 class Steps:
@@ -179,21 +179,23 @@ class Steps:
     def _sign_as_advised(self):
         """Return True once the validator signs, or False if that takes a confirmation which would be false."""
         machine = self._machine
-        statuses = [""]
+        messages = []
         for _ in range(_MAX_REMEDIES):
             if self._is_signing():
                 return True
             terminal = self._wait_for_news()
-            if terminal is None or not self._follow(self._read(terminal)):
+            message = "" if terminal is None else self._read(terminal)
+            if not self._follow(message):
                 terminal = self._run("status")
                 self.wait(_READ_SECONDS, until=lambda: terminal.is_over)  # noqa: B023 - called at once
-                statuses.append(self._read(terminal))
-                self._follow(statuses[-1])
+                message = self._read(terminal)
+                self._follow(message)
+            messages.append(message)
         # An operator who cannot confirm restarts the node, after which a halt has to be watched anew.
-        is_advised = any("allow-height" in status for status in statuses[-_STATUSES_PER_HALT:])
+        is_advised = any("allow-height" in message for message in messages[-_MESSAGES_PER_HALT:])
         if is_advised and not machine.ledger.may_confirm(machine.chain.height):
             return False
-        raise PropertyError("stranded", statuses[-1])
+        raise PropertyError("stranded", messages[-1])
 
     def _is_signing(self):
         chain = self._machine.chain
