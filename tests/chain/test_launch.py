@@ -54,7 +54,12 @@ def launch(make_node, ended, powers, initial_height):
     outputs = []
     wait_until(lambda: activate(cluster, outputs), READY_SECONDS, "activation", cluster.logs)
     is_needed = 3 * powers[0] >= sum(powers)
-    assert ("chain allow-height" in run_on(cluster, "status")) == is_needed
+
+    def is_advised():
+        return "chain allow-height" in run_on(cluster, "status")
+
+    # The status names a sentry instead for as long as that cannot show the votes.
+    wait_until(lambda: is_advised() == is_needed, READY_SECONDS, "the advice", lambda: run_on(cluster, "status"))
     if is_needed:
         run_on(cluster, "chain", "allow-height", "launch-1", str(initial_height), "--confirm", "launch-1")
     for node in others[:-1]:
