@@ -157,7 +157,10 @@ class RpcNodes(Protocol):
         """Let monitoring skip the commit at `height`, because a peer has read it."""
 
     def watch(self, *, is_for_proof: bool = True) -> None:
-        """Query the endpoints for their tips, to notice a new block before a vote needs it, or else a halt."""
+        """Query the endpoints for their tips, so that a new block is noticed before a vote needs it.
+
+        A query that is not `is_for_proof` only looks for a halt, and does not count toward the other kind's rate limit.
+        """
 
     def query_power(self, height: int, /) -> None:
         """Query the endpoints for the key's voting power at `height`, or for its current power if `height` is 0."""

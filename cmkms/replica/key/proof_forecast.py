@@ -26,7 +26,7 @@ _OVERDUE_BLOCKS: Final = 10
 _OVERDUE_SECONDS: Final = 30.0
 """The lower bound on that time, for fast chains."""
 _HALTED_HEIGHTS: Final = 4
-"""How many heights the node must request in vain before its signing counts as halted. A cutover skips at most two."""
+"""How many heights the node must request in vain before its signing counts as halted. A cutover costs about two."""
 _MIN_PROBE_SECONDS: Final = 1.0
 """The first interval between two queries for the votes. It doubles, because their response can be large."""
 _MAX_PROBE_SECONDS: Final = 15.0
@@ -39,7 +39,7 @@ class Prospect(Enum):
     NEW_BLOCK = auto()
     """The chain is advancing."""
     CONFIRMATION = auto()
-    """The chain or the validator is known to be halted, or nothing can show the blocks, so an operator must."""
+    """The chain or the validator is known to be halted, or there is no source of blocks."""
     UNKNOWN = auto()
     """The endpoints are silent or behind, or their blocks have not supplied the proof in time."""
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sim.commands.bugs import BUGS
+from tests.sim.commands.__main__ import BUGS
 from tests.sim.commands.plans import Plan, plan_for
 from tests.sim.commands.search import run, shrink
 

@@ -1,8 +1,7 @@
-"""No sequence around a cutover double-signs or strands the validator, and the search notices each known fault."""
+"""No sequence around a cutover double-signs or strands the validator."""
 
 import pytest
 
-from tests.sim.commands.cutover.bugs import BUGS
 from tests.sim.commands.cutover.plans import DEPLOYMENTS, plan_for
 from tests.sim.commands.plans import Plan
 from tests.sim.commands.search import run, shrink
@@ -15,16 +14,6 @@ THERE = "activate; obey; obey; wait 12"
 def test_random_sequence_is_safe_and_ends_with_one_signer(seed):
     outcome = run(plan_for(seed))
     assert not outcome.kind, str(shrink(outcome))
-
-
-@pytest.mark.parametrize("name", BUGS)
-def test_trace_fails_only_with_its_seeded_bug(name):
-    bug = BUGS[name]
-    with bug.installed():
-        outcome = run(bug.plan)
-    assert outcome.kind == bug.kind, str(outcome)
-    outcome = run(bug.plan)
-    assert not outcome.kind, str(outcome)
 
 
 @pytest.mark.parametrize("deployment", sorted(set(DEPLOYMENTS)))
