@@ -1,5 +1,6 @@
 """Run a blocking call on a thread that the process can abandon. At exit, an executor would wait for a hung call."""
 
+import _thread
 import sys
 import threading
 from collections.abc import Callable
@@ -20,10 +21,19 @@ def switch_threads_promptly() -> None:
 
 
 def in_background[Result](name: str, call: Callable[[], Result]) -> Future[Result]:
-    """Start `call` on a new daemon thread called `name`."""
+    """Start `call` on a new daemon thread called `name`.
+
+    The thread is detached, so its stack is freed as soon as it ends. A `threading.Thread` would keep the stack until
+    that object is collected, which can take long after a failure, because the traceback refers to it.
+    """
+
+    def run() -> None:
+        threading.current_thread().name = name
+        _settle(future, call)
+
     future = Future[Result]()
     future.set_running_or_notify_cancel()
-    threading.Thread(target=_settle, args=(future, call), name=name, daemon=True).start()
+    _thread.start_new_thread(run, ())
     return future
 
 

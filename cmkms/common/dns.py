@@ -94,10 +94,11 @@ async def resolve(name: str, *, or_last_known: bool = False) -> tuple[str, ...]:
     return state.last_known
 
 
-def look_up(name: str) -> tuple[str, ...]:
-    """Like `resolve`, for a thread that polls a host. A failed lookup always raises, but a slow one need not block.
+def look_up(name: str, seconds: float | None = None) -> tuple[str, ...]:
+    """Like `resolve`, for a thread. A failed lookup always raises, but a slow one need not block.
 
-    With one DNS server down, every lookup takes 5 s, and no poll of a sentry would be in time for a vote.
+    With one DNS server down, every lookup takes 5 s, and no poll of a sentry would be in time for a vote. A lookup
+    that takes more than `seconds` fails, but goes on to serve the next call.
     """
     if HostPort(name, 0).is_numeric:
         return (name,)
@@ -106,4 +107,6 @@ def look_up(name: str) -> tuple[str, ...]:
     is_slow = not wait([lookup], patience).done
     if is_slow and time.monotonic() < state.valid_until:
         return state.last_known
+    if not wait([lookup], seconds).done:
+        raise ResolveError(name, "the lookup timed out")
     return lookup.result()

@@ -1,19 +1,21 @@
-"""Helpers shared by the HTTP clients for key stores and node RPC: bounded reads and actionable errors.
+"""Helpers shared by the HTTP clients for key stores and node RPC: logins, bounded reads and actionable errors.
 
 Messages never include any part of a request or response, because either may contain a secret.
 """
 
 import logging
-import time
+from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from http.client import BadStatusLine
 from typing import Final
+from urllib.parse import unquote_to_bytes, urlsplit
 
 import urllib3
 from urllib3.exceptions import NameResolutionError
 
 from cmkms.common.binary import inert
 from cmkms.common.dns import ResolveError
+from cmkms.common.http_deadline import time_left
 from cmkms.common.tls_errors import causes
 from cmkms.core.errors import UnavailableError
 
@@ -24,19 +26,24 @@ logging.getLogger("urllib3").setLevel(logging.ERROR)
 
 
 class LimitError(UnavailableError):
-    """A response exceeded its size limit or its deadline."""
+    """A response exceeded its size limit."""
 
 
-def stream(response: urllib3.BaseHTTPResponse, deadline: float) -> Iterator[bytes]:
-    """Yield the body as it arrives. Raises `LimitError` once the monotonic clock passes `deadline`."""
-    while True:
-        # The size limits decompression too, so a small response cannot exhaust our memory.
-        chunk = response.read1(_CHUNK_BYTES)
-        if time.monotonic() > deadline:
-            raise LimitError("the response is too slow")
-        if not chunk:
-            return
+def login_header(name: str, url: str) -> dict[str, str]:
+    """Return the header `name` for basic authentication as the user in `url`, or no header if it has none."""
+    parts = urlsplit(url)
+    if parts.username is None:
+        return {}
+    login = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
+    return {name: f"Basic {b64encode(login).decode()}"}
+
+
+def stream(response: urllib3.BaseHTTPResponse) -> Iterator[bytes]:
+    """Yield the body as it arrives."""
+    # The size limits decompression too, so a small response cannot exhaust our memory.
+    while chunk := response.read1(_CHUNK_BYTES):
         yield chunk
+        time_left()  # This raises at the deadline. A compressed body can go on for long without a read from the socket.
 
 
 def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:

@@ -62,6 +62,8 @@ from cmkms.secrets.releases import MAX_NAME
 from cmkms.secrets.review import prepare_secrets, refuse_losses, review, with_secrets
 from cmkms.signing.shares.shamir import usual_threshold
 
+_ATTEST_URL: Final = "http://localhost/v1/token"
+_ATTEST_BYTES: Final = 1024 * 1024
 _ATTEST_SECONDS: Final = 10.0
 _MAX_ANSWER_BYTES: Final = 8 * 1024 * 1024
 """Upper bound on a response. A key server's configuration is at most 4 MiB, and may be one large environment."""
@@ -617,12 +619,20 @@ def _parse_master_key(text: str) -> bytes:
 def confidential_space(audience: str, socket: str = _LAUNCHER) -> Callable[[str], str]:
     """Return an `attest` function for a `KMSClient` that runs in Google Confidential Space."""
 
+    async def request_token(nonce: str) -> str:
+        body = {"audience": audience, "token_type": "OIDC", "nonces": [nonce]}
+        async with httpx.AsyncClient(transport=httpx.AsyncHTTPTransport(uds=socket), timeout=None) as launcher:  # noqa: S113 - see `fetch`
+            answer = await fetch(
+                launcher, "POST", _ATTEST_URL, max_bytes=_ATTEST_BYTES, seconds=_ATTEST_SECONDS, json=body
+            )
+        if answer.status != httpx.codes.OK:
+            raise UnavailableError(f"HTTP status {answer.status}")
+        return answer.body.decode(errors="replace")
+
     def attest(nonce: str) -> str:
-        token_request = {"audience": audience, "token_type": "OIDC", "nonces": [nonce]}
-        with httpx.Client(transport=httpx.HTTPTransport(uds=socket), timeout=_ATTEST_SECONDS) as launcher:
-            try:
-                return launcher.post("http://localhost/v1/token", json=token_request).raise_for_status().text
-            except httpx.HTTPError as error:
-                raise UnavailableError(f"{socket}: cannot get an attestation token: {error}") from None
+        try:
+            return _run_sync(request_token(nonce))
+        except CmkmsError as error:
+            raise UnavailableError(f"{socket}: cannot get an attestation token: {error}") from None
 
     return attest

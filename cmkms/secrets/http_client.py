@@ -9,11 +9,14 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+import certifi
 import httpx
 from msgspec import Struct
 
 from cmkms.common.binary import inert
+from cmkms.common.proxies import proxy_for
 from cmkms.common.tls_errors import explain_tls
+from cmkms.common.tls_trust import client_context
 from cmkms.config.model import HostPort
 from cmkms.core.errors import ConfigError, PeerError, UnavailableError
 from cmkms.keys.ed25519 import verify
@@ -79,15 +82,22 @@ def new_http(ca_file: Path | None = None, *, proxied: Collection[str] = ()) -> h
         ConfigError: If `ca_file` is unusable.
     """
     context = _tls_context(ca_file)
-    loopback_hosts = filter(None, map(_loopback_host, proxied))
-    direct = dict.fromkeys(str(httpx.URL(scheme="all", host=host)) for host in loopback_hosts)
-    return httpx.AsyncClient(trust_env=bool(proxied), timeout=None, verify=context, mounts=direct)  # noqa: S113 - see `fetch`
+    routes: dict[str, httpx.AsyncHTTPTransport | None] = {}
+    for url in proxied:
+        if host := _loopback_host(url):
+            routes[str(httpx.URL(scheme="all", host=host))] = None
+        elif (proxy := proxy_for(url)) and proxy.startswith("https:"):
+            # httpx would verify the proxy's own certificate by its default rules.
+            transport = httpx.AsyncHTTPTransport(verify=context, proxy=httpx.Proxy(proxy, ssl_context=context))
+            routes[str(httpx.URL(url).copy_with(userinfo=b"", raw_path=b""))] = transport
+    return httpx.AsyncClient(trust_env=bool(proxied), timeout=None, verify=context, mounts=routes)  # noqa: S113 - see `fetch`
 
 
 @cache
 def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
     """Return the TLS context. It is cached because loading the trusted CAs takes longer than a request."""
-    context = httpx.create_ssl_context(trust_env=False)
+    context = client_context()
+    context.load_verify_locations(certifi.where())  # An application's container may have no trust store.
     try:
         if ca_file is not None:
             context.load_verify_locations(ca_file)

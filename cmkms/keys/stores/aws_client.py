@@ -18,9 +18,10 @@ from msgspec import convert
 from cmkms.common.binary import inert
 from cmkms.common.dns import ResolveError
 from cmkms.common.http import cause_of
+from cmkms.common.http_deadline import deadline
 from cmkms.common.tls_errors import explain_tls
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
-from cmkms.keys.stores.credentials import Credentials, Issued
+from cmkms.keys.stores.credentials import LOGIN_SECONDS, Credentials, Issued
 from cmkms.keys.stores.store import POOL_SIZE, REQUEST_SECONDS, BusyError, MissingKeyError, StoreTable
 from cmkms.keys.stores.store_client import check_url, is_local_url
 from cmkms.problems import text_of
@@ -89,7 +90,8 @@ class Region:
 
     def _log_in(self) -> Issued[AccessKey]:
         try:
-            return fetch(self._table, self.region_name)
+            with deadline(LOGIN_SECONDS):
+                return fetch(self._table, self.region_name)
         except Exception as error:  # noqa: BLE001 - credential providers also raise built-in exceptions
             raise _translate_error(error, "aws-kms", self.region_name, key_id="") from None
 
@@ -126,6 +128,7 @@ class KmsClient:
     def __init__(self, region: Region, name: str, timeout: float) -> None:
         self._region = region
         self._name = name
+        self._request_seconds = REQUEST_SECONDS + timeout  # The time to connect, and the time to respond.
         try:
             self._client = region.client(timeout)
         except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
@@ -139,7 +142,8 @@ class KmsClient:
             pauses = iter(_PAUSES)
             while True:
                 try:
-                    response = getattr(self._client, method)(**arguments)
+                    with deadline(self._request_seconds):
+                        response = getattr(self._client, method)(**arguments)
                     return convert(response, reply)
                 except Exception as error:  # noqa: BLE001 - botocore also raises built-in exceptions
                     pause = next(pauses, None)

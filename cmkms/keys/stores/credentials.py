@@ -10,11 +10,14 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
+from cmkms.common.background import in_background
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.keys.stores.store import RECONNECT_SECONDS, LockoutError, as_store_error
 
@@ -64,7 +67,7 @@ class Credentials[Secret]:
         """The credentials that last worked. New ones can take a while to reach every server."""
         self._open_sessions: list[Issued[Secret]] = []
         """The credentials that have yet to be logged out."""
-        self._login_thread: threading.Thread | None = None
+        self._login: Future[None] | None = None
         self._is_newest_rejected = False
         """Whether a request has been rejected since `_newest` was issued."""
         self._may_replace_at = -math.inf
@@ -128,37 +131,35 @@ class Credentials[Secret]:
             if self._newest is not current:
                 return  # Another thread's login has finished in the meantime.
             now = time.monotonic()
-            is_login_overdue = self._login_thread is not None and now >= self._login_started_at + LOGIN_SECONDS
+            is_login_overdue = self._login is not None and now >= self._login_started_at + LOGIN_SECONDS
             if is_login_overdue:  # Give up on it, so that another can start.
-                self._login_thread = None
+                self._login = None
                 self.error = self._timeout_error()
-            if self._login_thread is None and now >= self._logins_blocked_until:
-                self._login_thread = threading.Thread(target=self._run_login, name="key store login", daemon=True)
+            if self._login is None and now >= self._logins_blocked_until:
+                self._login = in_background("key store login", partial(self._run_login, began=now))
                 self._login_started_at = now
-                self._login_thread.start()
-            login_thread = self._login_thread
+            login = self._login
             remaining = self._login_started_at + LOGIN_SECONDS - now
-        if login_thread is not None:
-            login_thread.join(min(wait_seconds, remaining))
+        if login is not None:
+            wait([login], min(wait_seconds, remaining))
 
-    def _run_login(self) -> None:
+    def _run_login(self, began: float) -> None:
         """Log in on the login thread, record the result, and log out of any sessions that it supersedes."""
-        began = time.monotonic()
         try:
             issued = self._log_in()
         except Exception as error:  # noqa: BLE001 - credential providers raise all kinds of exceptions
             with self._lock:
-                self._record_failure(as_store_error(error))
+                self._record_failure(as_store_error(error), began)
         else:
             with self._lock:
                 self._record_success(issued, began)
                 superseded = self._replace_sessions(issued)
             if superseded:
-                threading.Thread(target=_log_out, args=(superseded,), name="key store logout", daemon=True).start()
+                in_background("key store logout", partial(_log_out, superseded))
 
     def _record_success(self, issued: Issued[Secret], began: float) -> None:
         self._newest = issued
-        self._login_thread = None
+        self._login = None
         self.error = None
         self._lockout_pause = 0.0
         self._renew_at = began + _RENEW_AFTER * issued.lifetime if issued.lifetime else math.inf
@@ -174,16 +175,16 @@ class Credentials[Secret]:
             self._open_sessions.append(issued)
         return superseded
 
-    def _record_failure(self, error: CmkmsError) -> None:
+    def _record_failure(self, error: CmkmsError, began: float) -> None:
         """Record a failed login, and delay the next one, with exponential backoff if the account is locked."""
         now = time.monotonic()
         if isinstance(error, LockoutError):
             pause = max(2 * self._lockout_pause, _FIRST_LOCKOUT_SECONDS)
             self._lockout_pause = min(pause, _MAX_LOCKOUT_SECONDS)
             self._logins_blocked_until = now + self._lockout_pause
-        elif self._login_thread is not threading.current_thread():
+        elif self._login is None or began != self._login_started_at:
             return  # This login missed its deadline, and has been superseded.
-        self._login_thread = None
+        self._login = None
         self.error = error
         self._renew_at = now + _RETRY_SECONDS
         self._logins_blocked_until = max(self._logins_blocked_until, now + RECONNECT_SECONDS)

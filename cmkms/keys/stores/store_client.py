@@ -4,19 +4,14 @@ We never send a secret to an unconfigured address, or over the network in plaint
 Errors never include a request or response.
 """
 
-import ipaddress
 import json
-import re
 import socket
 import ssl
 import threading
-import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode, urlsplit
-from urllib.request import getproxies
 
 import urllib3
 from urllib3.connection import HTTPConnection
@@ -25,7 +20,10 @@ from urllib3.exceptions import HTTPError, NewConnectionError
 from cmkms.common import http
 from cmkms.common.binary import inert
 from cmkms.common.dns import ResolveError
+from cmkms.common.http_deadline import deadline
+from cmkms.common.proxies import proxy_for
 from cmkms.common.tls_errors import explain_tls
+from cmkms.common.tls_trust import client_context
 from cmkms.config.model import HostPort
 from cmkms.core.errors import CmkmsError, ConfigError, RefusedError, UnavailableError
 from cmkms.core.json_text import read_json
@@ -38,9 +36,7 @@ Login = Issued[Mapping[str, str]]
 """The headers that authenticate requests, and their lifetime."""
 
 _TIMEOUT_SECONDS: Final = 5.0
-"""The default timeout for connecting and for each read of a response."""
-_ANSWER_SECONDS: Final = 15.0
-"""The timeout for a complete response."""
+"""The default deadline for a request to one address."""
 _MAX_ANSWER_BYTES: Final = 1024 * 1024
 _POOL_OPTIONS: Final[Mapping[str, Any]] = {"retries": False, "maxsize": POOL_SIZE}
 _TEMPORARY_STATUSES: Final = frozenset({408, 412, 429, 472, 473})
@@ -198,22 +194,26 @@ class StoreClient:
                 if pool is None:
                     pool = self._new_pool(url)
                     self._pools[url] = pool
-            response = pool.request(
-                method,
-                target if url.startswith(_UNIX_SCHEME) else f"{url}{target}",
-                body=data,
-                headers={"Content-Type": "application/json", **headers},
-                timeout=timeout,
-                redirect=False,
-                preload_content=False,
-                decode_content=False,
-            )
-            try:
-                return response.status, response.headers.get("Location", ""), _read_body(response)
-            except BaseException:
-                response.close()
-                raise
-        except (HTTPError, OSError) as error:
+            with deadline(timeout):
+                response = pool.request(
+                    method,
+                    target if url.startswith(_UNIX_SCHEME) else f"{url}{target}",
+                    body=data,
+                    headers={"Content-Type": "application/json", **headers},
+                    timeout=timeout,
+                    redirect=False,
+                    preload_content=False,
+                    decode_content=False,
+                )
+                try:
+                    content = http.collect(http.stream(response), _MAX_ANSWER_BYTES)
+                except BaseException:
+                    response.close()
+                    raise
+            return response.status, response.headers.get("Location", ""), bytes(content)
+        except http.LimitError as error:
+            raise UnavailableError(f"{error}; check the address") from None
+        except (HTTPError, OSError, ValueError) as error:
             # Drop the pool so that the next attempt reloads the certificate files.
             self._pools.pop(url, None)
             raise UnavailableError(_explain(error)) from None
@@ -227,14 +227,18 @@ class StoreClient:
         proxy = None if is_local else proxy_for(url)
         if proxy is None:
             return urllib3.PoolManager(ssl_context=context, **_POOL_OPTIONS)
-        credentials = urllib3.util.parse_url(proxy).auth
-        proxy_headers = urllib3.make_headers(proxy_basic_auth=credentials) if credentials else None
-        return urllib3.ProxyManager(proxy, proxy_headers=proxy_headers, ssl_context=context, **_POOL_OPTIONS)
+        return urllib3.ProxyManager(
+            proxy,
+            proxy_headers=http.login_header("Proxy-Authorization", proxy),
+            proxy_ssl_context=client_context() if proxy.startswith("https:") else None,
+            ssl_context=context,
+            **_POOL_OPTIONS,
+        )
 
     def _new_tls_context(self) -> ssl.SSLContext:
         """Create a TLS context, reading the certificate files again on every call."""
         try:
-            context = ssl.create_default_context(cafile=self._table.path("ca_file"))
+            context = client_context(self._table.path("ca_file"))
         except OSError as error:
             raise self._tls_file_error(error, "ca_file", "a PEM file") from None
         if certificate := self._table.path("client_cert"):
@@ -256,8 +260,8 @@ class StoreClient:
             error_type = BusyError if status == HTTPStatus.TOO_MANY_REQUESTS else UnavailableError
             raise error_type(f"temporarily unavailable (status {status})")
         if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-            if "://" not in location:
-                raise UnavailableError("redirects to another path; check the name and the address")
+            if not _is_http_url(location):
+                raise UnavailableError("redirects to another path or an invalid URL; check the name and the address")
             parts = urlsplit(location)
             target = f"{parts.scheme}://{parts.netloc}"
             is_configured = target in self._is_local_by_url
@@ -338,49 +342,3 @@ class _SocketPool(urllib3.HTTPConnectionPool):
     """A pool of connections to the Unix socket given by the `socket_path` keyword argument."""
 
     ConnectionCls = _SocketConnection
-
-
-def _read_body(response: urllib3.BaseHTTPResponse) -> bytes:
-    try:
-        return bytes(http.collect(http.stream(response, time.monotonic() + _ANSWER_SECONDS), _MAX_ANSWER_BYTES))
-    except http.LimitError as error:
-        raise UnavailableError(f"{error}; check the address") from None
-
-
-# -------------------------------------------------------------------------------------------------------------- proxies
-
-_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-_WITH_PORT: Final = re.compile(r"(\[.+\]|[^:]+):(\d+)")
-
-
-def proxy_for(url: str) -> str | None:
-    """Return the proxy that the environment sets for this URL, or None if there is none or `no_proxy` excludes it."""
-    proxies = getproxies()
-    parts = urlsplit(url)
-    host = parts.hostname or ""
-    port = parts.port or _DEFAULT_PORTS[parts.scheme]
-    no_proxy_entries = re.split(r"[\s,]+", proxies.get("no", ""))
-    proxy = proxies.get(parts.scheme, "")
-    if not proxy or any(_matches_no_proxy(entry, host, port) for entry in no_proxy_entries):
-        return None
-    return proxy if "://" in proxy else f"http://{proxy}"
-
-
-def _matches_no_proxy(entry: str, host: str, port: int) -> bool:
-    """Return True if a `no_proxy` entry matches this host, in any form that curl, Go or Python accepts.
-
-    A domain name also matches its subdomains, with or without a leading `*.` or dot. A network matches the IP addresses
-    in it.
-    """
-    if with_port := _WITH_PORT.fullmatch(entry):
-        entry = with_port[1]
-        if int(with_port[2]) != port:
-            return False
-    entry = entry.strip("[]").lower()
-    host = host.lower().rstrip(".")
-    with suppress(ValueError):  # Unless both are IP addresses or networks, compare them as names.
-        return ipaddress.ip_address(host) in ipaddress.ip_network(entry, strict=False)
-    domain = entry.removeprefix("*").strip(".")
-    if not domain:
-        return entry == "*"
-    return host == domain or host.endswith(f".{domain}")

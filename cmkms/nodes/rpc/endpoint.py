@@ -5,14 +5,12 @@ load balancer. The URL often contains a provider's API key, so we ignore proxies
 redirects and keep the key out of errors.
 """
 
-import math
 import socket
 import ssl
-import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, suppress
 from functools import cache, lru_cache
 from http import HTTPStatus
 from http.client import HTTPException
@@ -26,10 +24,11 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError, InvalidHeader
 
 from cmkms import __version__
-from cmkms.common import http
+from cmkms.common import http, http_deadline
 from cmkms.common.binary import quoted
-from cmkms.common.dns import ResolveError, look_up
+from cmkms.common.dns import ResolveError
 from cmkms.common.tls_errors import explain_tls
+from cmkms.common.tls_trust import client_context
 from cmkms.core.errors import UnavailableError
 from cmkms.problems import Problem, Verbatim
 from cmkms.problems.network import EndpointFails, RpcRateLimited
@@ -75,7 +74,7 @@ class Limits(NamedTuple):
 
     Attributes:
         max_bytes: How much of the body may be kept in memory, after `shrink`.
-        seconds: The deadline for one attempt, from the request to the last byte. Each address has as long to connect.
+        seconds: The deadline for one attempt, from the name lookup to the last byte.
         idle_seconds: How long the endpoint may stay silent, if that is shorter than the deadline.
         shrink: Filters out the unneeded parts of a body as it arrives.
     """
@@ -122,7 +121,7 @@ def _throttle_of(_url: str) -> _Throttle:
 @cache
 def _tls_context() -> ssl.SSLContext:
     """Return the TLS context that all endpoints share, because loading the trust store takes about 20 ms."""
-    return ssl.create_default_context()
+    return client_context()
 
 
 class Endpoint:
@@ -148,11 +147,8 @@ class Endpoint:
         self._idle_connection: HTTPConnection | None = None
         self._throttle = _throttle_of(url)
         self._headers = {"User-Agent": f"cmkms/{__version__}", "Accept": "application/json", "Accept-Encoding": "gzip"}
+        self._headers |= http.login_header("Authorization", url)
         password = unquote(parts.password or "")
-        if parts.username is not None:
-            login = f"{unquote(parts.username)}:{password}"
-            # urllib3 encodes the login as Latin-1, so this round trip makes it send the UTF-8 bytes.
-            self._headers |= urllib3.make_headers(basic_auth=login.encode().decode("latin-1"))
         query_values = [value for _, value in parse_qsl(parts.query)]
         possible_secrets = [password, parts.query, *parts.path.split("/"), *query_values]
         self._secrets = [text for text in possible_secrets if len(text) >= _MIN_SECRET_CHARS]
@@ -218,17 +214,14 @@ class Endpoint:
     def _attempt(self, target: str, limits: Limits) -> HttpResponse:
         """Send one request and read its response within `limits`. Raises `RpcError` on failure."""
         call = target.partition("?")[0]
-        deadline = math.inf
         try:
-            with ExitStack() as cleanup:
+            with http_deadline.deadline(limits.seconds), ExitStack() as cleanup:
                 connection = self._take_connection(call, limits.idle_seconds or limits.seconds)
                 cleanup.callback(connection.close)
-                deadline = time.monotonic() + limits.seconds
-                with _cut_off_at(deadline, connection.sock):
-                    connection.request("GET", self._full_target(target), headers=self._headers, preload_content=False)
-                    with closing(connection.getresponse()) as response:
-                        self._check_status(call, response)
-                        body = _read_body(response, limits, deadline)
+                connection.request("GET", self._full_target(target), headers=self._headers, preload_content=False)
+                with closing(connection.getresponse()) as response:
+                    self._check_status(call, response)
+                    body = _read_body(response, limits)
                 if self._keep_alive:
                     self._idle_connection = connection
                     cleanup.pop_all()  # Leave the connection open for the next call.
@@ -238,7 +231,7 @@ class Endpoint:
                 EndpointFails.of(self.name, f"{call}: {error}", f"check the node's load, and {CHECK_ADDRESS}")
             ) from None
         except (HTTPError, HTTPException, OSError, ValueError) as error:
-            raise self._connection_error(call, http.cause_of(error), deadline) from None
+            raise self._connection_error(call, http.cause_of(error)) from None
 
     def _take_connection(self, call: str, timeout: float) -> HTTPConnection:
         """Return the kept connection if the server has left it open, or else connect to the host's next address."""
@@ -254,8 +247,8 @@ class Endpoint:
         connection_type = HTTPSConnection if is_https else HTTPConnection
         connection = connection_type(host, self._url.port or connection_type.default_port, timeout=timeout)
         # The library would always start with the same address, so we supply its socket.
-        addresses = _rotated(look_up(host), next(self._address_rotation[call]))
-        sock = _connect_to_first(addresses, connection.port, timeout)
+        addresses = _rotated(http_deadline.look_up(host), next(self._address_rotation[call]))
+        sock = http_deadline.connect(addresses, connection.port, timeout)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.sock = _tls_context().wrap_socket(sock, server_hostname=host) if is_https else sock
         return connection
@@ -267,14 +260,14 @@ class Endpoint:
             full += separator + self._url.query
         return quote(full, safe=punctuation)
 
-    def _connection_error(self, call: str, cause: Exception, deadline: float) -> RpcError:
+    def _connection_error(self, call: str, cause: Exception) -> RpcError:
         """Convert a low-level failure into the `RpcError` that explains it."""
         if reason := explain_tls(cause, _UNTRUSTED_ISSUER_REMEDY, _CLIENT_CERTIFICATE_REMEDY):
             _tls_context.cache_clear()  # Reload the trust store next time, since the operator may add the issuer.
             return RpcError(EndpointFails(self.name, reason))
         if isinstance(cause, ResolveError):
             return RpcError(EndpointFails(self.name, cause.problem))
-        if isinstance(cause, TimeoutError) or time.monotonic() >= deadline:
+        if isinstance(cause, TimeoutError):
             remedy = "check the node's load, and that no firewall blocks this host"
             return RpcTimeoutError(EndpointFails.of(self.name, f"{call} timed out", remedy))
         error_type = _TransientError if isinstance(cause, ConnectionResetError) else RpcError
@@ -312,18 +305,9 @@ def _rotated(addresses: Iterable[str], turn: int) -> list[str]:
     return rotated
 
 
-def _connect_to_first(addresses: list[str], port: int, timeout: float) -> socket.socket:
-    """Connect to the first address that accepts, or raise the last one's `OSError`."""
-    *others, last = addresses
-    for address in others:
-        with suppress(OSError):
-            return socket.create_connection((address, port), timeout)
-    return socket.create_connection((last, port), timeout)
-
-
-def _read_body(response: urllib3.BaseHTTPResponse, limits: Limits, deadline: float) -> bytearray:
+def _read_body(response: urllib3.BaseHTTPResponse, limits: Limits) -> bytearray:
     max_bytes = limits.max_bytes if response.status == HTTPStatus.OK else _MAX_ERROR_BYTES
-    return http.collect(limits.shrink(http.stream(response, deadline)), max_bytes)
+    return http.collect(limits.shrink(http.stream(response)), max_bytes)
 
 
 def _seconds_in(retry_after: str | None) -> float:
@@ -331,23 +315,3 @@ def _seconds_in(retry_after: str | None) -> float:
     with suppress(InvalidHeader, ValueError, OverflowError):
         return urllib3.Retry().parse_retry_after(retry_after or "0")
     return 0.0
-
-
-@contextmanager
-def _cut_off_at(deadline: float, connected: socket.socket) -> Generator[None]:
-    """Shut down a connection at a monotonic deadline. A socket timeout is not enough, as every byte resets it."""
-    # Use a duplicate, because the library may close its descriptor and another thread may then reuse the number.
-    with socket.fromfd(connected.fileno(), connected.family, connected.type) as duplicate:
-
-        def shut_down() -> None:
-            with suppress(OSError):
-                duplicate.shutdown(socket.SHUT_RDWR)
-
-        timer = threading.Timer(deadline - time.monotonic(), shut_down)
-        timer.daemon = True
-        timer.start()
-        try:
-            yield
-        finally:
-            timer.cancel()
-            timer.join()

@@ -1,8 +1,18 @@
-"""HTTP proxy selection for key stores, including every supported form of `no_proxy` entry."""
+"""HTTP proxies: every supported form of `no_proxy` entry, and logging in to a proxy."""
+
+import ssl
+import threading
+from base64 import b64decode
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.parse import quote
 
 import pytest
 
-from cmkms.keys.stores.store_client import proxy_for
+from cmkms.common.proxies import proxy_for
+from cmkms.core.errors import UnavailableError
+from tests.support.certificates import certify_with_plain_ca
+from tests.support.http_clients import aws, secrets, trust, vault
+from tests.support.timeouts import within
 
 PROXY = "http://proxy.example:3128"
 
@@ -43,3 +53,36 @@ def test_other_addresses_are_reached_through_the_proxy(monkeypatch, url, no_prox
     assert proxy_for(url) == PROXY
     monkeypatch.setenv("https_proxy", "proxy.example:3128")
     assert proxy_for(url) == PROXY
+
+
+@pytest.mark.parametrize(
+    ("client", "scheme"), [(vault, "http"), (vault, "https"), (secrets, "http"), (secrets, "https"), (aws, "http")]
+)
+def test_proxy_receives_the_decoded_login(tmp_path, monkeypatch, client, scheme):
+    user, password = "corp\\ops", "p@ss:w/rd%"
+    if client is not aws:  # botocore accepts only ASCII.
+        password += "é"
+    logins = []
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_CONNECT(self):
+            logins.append(b64decode(self.headers["Proxy-Authorization"].split()[1]).decode())
+            self.send_error(403)
+
+    authority, certificate = certify_with_plain_ca(tmp_path, "127.0.0.1")
+    trust(monkeypatch, authority)
+    with HTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+        if scheme == "https":
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            tls.load_cert_chain(certificate)
+            proxy.socket = tls.wrap_socket(proxy.socket, server_side=True)
+        login = f"{quote(user, safe='')}:{quote(password, safe='')}"
+        monkeypatch.setenv("https_proxy", f"{scheme}://{login}@127.0.0.1:{proxy.server_port}")
+        monkeypatch.setenv("no_proxy", "")
+        proxy.timeout = within(5)
+        threading.Thread(target=proxy.handle_request).start()
+        with pytest.raises(UnavailableError) as raised:
+            client("https://store.test", authority)
+    assert logins == [f"{user}:{password}"]
+    assert "ss:w" not in str(raised.value)
+    assert login not in str(raised.value)
