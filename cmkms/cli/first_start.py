@@ -18,6 +18,7 @@ from cmkms.config.writing import check_new_ids, render_sample
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.keys.file import load_key_file
+from cmkms.keys.types import ED25519
 from cmkms.monitoring.logs import ChainsLog, configure_logging
 
 
@@ -35,7 +36,8 @@ def initialize_if_new(config: NodeConfig, flags: Flags, *, never_signed: bool) -
     check_new_ids(*(peer.id for peer in config.peers), *config.chain_ids)
     check_private_dir(home.path)
     harden_process()
-    load_key_file(home.default_key_file)  # Reject an unusable key before anything is written.
+    # Reject an unusable key before anything is written. A bare key's type is established when the replica loads it.
+    load_key_file(home.default_key_file, bare=ED25519)
     # The identity comes first: with it, the same command line works even if config.toml is never written.
     make_home(home)
     create_durably(home.config_file, render_sample(replace(flags, id=config.id, allow_unsafe_disk=None)).encode())

@@ -6,6 +6,7 @@ cannot conflict.
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from shlex import quote
 
@@ -20,6 +21,7 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of, key_id_of, number_o
 from cmkms.keys.derived_identities import settle_noise_identity, settled_noise_identity, stored_noise_identity
 from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.types import WholeKey
+from cmkms.replica.home.bare_keys import load_typed
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import load_key, public_key_of, share_store
 from cmkms.signing.shares.store import KeyMarker, read_key_marker, share_files
@@ -90,7 +92,7 @@ class HardFork:
         if self._shares_marker is not None:
             self._copy_share(self._shares_marker)
         elif (path := self.key.path) is not None:
-            key = self._stores.load(self.old.key, self._owner(self.old.id))
+            key = load_typed(self._config.home, self.old, partial(self._stores.load, owner=self._owner(self.old.id)))
             if isinstance(key, WholeKey):
                 make_private_dir(path.parent)
                 self._stores.create(self.key, self._owner(self._new_id), key)

@@ -1,7 +1,8 @@
 """Make sure that a key has a backup before a command destroys its file, or lets a validator depend on its shares.
 
-cmkms can see only one kind of backup: the peers' shares, encrypted to the recovery key. For an offline copy, it has to
-take the operator's word. `--yes` does not give that word, because scripts pass it to every command.
+For an offline copy, cmkms has to take the operator's word. `--yes` does not give that word, because scripts pass it to
+every command. A key that is generated as shares has no such copy, so it relies on the peers' shares, encrypted to the
+recovery key.
 """
 
 from pathlib import Path

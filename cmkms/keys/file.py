@@ -6,6 +6,7 @@ We never overwrite a key or load one that other users could read.
 import base64
 import json
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -42,18 +43,37 @@ _ADDRESS: Final = re.compile(r"[0-9A-Fa-f]{0,40}|g1[a-z0-9]{38}")
 """Matches addresses that are safe to show in an error. Anything else could be the key itself."""
 
 
-def load_key_file(path: Path) -> WholeKey:
-    """Load a consensus key from a file that only its owner can read. Raises `SecretFileError` on failure."""
-    return parse_key(read_secret(path, MAX_KEY_FILE_BYTES), path)
+class UntypedKeyError(SecretFileError):
+    """A bare key does not state its type. `pub_keys` has its public key for each type that it could be."""
+
+    def __init__(self, path: Path, secret: bytes) -> None:
+        readings = list[WholeKey]()
+        for key_type in KEY_TYPES.values():
+            with suppress(ValueError):  # Not every number is a secp256k1 key.
+                readings.append(key_type.make(secret))
+        validators = " or ".join(f"{key.address} ({key.type_name})" for key in readings)
+        super().__init__(f"{path} does not state its key type, so the validator could be {validators}")
+        self.pub_keys: Final = [key.pub_key for key in readings]
 
 
-def parse_key(content: bytes, path: Path, bare: KeyType = ED25519) -> WholeKey:
+def load_key_file(path: Path, bare: KeyType | None = None) -> WholeKey:
+    """Load a consensus key, as `parse_key` does, from a file that only its owner can read."""
+    return parse_key(read_secret(path, MAX_KEY_FILE_BYTES), path, bare)
+
+
+def parse_key(content: bytes, path: Path, bare: KeyType | None = None) -> WholeKey:
     """Parse a consensus key, checking that any public key or address in the file matches the private key.
 
-    A bare base64 file does not state its key type, so 32 bytes (as in tmkms) are taken to be of type `bare`, and 64
-    bytes (as in cosmos/kms) to be Ed25519. Raises `SecretFileError` if the contents are invalid.
+    A bare base64 file does not state its key type. 64 bytes (as in cosmos/kms) can only be Ed25519, and 32 bytes (as in
+    tmkms) are of type `bare`. Raises `UntypedKeyError` if that is None, or `SecretFileError` for invalid contents.
     """
-    loaders = {SECRET_BYTES: bare.make, GO_PRIVATE_BYTES: ED25519.load}
+
+    def load_secret(secret: bytes) -> WholeKey:
+        if bare is None:
+            raise UntypedKeyError(path, secret)
+        return bare.make(secret)
+
+    loaders = {SECRET_BYTES: load_secret, GO_PRIVATE_BYTES: ED25519.load}
     bare_key = decode_bare_key(content, loaders, path)
     if bare_key is not None:
         return bare_key

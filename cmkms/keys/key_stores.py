@@ -31,7 +31,7 @@ from cmkms.core.errors import (
     RefusedError,
     UnavailableError,
 )
-from cmkms.core.files import create_durably, make_private_dir, remove_durably, write_durably
+from cmkms.core.files import create_durably, make_private_dir, rename_durably, write_durably
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES
 from cmkms.keys.consensus import ConsensusKey
@@ -50,7 +50,7 @@ from cmkms.keys.stores.store import (
     read_cache,
     size_limit,
 )
-from cmkms.keys.types import WholeKey
+from cmkms.keys.types import WholeKey, type_of
 
 if TYPE_CHECKING:
     from cmkms.keys.encrypted_file import OwnSealer
@@ -239,7 +239,7 @@ class KeyStores:
         return KeyReference("encrypted-file", str(name), reference.pub_key)
 
     def _write_fallback(self, copy: KeyReference, owner: Owner, key: ConsensusKey) -> None:
-        """Write the fallback copy, replacing any copy of a different key."""
+        """Write the fallback copy. A copy of a different key is renamed, because it may be that key's last."""
         from cmkms.keys.encrypted_file import MAX_SEALED_BYTES, sealed_for  # noqa: PLC0415 - imported only if used
 
         path = Path(copy.name)
@@ -249,7 +249,7 @@ class KeyStores:
                 stored_pub_key = sealed_for(read_secret(path, MAX_SEALED_BYTES), path).get("cluster")
                 if stored_pub_key == key.pub_key.hex():
                     return
-                remove_durably(path)
+                rename_durably(path, path.with_name(f"{path.name}.replaced-{secrets.token_hex(4)}"))
             make_private_dir(path.parent)
             if isinstance(key, WholeKey):
                 self.create(copy, owner, key)
@@ -275,8 +275,8 @@ class KeyStores:
         """Return the size in bytes above which this key's store signs nothing, if it is known to have such a limit."""
         return size_limit(self._table(reference.store))
 
-    def create(self, reference: KeyReference, owner: Owner, key: WholeKey) -> None:
-        """Write a key, and verify that the store then signs with it. Raises the same errors as `load`.
+    def create(self, reference: KeyReference, owner: Owner, key: WholeKey) -> ConsensusKey:
+        """Write a key, and return it as it was read back and probed. Raises the same errors as `load`.
 
         It also succeeds if the same key is already there, but never replaces a different one.
         """
@@ -292,6 +292,7 @@ class KeyStores:
             raise write_error or OperatorError(
                 f"{reference.place} contains a different key than the one that was written; nothing else was changed"
             )
+        return stored_key
 
     def _read_back(self, reference: KeyReference, owner: Owner, write_error: CmkmsError | None) -> ConsensusKey:
         """Read and probe the key at `reference`, allowing time for a write to reach all of the store's servers.
@@ -365,7 +366,8 @@ class KeyStores:
     def _read(self, reference: KeyReference, owner: Owner) -> ConsensusKey:
         store = self._open(reference.store, owner)
         if isinstance(store, TextStore):
-            return parse_key(store.read(reference.name), Path(reference.place))
+            pinned_type = type_of(bytes.fromhex(reference.pub_key)) if reference.pub_key else None
+            return parse_key(store.read(reference.name), Path(reference.place), pinned_type)
         return store.load(reference.name, reference.pub_key, self._log)
 
     def _open(self, store: str, owner: Owner) -> TextStore | SigningStore:

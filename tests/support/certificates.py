@@ -18,7 +18,8 @@ def certify(folder, *hosts, age_days=0):
 
 def certify_with_plain_ca(folder, *hosts):
     """Like `certify`, but with a separate authority. Neither certificate has a key usage or a key identifier."""
-    ca_key, key = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
+    ca_key = Ed25519PrivateKey.generate()
+    key = Ed25519PrivateKey.generate()
     authority = _issue("our CA", ca_key, "our CA", ca_key, x509.BasicConstraints(ca=True, path_length=None))
     return _write(folder, authority, _issue("of tests", key, "our CA", ca_key, _names(hosts)), key)
 

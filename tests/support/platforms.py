@@ -2,10 +2,14 @@
 
 from pathlib import Path
 
+import pytest
+
 from cmkms.problems import actions
 from cmkms.problems.actions import Platform
+from tests.support.packaging.dockerfile_steps import why_not_here
 
 CONTAINERS = (Platform.CONTAINER, Platform.KUBERNETES)
+needs_mounts = pytest.mark.skipif(bool(why_not_here()), reason=why_not_here())
 
 
 def run_on(platform, monkeypatch):

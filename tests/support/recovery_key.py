@@ -1,4 +1,4 @@
-"""A recovery key for clusters that split their key or rotate it to shares."""
+"""A recovery key for clusters whose key is in shares."""
 
 from nacl.public import PrivateKey
 

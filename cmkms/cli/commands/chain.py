@@ -10,7 +10,7 @@ from typing import Annotated, Final
 
 import typer
 
-from cmkms.cli.bare_keys import read_key_file
+from cmkms.cli.bare_keys import KeyTypeOption, key_type_named, read_key_file
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.hard_fork import HardFork, redundant_share_files
 from cmkms.cli.height_confirmation import allow_height
@@ -34,7 +34,7 @@ from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
-from cmkms.keys.types import ED25519, WholeKey
+from cmkms.keys.types import ED25519, WholeKey, type_of
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.problems.actions import Action, Platform, current_platform
 from cmkms.replica.control.requests import (
@@ -61,6 +61,7 @@ def add(
         str | None, flag("--key FILE", "Consensus key file to copy, or a key store reference such as vault:PATH.")
     ] = None,
     new_key: Annotated[bool, flag("--generate-key", "Generate a key for a new validator.")] = False,
+    key_type: KeyTypeOption = None,
     rpc: Annotated[list[str] | None, flag("--rpc URL", "RPC endpoint, preferably a sentry's. Repeatable.")] = None,
     home: HomeDir = None,
 ) -> None:
@@ -93,7 +94,7 @@ def add(
         reference = fork.key.written(replica_home.path)
         whole_key = None
     else:
-        reference, whole_key = _choose_key(replica_home, key_id, key, urls, new_key=new_key)
+        reference, whole_key = _choose_key(replica_home, key_id, key, key_type, urls, new_key=new_key)
 
     # Validate the new settings before anything is written.
     values: dict[str, str | list[str]] = {"id": chain, "validator_addr": [*map(str, addresses)], "key": reference}
@@ -235,7 +236,7 @@ def _describe_state(chain: ChainStatus) -> str:
 
 
 def _choose_key(
-    home: Home, key_id: KeyId, key: str | None, rpcs: list[str], *, new_key: bool
+    home: Home, key_id: KeyId, key: str | None, type_name: str | None, rpcs: list[str], *, new_key: bool
 ) -> tuple[str, WholeKey | None]:
     """Return the `key` setting for config.toml, and the key to write to the home directory, if any."""
     key_file = home.chain_key_file(key_id)
@@ -243,7 +244,11 @@ def _choose_key(
     if new_key:
         if key is not None or not is_missing(key_file):
             raise OperatorError(f"--generate-key: {key or key_file} already exists; omit this option to use that key")
-        return reference, generate_key(ED25519)
+        return reference, generate_key(key_type_named(type_name or ED25519.name))
+    # The working directory may be unreadable.
+    is_in_store = key is not None and ":" in key and not os.path.lexists(Path(key).expanduser())
+    if type_name is not None and (key is None or is_in_store):
+        raise OperatorError(f"--type {type_name} requires --generate-key or a key file")
     if key is None:
         lacks_key_and_shares = is_missing(key_file) and is_missing(home.shares_marker(key_id))
         if lacks_key_and_shares and not _has_rotated_key(home, key_id):
@@ -252,15 +257,15 @@ def _choose_key(
                 "--generate-key on the first host"
             )
         return reference, None
+    if is_in_store:
+        return key, None
     file = Path(key).expanduser()
-    if ":" in key and not os.path.lexists(file):  # The working directory may be unreadable.
-        return key, None  # It is a reference to a key store.
     if is_missing(file):
         raise OperatorError(f"--key {key}: no such file")
-    whole_key = read_key_file(file, rpcs)
+    whole_key = read_key_file(file, rpcs, type_name)
     if is_missing(key_file):
         return reference, whole_key
-    if load_key_file(key_file).pub_key != whole_key.pub_key:
+    if load_key_file(key_file, type_of(whole_key.pub_key)).pub_key != whole_key.pub_key:
         raise OperatorError(
             f"{key_file} holds a different key for {key_id}, which may have been used to sign; move it out of the way "
             "first"

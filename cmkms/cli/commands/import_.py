@@ -40,7 +40,7 @@ from cmkms.config.writing import check_flags
 from cmkms.core.errors import OperatorError
 from cmkms.core.votes.hrs import HRS, NEVER
 from cmkms.keys.file import genesis_pub_key
-from cmkms.keys.types import WholeKey, signed_by
+from cmkms.keys.types import KEY_TYPES, WholeKey, signed_by
 from cmkms.signing.shares.epoch import take_shares
 from cmkms.signing.shares.group import ED25519
 from cmkms.signing.shares.shamir import usual_threshold
@@ -84,6 +84,10 @@ def import_(
     shares: Annotated[
         bool, flag("--shares", "Split the key so that no host holds all of it. Existing Horcrux shares are reused.")
     ] = False,
+    key_type: Annotated[
+        str | None,
+        flag("--type TYPE", f"Type of a bare key: {' or '.join(KEY_TYPES)}. Default: as in the validator set."),
+    ] = None,
 ) -> None:
     """Import the keys and settings from another signer.
 
@@ -110,7 +114,7 @@ def import_(
     chains: list[_ImportedChain] = []
     for chain_id in selected_ids:
         chain_sources = [chain for chain in sources if chain.id in {None, chain_id}]
-        chains.append(_read_chain(chain_id, with_key_type(chain_sources, rpcs[chain_id])))
+        chains.append(_read_chain(chain_id, with_key_type(chain_sources, rpcs[chain_id], key_type)))
     given_nodes = _values_by_chain("--validator-addr", flags.validator_addr, selected_ids)
     chains = [replace(chain, nodes=given_nodes[chain.id] or chain.nodes) for chain in chains]
     for chain in chains:

@@ -42,7 +42,7 @@ from cmkms.config.writing import check_flags, render_sample, with_standalone_pee
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.core.files import create_durably
 from cmkms.keys.file import load_key_file, write_key_file
-from cmkms.keys.types import WholeKey, signed_by
+from cmkms.keys.types import WholeKey, signed_by, type_of
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.nodes.rpc.standing import Standing
@@ -199,7 +199,7 @@ def _write_home(home: Home, flags: Flags, signer: OldSigner, key: WholeKey) -> N
     make_home(home)
     if is_missing(home.default_key_file):
         write_key_file(home.default_key_file, key)
-    elif load_key_file(home.default_key_file).pub_key != key.pub_key:
+    elif load_key_file(home.default_key_file, type_of(key.pub_key)).pub_key != key.pub_key:
         raise OperatorError(f"{home.default_key_file} is another validator's key; choose a different --home")
     save_pending(home, key_id, record_of(signer))
     if signer.kind is SignerKind.TMKMS:

@@ -15,6 +15,7 @@ from typing import Annotated, Final
 import typer
 from msgspec.structs import replace
 
+from cmkms.cli.bare_keys import key_type_named
 from cmkms.cli.commands.key_retirement import delete_retired
 from cmkms.cli.commands.key_rotation import rotate
 from cmkms.cli.key_backup import BackedUp
@@ -42,12 +43,22 @@ from cmkms.keys.consensus import ConsensusKey, KeyInShares
 from cmkms.keys.derived_identities import identity_for_nodes
 from cmkms.keys.file import generate_key, genesis_pub_key, sdk_pub_key
 from cmkms.keys.key_stores import KeyStores, Owner
-from cmkms.keys.types import ED25519, KEY_TYPES, KeyType, WholeKey
+from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey
 from cmkms.monitoring.summaries import group_by_text
 from cmkms.privval.noise import peer_id
 from cmkms.problems.actions import Action, is_mounted_read_only
+from cmkms.replica.home.bare_keys import load_typed
 from cmkms.replica.home.guard_opening import inspect_guard
-from cmkms.replica.home.key_deletion import erase, is_key_file_in_use, spare_copies
+from cmkms.replica.home.key_deletion import (
+    LastCopyError,
+    OtherCopy,
+    Waiver,
+    erase,
+    is_key_file_in_use,
+    is_same_file,
+    may_be_last,
+    spare_copies,
+)
 from cmkms.replica.home.key_lifecycle import key_states, stored_heights, stored_key_in_use
 from cmkms.replica.home.key_loading import check_size_limit, load_all_keys
 from cmkms.replica.rotation.files import place_beside
@@ -67,13 +78,6 @@ _KeyFields = dict[str, str | dict[str, str]]
 KeyTypeName = Annotated[
     str, flag("--type TYPE", f"Type of key to generate, as required by the chain: {' or '.join(KEY_TYPES)}.")
 ]
-
-
-def key_type_named(name: str) -> KeyType:
-    """Return the type that `--type` names, raising OperatorError if it is unknown."""
-    if name not in KEY_TYPES:
-        raise OperatorError(f"--type {name!r}: expected {' or '.join(KEY_TYPES)}")
-    return KEY_TYPES[name]
 
 
 @app.command()
@@ -158,7 +162,7 @@ def _describe_key(config: NodeConfig, key_config: ChainConfig, chain_id: str | N
     marker = read_key_marker(config.home, owner.key_id) if owner.key_id else None
     if marker is not None:
         return _key_fields(config.home, owner.key_id, "none: in shares", KeyInShares(marker.key), prefix)
-    key = stores.load(key_config.key, owner)
+    key = load_typed(config.home, key_config, partial(stores.load, owner=owner))
     return _key_fields(config.home, owner.key_id, key_config.key.place, key, prefix)
 
 
@@ -172,6 +176,7 @@ def check(home: HomeDir = None) -> None:
     config = load_config(Flags(home=home), os.environ)
     faults: list[str] = []
     unused_paths_and_chains: list[tuple[str, str]] = []
+    last_copies = set[str]()
     temporary_fault_count = 0
     for key_config, loading in load_all_keys(config):
         name = key_config.chain_id
@@ -192,12 +197,16 @@ def check(home: HomeDir = None) -> None:
             continue
         place = "shares" if isinstance(loaded.key, KeyInShares) else key_config.key.place
         typer.echo(f"{name}: key for validator {loaded.key.address}, in {place}")
-        unused_paths_and_chains += [(str(path), name) for path in spare_copies(config, loaded.key.pub_key)]
+        for path in spare_copies(config, loaded.key.pub_key):
+            unused_paths_and_chains.append((str(path), name))
+            if may_be_last(path, OtherCopy(config, key_config.key, loaded.key)):
+                last_copies.add(str(path))
     # Chains can share a key, but each copy can be deleted only once.
-    faults += [
-        f"{path} is an unused copy of the key for {', '.join(names)}; delete it with: shred -u {quote(path)}"
-        for path, names in group_by_text(unused_paths_and_chains).items()
-    ]
+    for file, names in group_by_text(unused_paths_and_chains).items():
+        action = "it may be the last, so back it up offline before you delete" if file in last_copies else "delete"
+        faults.append(
+            f"{file} is an unused copy of the key for {', '.join(names)}; {action} it with: shred -u {quote(file)}"
+        )
     if faults:
         error_type = UnavailableError if temporary_fault_count == len(faults) else OperatorError
         raise error_type("\n".join(faults))
@@ -218,7 +227,8 @@ def move(
     directory. If it is interrupted, the key still exists in at least one place, and you can run it again to resume.
     During a rotation, the chain's other keys move to the same store.
 
-    An HSM, Vault Transit and AWS KMS never return a key, so the copy stays unless you pass --backed-up.
+    Unless you pass --backed-up, the copy stays if the destination never returns a key, as with an HSM, Vault Transit or
+    AWS KMS, or might not last, as in memory or a container's layer.
     """
     harden_process()
     config = load_unfinished(Flags(home=home), os.environ)
@@ -233,11 +243,10 @@ def move(
         whole = [key for key in keys if is_missing(config.home.shares_marker(key.id))] or keys
         in_use = stored_key_in_use(config, keys[0].chain_id)
         main_key = in_use if in_use in whole else whole[0]  # It goes to the target itself, and the others beside it.
-        may_erase = backed_up or not target.is_in_signing_store
         # The reader may close the pipe after the first line, so print nothing until every key has been moved.
         lines: list[str] = []
         for key in whole:
-            lines += _move(config, key, chain_id, target, next_to_target=key != main_key, may_erase=may_erase)
+            lines += _move(config, key, chain_id, target, next_to_target=key != main_key, backed_up=backed_up)
     typer.echo("\n".join(lines))
 
 
@@ -248,7 +257,7 @@ def _move(
     target: KeyReference,
     *,
     next_to_target: bool,
-    may_erase: bool,
+    backed_up: bool,
 ) -> list[str]:
     """Move one key to `target`, or next to it as a rotation would, and return the lines to print."""
     _refuse_shares(config.home, key_config.id)
@@ -256,7 +265,7 @@ def _move(
     home_dir = config.home.path
     source = key_config.key
     stores, owner = _stores_for(config, key_config, chain_id)
-    key = stores.load(source, owner)
+    key = load_typed(config.home, key_config, partial(stores.load, owner=owner))
     if next_to_target:
         target = place_beside(target, config.home, key.address)
     target = replace(target, pub_key=key.pub_key.hex())
@@ -268,9 +277,9 @@ def _move(
     if target.path is not None:
         make_private_dir(target.path.parent)
     if isinstance(key, WholeKey):
-        stores.create(target, owner, key)
+        stored_key = stores.create(target, owner, key)
     else:
-        _require_key_at_target(stores, owner, source, target)
+        stored_key = _require_key_at_target(stores, owner, source, target)
 
     is_source_mounted = source.path is not None and is_mounted_read_only(source.path)
     unmount = f"The old copy is mounted read-only. Once nothing else uses it, {Action.REMOVE_MOUNTED_KEY.render()}"
@@ -284,29 +293,34 @@ def _move(
     # Reload the configuration, in which the old copy is no longer in use.
     config = load_unfinished(Flags(home=str(home_dir)), os.environ)
     copies = spare_copies(config, key.pub_key)
+    new_copy = OtherCopy(config, target, stored_key)
 
     lines = [
         f"{target.place} now holds the key for validator {key.address}, verified by reading it back.",
         f"Updated {file}. A running replica keeps using the key that it has in memory.",
-        *_dispose_of(copies, may_erase=may_erase),
+        *(_dispose_of(path, Waiver.BACKED_UP if backed_up else new_copy) for path in copies),
     ]
+    if source.path and target.path and source.path != target.path and is_same_file(source.path, target.path):
+        lines.append(f"That is the same file as {source.path}, so do not delete either.")
     if target.is_in_signing_store and isinstance(key, WholeKey):
         lines.append("The key cannot be exported from this store, so keep an offline backup of it.")
         lines.append("Anyone whom the store allows to sign bypasses the guards, so allow only the replicas.")
     if source.path not in copies and _is_left_behind(config, source, target):
         removal = f"{unmount}." if is_source_mounted else "Delete it once nothing else uses it."
+        if not backed_up and may_be_last(source.path or config.home.path, new_copy):
+            removal = f"It may be the last copy, so back it up offline first. {removal}"
         lines.append(f"{source.place} still holds the key. {removal}")
     return lines
 
 
-def _dispose_of(copies: Sequence[Path], *, may_erase: bool) -> list[str]:
-    """Erase a moved key's unused copies if that is allowed, and return the lines to print."""
-    if not may_erase:
+def _dispose_of(path: Path, grounds: Waiver | OtherCopy) -> str:
+    """Erase a moved key's unused copy if that is allowed, and return the line to print."""
+    try:
+        erase(path, grounds)
+    except LastCopyError as error:
         advice = "Once you have an offline backup, run this command again with --backed-up to erase it."
-        return [f"{path} still holds the key. {advice}" for path in copies]
-    for path in copies:
-        erase(path)
-    return [f"Deleted {path}." for path in copies]
+        return f"{path} still holds the key, because {error}. {advice}"
+    return f"Deleted {path}."
 
 
 def _is_left_behind(config: NodeConfig, source: KeyReference, target: KeyReference) -> bool:
@@ -316,8 +330,8 @@ def _is_left_behind(config: NodeConfig, source: KeyReference, target: KeyReferen
     return not is_key_file_in_use(config, source.path) and not is_missing(source.path)
 
 
-def _require_key_at_target(stores: KeyStores, owner: Owner, source: KeyReference, target: KeyReference) -> None:
-    """Check that `target` already holds a key that `source` will not reveal, and that it signs with that key."""
+def _require_key_at_target(stores: KeyStores, owner: Owner, source: KeyReference, target: KeyReference) -> ConsensusKey:
+    """Return the key at `target`, which must already hold and sign with the one that `source` will not reveal."""
     try:
         key = stores.load(target, owner)
     except (OperatorError, UnavailableError) as error:
@@ -326,6 +340,7 @@ def _require_key_at_target(stores: KeyStores, owner: Owner, source: KeyReference
             f"that file to --to\n{error}"
         ) from None
     stores.probe(key, target, owner)
+    return key
 
 
 def _config_with_key(config: NodeConfig, key_config: ChainConfig, target: KeyReference) -> str:

@@ -50,7 +50,7 @@ Before you send the transaction:
 - Keep the old key on every host. It signs until the chain switches keys, two blocks after the transaction.
 """
 _BACK_UP_KEY: Final = "Back up the new key, as you did the old one."
-_BACK_UP_SHARES: Final = "Check that you still have the recovery key, which is the new key's only backup."
+_BACK_UP_SHARES: Final = "Check that you still have the recovery key, because the new key has no file to back up."
 
 
 def rotate(
@@ -110,7 +110,7 @@ def _require_recovery_key(home: str | None) -> None:
     config = saved_config(home)
     if config is not None and not config.recovery_key:
         raise OperatorError(
-            "a key that is generated as shares has no backup without a recovery key. Create one with `cmkms shares "
+            "a key that is generated as shares cannot be rebuilt without a recovery key. Create one with `cmkms shares "
             "recovery-key` (see docs/KEYS.md#recovery-key), and run this command again. Nothing was changed"
         )
 

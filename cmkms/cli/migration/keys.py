@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cmkms.cli.bare_keys import find_type
+from cmkms.cli.bare_keys import parse_typed
 from cmkms.cli.migration.locations import Files
 from cmkms.cli.migration.signers import ForeignChain
 from cmkms.cli.migration.sources import explain_denied, parse_document, read_text
-from cmkms.core.errors import OperatorError
+from cmkms.core.errors import OperatorError, SecretFileError
 from cmkms.keys.ed25519 import SEED_BYTES
 from cmkms.keys.ed25519_scalar import Ed25519ScalarKey
 from cmkms.keys.file import parse_key
@@ -69,17 +69,20 @@ def key_files(sources: list[ForeignChain]) -> list[Path]:
     return [path for chain in sources for path in chain.files.keys]
 
 
-def with_key_type(sources: list[ForeignChain], rpcs: Sequence[str]) -> list[ForeignChain]:
-    """Give the key files that the operator has named the type that a configuration states, or else the chain shows."""
-    stated = {chain.key_type for chain in sources if chain.key_type}
+def with_key_type(sources: list[ForeignChain], rpcs: Sequence[str], type_name: str | None) -> list[ForeignChain]:
+    """Give the key files that the operator has named the type that `--type`, a configuration or the chain states."""
+    configured = {chain.key_type for chain in sources if chain.key_type}
+    if type_name is not None and not any(chain.is_key_file for chain in sources):
+        raise OperatorError(f"--type {type_name} requires a key file among the paths")
 
     typed: list[ForeignChain] = []
     for chain in sources:
         key_type = chain.key_type
-        if chain.is_key_file and len(stated) == 1:
-            (key_type,) = stated
+        if chain.is_key_file and type_name is None and len(configured) == 1:
+            (key_type,) = configured
         elif chain.is_key_file:
-            key_type = find_type(read_text(chain.home).encode(), chain.home, rpcs).name
+            with suppress(SecretFileError):  # It is a share, or is reported as invalid when it is read.
+                key_type = parse_typed(read_text(chain.home).encode(), chain.home, rpcs, type_name).type_name
         typed.append(replace(chain, key_type=key_type))
     return typed
 

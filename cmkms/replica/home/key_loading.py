@@ -35,6 +35,7 @@ from cmkms.keys.stores.store import SILENT, KeyLog
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.nodes.replacement import NodeReplacement
 from cmkms.problems.actions import Action
+from cmkms.replica.home.bare_keys import load_typed
 from cmkms.signing.shares.epoch import whole_key
 from cmkms.signing.shares.store import KeyMarker, ShareStore, read_key_marker
 
@@ -255,9 +256,9 @@ def _load_key(
     stores = KeyStores(config.home.path, config.key_stores, log or SILENT)
     owner = Owner(config.id, key_config.id)
     if log is not None:  # Only the daemon passes a log.
-        return stores.load_for_service(key_config.key, owner, waits=waits)
-    key = stores.check(key_config.key, owner) if ask else stores.defer(key_config.key, owner)
-    return key, ""
+        return load_typed(config.home, key_config, partial(stores.load_for_service, owner=owner, waits=waits))
+    load = stores.check if ask else stores.defer
+    return load_typed(config.home, key_config, partial(load, owner=owner)), ""
 
 
 def _explain_missing_file(config: NodeConfig, key_config: ChainConfig) -> str:

@@ -1,7 +1,7 @@
 """Erase the files of a key that was split into shares, once the shares have signed.
 
-The next vote may be a long way off, for example on a halted chain. `cmkms cluster change --shares` therefore only makes
-sure that the key has a backup, and leaves an order in the home. The running replica carries it out.
+The next vote may be a long way off, for example on a halted chain. `cmkms cluster change --shares` therefore only has
+the operator confirm a backup, and leaves an order in the home. The running replica carries it out.
 """
 
 from collections.abc import Iterable
@@ -15,7 +15,7 @@ from cmkms.config.home import Home
 from cmkms.config.model import NodeConfig
 from cmkms.core.files import read_bounded, remove_durably, write_durably
 from cmkms.core.votes.names import KeyId
-from cmkms.replica.home.key_deletion import erase, spare_copies
+from cmkms.replica.home.key_deletion import Waiver, erase, spare_copies
 
 _MAX_FILE_BYTES: Final = 64 * 1024
 
@@ -54,5 +54,5 @@ def erase_if_due(config: NodeConfig, key_id: KeyId, signed_height: int) -> list[
     ordered = {config.home.path / name for name in order.files}
     files = [path for pub_key in pub_keys for path in spare_copies(config, pub_key) if path in ordered]
     for path in files:
-        erase(path)
+        erase(path, Waiver.BACKED_UP)  # No order is left without the operator's word.
     return files

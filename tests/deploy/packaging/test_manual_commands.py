@@ -117,6 +117,8 @@ async def test_one_of_two_chains_moves_to_tmkms_and_back(site):
             yield node
 
     await everywhere(without_sentries(printed("CHAINS", "chain add testnet-2")))
+    await everywhere("test ! -e testnet-2.json")
+    await run(f"(umask 077; cat {HOME}/priv/testnet-2/priv_validator_key.json >testnet-2.json)")
     await everywhere(f"{CMKMS} cluster wait --skip-inactive")
     await run(f"{CMKMS} cluster activate testnet-2 --never-signed --yes")
 

@@ -85,7 +85,7 @@ async def create_homes(site, key, *, imported=None):
 
 
 def _set_recovery_key(site, machine):
-    """Give a new home the site's recovery key, which a split and a rotation to shares need as a backup."""
+    """Give a new home the site's recovery key, which a rotation to shares needs as a backup."""
     machine.configure("shares", "recovery", RECOVERY)
     machine.edit_config(r'^recovery = ".*"', f'recovery = "{RECOVERY}"')  # `cluster init` may have created one.
 

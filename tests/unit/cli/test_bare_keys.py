@@ -1,16 +1,20 @@
-"""A bare key does not state its type, so the commands that read one find it out, or say what they have assumed."""
+"""A bare key does not state its type, so whatever reads one finds it out, or refuses."""
 
+import re
+import shutil
 from base64 import b64encode
 
 import pytest
 
-from cmkms.keys.file import generate_key, load_key_file
+from cmkms.keys.file import encode_key, generate_key, load_key_file
 from cmkms.keys.types import ED25519, SECP256K1
 from tests.support.node_rpc import sentry
 from tests.support.operator import CHAIN
 from tests.unit.cli.samples import NODES
 
 KEY = generate_key(SECP256K1)
+SAME_BYTES = ED25519.make(KEY.expose_secret())
+BOTH = f"{SAME_BYTES.address} (ed25519) or {KEY.address} (secp256k1)"
 TMKMS = f"""
 chain = [{{ id = "{CHAIN}" }}]
 validator = [{{ chain_id = "{CHAIN}", addr = "tcp://127.0.0.1:1" }}]
@@ -36,24 +40,27 @@ def run(request, ready, bare, tmp_path):
         "cluster init": (("cluster", "init", f"--key={bare}", *homes), tmp_path / "homes/a/priv"),
         "chain add": (("chain", "add", "b", f"--key={bare}", node, f"--home={ready.home}"), ready.home / "priv/b"),
     }[request.param]
-    return lambda *more: (ready.run(*words, *more), load_key_file(stored / "priv_validator_key.json"))
+    file = stored / "priv_validator_key.json"
+    return lambda *more: (ready.run(*words, *more), load_key_file(file).address if file.exists() else None)
 
 
-def test_type_is_taken_from_the_chain(run):
-    with sentry([], validator=KEY.address) as url:
-        ran, key = run("--rpc", url)
-    assert (key.address, "assumed" in ran.err) == (KEY.address, False)
+@pytest.mark.parametrize("key", [KEY, SAME_BYTES], ids=lambda key: key.type_name)
+def test_type_is_taken_from_the_chain(run, key):
+    with sentry([], validator=key.address) as url:
+        assert run("--rpc", url)[1] == key.address
 
 
-def test_assumed_type_is_reported_with_both_addresses(run):
-    ran, key = run("--rpc", "http://127.0.0.1:1")
-    assert key.type_name == ED25519.name
-    assert f"{key.address} (ed25519) or {KEY.address} (secp256k1)" in ran.err
+@pytest.mark.parametrize("key", [KEY, SAME_BYTES], ids=lambda key: key.type_name)
+def test_type_is_taken_from_the_option(run, key):
+    assert run("--type", key.type_name)[1] == key.address
 
 
-def test_cluster_init_takes_the_type_as_an_option(operator, bare, tmp_path):
-    ran = operator.run("cluster", "init", *NODES, f"--key={bare}", "--type=secp256k1", f"--out={tmp_path}/homes")
-    assert (KEY.address in ran.out, "assumed" in ran.err) == (True, False)
+@pytest.mark.parametrize("options", [(), ("--rpc", "http://127.0.0.1:1")], ids=["no rpc", "rpc is down"])
+def test_unknown_type_is_refused_with_both_addresses(run, options):
+    ran, stored = run(*options)
+    assert stored is None
+    assert BOTH in ran.err
+    assert "add --type" in ran.err
 
 
 @pytest.mark.parametrize("is_listed", [True, False], ids=["tmkms has an account key", "tmkms has no key"])
@@ -61,4 +68,51 @@ def test_type_is_taken_from_tmkms_if_it_states_one(operator, bare, tmp_path, is_
     softsign = f'softsign = [{{ chain_ids = ["{CHAIN}"], key_type = "account", path = "/gone" }}]'
     (config := tmp_path / "tmkms.toml").write_text(TMKMS + (softsign if is_listed else ""))
     ran = operator.run("import", str(config), str(bare))
-    assert (KEY.address in ran.out, "assumed" in ran.err) == (is_listed, not is_listed)
+    assert (KEY.address in ran.out, BOTH in ran.err) == (is_listed, not is_listed)
+
+
+# ------------------------------------------------------------------------------------------------- a bare key in a home
+
+
+@pytest.fixture
+def home(ready, bare):
+    """An operator whose home has a bare key."""
+    ready.key_file.write_bytes(bare.read_bytes())
+    return ready
+
+
+@pytest.mark.parametrize("words", ["key show", "key check", "key move --to priv/moved.json", "start"])
+def test_home_refuses_a_key_of_unknown_type(home, words):
+    assert BOTH in home.refused(*words.split())
+    assert home.key_file.exists()
+
+
+def test_home_refuses_a_key_that_is_outside_the_validator_set(home):
+    with sentry([], validator=generate_key().address) as url:
+        home.prepend(f'rpc = "{url}"')
+        assert "the validator set does not tell" in home.refused("key", "check")
+
+
+def test_home_takes_the_type_from_the_chain(home):
+    with sentry([], validator=KEY.address) as url:
+        home.prepend(f'rpc = "{url}"')
+        assert KEY.address in home.at_home("key", "show").out
+        assert home.at_home("key", "move", "--to", "priv/moved.json").code == 0
+    assert load_key_file(home.home / "priv/moved.json").address == KEY.address
+
+
+@pytest.mark.parametrize(("choice", "key"), [(0, SAME_BYTES), (1, KEY)], ids=["ed25519", "secp256k1"])
+def test_home_takes_the_type_from_the_advised_setting(home, choice, key):
+    settings = re.findall(r'"[^"]+#\w+"', home.refused("key", "check"))
+    home.prepend(f"key = {settings[choice]}")
+    assert home.loaded().key.address == key.address
+
+
+@pytest.mark.parametrize("key", [KEY, SAME_BYTES], ids=lambda key: key.type_name)
+@pytest.mark.parametrize("lost", ["nothing", "data", "priv/born"])
+def test_activated_home_keeps_its_key_without_asking(ready, bare, key, lost):
+    ready.key_file.write_bytes(encode_key(key))
+    ready.activate()
+    ready.key_file.write_bytes(bare.read_bytes())
+    shutil.rmtree(ready.home / lost, ignore_errors=True)
+    assert ready.loaded().key.address == key.address

@@ -12,11 +12,9 @@ from cmkms.keys.file import load_key_file
 from cmkms.problems.actions import Platform
 from cmkms.signing.shares.store import KeyMarker, write_key_marker
 from tests.support.operator import CHAIN
-from tests.support.packaging.dockerfile_steps import why_not_here
-from tests.support.platforms import CONTAINERS, run_on
+from tests.support.platforms import CONTAINERS, needs_mounts, run_on
 from tests.unit.cli.samples import NODES
 
-needs_mounts = pytest.mark.skipif(bool(why_not_here()), reason=why_not_here())
 ADD_CHAIN = ("chain", "add", "other-1", "--validator-addr", "tcp://127.0.0.1:1", "--generate-key")
 IN_MANIFESTS = "edit config.toml in your manifests, apply them, and restart the pods one at a time"
 OLD_SECRET = "remove it from your manifests, apply them, restart the pods one at a time, and delete the old Secret"

@@ -40,7 +40,7 @@ def test_every_signer_is_recognized_and_imported(operator, tmp_path, source):
 @pytest.mark.parametrize("key", ["priv_validator_key.json", "tmkms/consensus.key"])
 def test_bare_key_file_becomes_a_standalone_replica(operator, tmp_path, key):
     words = ("--chain-id", GOLDEN_CHAIN, "--validator-addr", "tcp://127.0.0.1:26659", "--out", str(tmp_path / "homes"))
-    assert operator.run("import", str(SIGNERS / key), *words).code == 0
+    assert operator.run("import", str(SIGNERS / key), "--type", "ed25519", *words).code == 0
     assert len(config_of(tmp_path / "homes" / "node-0").peers) == 1
 
 

@@ -222,7 +222,7 @@ def test_one_current_endpoint_is_enough_despite_broken_and_lagging_ones(ready, u
 
 
 def test_only_known_modules_delete_files():
-    """Code that deletes a consensus key must call `delete_key`. Extend this list only for files of other kinds."""
+    """Code that deletes a consensus key must call `erase`. Extend this list only for files of other kinds."""
     deleting = {"overwrite", "remove_durably", "unlink", "rmtree"}
     found = {
         str(path)
@@ -243,7 +243,6 @@ def test_only_known_modules_delete_files():
         "cmkms/daemon/startup.py",  # Temporary files.
         "cmkms/core/membership/files.py",  # Ballots.
         "cmkms/keys/derived_identities.py",  # A Noise identity.
-        "cmkms/keys/key_stores.py",  # A chain's fallback cache, while it is being replaced.
         "cmkms/keys/stores/rejections.py",  # The record of rejected credentials.
         "cmkms/replica/control/server.py",  # The socket.
         "cmkms/signing/shares/store.py",  # A chain's superseded shares.

@@ -21,15 +21,18 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from cmkms.config.key_reference import parse_key_reference
 from cmkms.core.errors import UnavailableError
 from cmkms.daemon.key_loader import KeyLoader
 from cmkms.daemon.startup import load_keys
 from cmkms.keys.file import generate_key, load_key_file
+from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.stores.store import SILENT, StoreTable
 from cmkms.keys.stores.vault import Vault
 from cmkms.keys.stores.vault_transit import Transit
 from cmkms.keys.types import signed_by
 from cmkms.monitoring.logs import Log
+from cmkms.replica.home.key_deletion import copies_of
 from cmkms.replica.home.key_loading import open_shares
 from tests.support.guard_records import SIGNERS
 from tests.support.key_stores import SOFTHSM, InfisicalStandIn, OpenBao, make_token
@@ -275,6 +278,21 @@ def test_malformed_token_is_not_echoed(ready, bao, token):
     assert (ran.code, "the token is not a single line of ASCII" in ran.err, "second" in ran.err) == (2, True, False)
 
 
+def test_fallback_copy_of_a_replaced_key_is_kept(ready, bao):
+    moved(ready, vault(bao))
+    ready.write_secret("passphrase", "correct horse")
+    ready.append('fallback = "encrypted-file"\n[encrypted-file]\npassphrase = "file:priv/passphrase"\n')
+    config = ready.config()
+    stores = KeyStores(ready.home, config.key_stores)
+    owner = Owner(config.id, config.chains[0].id)
+    first, _ = stores.load_for_service(config.chains[0].key, owner, waits=False)
+    unpinned = parse_key_reference("vault:secret/validator", ready.home)
+    bao.do("DELETE", "secret/metadata/validator")
+    stores.create(unpinned, owner, generate_key())
+    stores.load_for_service(unpinned, owner, waits=False)
+    assert len(copies_of(first.pub_key, config.home)) == 1
+
+
 def test_fallback_that_depends_on_the_same_store_is_refused(ready, bao):
     moved(ready, vault(bao))
     bao.do("POST", "secret/data/passphrase", {"data": {"passphrase": "correct horse"}})
@@ -313,7 +331,7 @@ def test_doubled_slash_in_a_name_is_reported_as_a_typo(ready, bao):
 def test_redirect_to_another_path_is_not_followed(ready):
     with web(lambda *_: (301, b"", ("Location", "/v1/elsewhere"))) as url:
         ready.append(f'[vault]\naddr = "{url}"\n')
-        assert "redirects to another path; check the name" in move(ready).failed
+        assert "redirects to another path or an invalid URL; check the name" in move(ready).failed
     assert ready.key_file.exists()
 
 

@@ -30,7 +30,8 @@ BEGINNINGS = {
 @contextmanager
 def dripping(beginning=BEGINNINGS["headers"], tls=None, unix_path=None):
     """Yield the URL of a server that sends `beginning`, and then a byte at a time. The client must give up first."""
-    has_ended, gave_up = threading.Event(), []
+    has_ended = threading.Event()
+    gave_up = []
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self):

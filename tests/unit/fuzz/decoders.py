@@ -79,6 +79,7 @@ from cmkms.keys.file import load_key_file
 from cmkms.keys.guard_files import load_last_issued
 from cmkms.keys.identity import Identity
 from cmkms.keys.state_file import StateFileError, parse_state, render_state
+from cmkms.keys.types import KEY_TYPES
 from cmkms.monitoring.history import History
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity
@@ -448,10 +449,10 @@ def key_files():
 def key_file(path):
     """Load a key file, checking that an error never reveals part of the secret."""
     with suppress(SecretFileError):
-        load_key_file(path)
+        load_key_file(path, KEY_TYPES["ed25519"])
         return
     with pytest.raises(SecretFileError) as refused:
-        load_key_file(path)
+        load_key_file(path, KEY_TYPES["ed25519"])
     for form in (base64.b64encode(KEY.expose_secret()).decode()[:43], KEY.expose_secret()[:32].hex()):
         assert not any(form[at : at + 16] in str(refused.value) for at in range(len(form) - 15)), "it shows the secret"
     raise refused.value

@@ -9,6 +9,7 @@ import pytest
 from cmkms.core.errors import OperatorError, SecretFileError
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import load_key_file, parse_key, write_key_file
+from cmkms.keys.types import KEY_TYPES
 from tests.support.key_files import b64, put, with_priv_key
 
 # The key from `TestPrivvalVectors` in privval/msgs_test.go.
@@ -57,7 +58,7 @@ def test_written_file_matches_cometbft_and_is_never_overwritten(tmp_path):
     ids=["tmkms", "cosmos/kms", "Windows", "Windows, UTF-16"],
 )
 def test_other_formats_and_encodings_are_read(tmp_path, content):
-    assert load_key_file(put(tmp_path, content)).address == ADDRESS
+    assert load_key_file(put(tmp_path, content), KEY_TYPES["ed25519"]).address == ADDRESS
 
 
 ED25519 = "tendermint/PrivKeyEd25519"

@@ -59,7 +59,8 @@ def test_other_addresses_are_reached_through_the_proxy(monkeypatch, url, no_prox
     ("client", "scheme"), [(vault, "http"), (vault, "https"), (secrets, "http"), (secrets, "https"), (aws, "http")]
 )
 def test_proxy_receives_the_decoded_login(tmp_path, monkeypatch, client, scheme):
-    user, password = "corp\\ops", "p@ss:w/rd%"
+    user = "corp\\ops"
+    password = "p@ss:w/rd%"
     if client is not aws:  # botocore accepts only ASCII.
         password += "é"
     logins = []

@@ -14,13 +14,12 @@ import typer
 from msgspec.structs import replace
 from nacl.public import PrivateKey
 
-from cmkms.cli.bare_keys import read_key_file
+from cmkms.cli.bare_keys import KeyTypeOption, key_type_named, read_key_file
 from cmkms.cli.commands.cluster.activate import activate
 from cmkms.cli.commands.cluster.add_replace_remove import add, remove, renew_guard
 from cmkms.cli.commands.cluster.change_and_reset import change, reset_watermark
 from cmkms.cli.commands.cluster.history import history
 from cmkms.cli.commands.guard import retry_activation
-from cmkms.cli.commands.key import key_type_named
 from cmkms.cli.commands.status import can_sign_sentence, print_can_sign
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.help import SectionedGroup
@@ -52,7 +51,7 @@ from cmkms.diagnosis.checks import lost_nodes, obstacles, restart_obstacles, sto
 from cmkms.keys.file import generate_key
 from cmkms.keys.guard_files import state_at
 from cmkms.keys.state_file import MAX_STATE_FILE_BYTES, parse_state
-from cmkms.keys.types import ED25519, KEY_TYPES, WholeKey, signed_by
+from cmkms.keys.types import ED25519, WholeKey, signed_by
 from cmkms.monitoring.status import NodeStatus
 from cmkms.replica.control.requests import (
     HandOver,
@@ -77,10 +76,7 @@ def init(
     out: Annotated[Path, flag("--out DIR", "Directory in which to create the homes.")],
     key: Annotated[Path | None, flag("--key FILE", "Consensus key, as a priv_validator_key.json file.")] = None,
     new_key: Annotated[bool, flag("--generate-key", "Generate a key for a new validator.")] = False,
-    key_type: Annotated[
-        str | None,
-        flag("--type TYPE", f"Type of a generated or bare key: {' or '.join(KEY_TYPES)}. Default: {ED25519.name}."),
-    ] = None,
+    key_type: KeyTypeOption = None,
     state: Annotated[Path | None, flag("--state FILE", "Last sign state, as a priv_validator_state.json file.")] = None,
     *,
     shares: Annotated[
@@ -98,7 +94,7 @@ def init(
 
     Copy each home to its host afterwards. All replicas get the same settings, and existing files are never overwritten.
     The replicas do not sign until you run `cmkms cluster activate`, unless they generate a new key as shares, in which
-    case they start signing immediately. Such a key has no other backup, so the command also writes a recovery key to
+    case they start signing immediately. Such a key has no backup, so the command also writes a recovery key to
     DIR/recovery.key, unless you pass --recovery.
     """
     harden_process()
@@ -133,13 +129,16 @@ def init(
         if not recovery:
             typer.echo(f"If too many homes are lost, {key} will be the key's only copy, so keep it offline.")
     if new_recovery_key is not None:
-        typer.echo(f"Move {homes.recovery_key_file} offline, away from the replicas. It is the key's only backup.")
+        typer.echo(
+            f"Move {homes.recovery_key_file} offline, away from the replicas. With it, one surviving home can "
+            "rebuild the key."
+        )
     _print_warnings(homes.path(peers[0]))
     _print_next_steps(homes, new_key=new_key)
 
 
 def _recovery_key(given: str | None, *, shares: bool, has_key_file: bool) -> tuple[str, PrivateKey | None]:
-    """Return the `recovery` setting, and the private half if we had to generate it for lack of any other backup."""
+    """Return the `recovery` setting, and the private half if we had to generate it for lack of a backup."""
     if given is not None:
         parse_given("--recovery", given, parse_recovery_key)
         if not shares:
@@ -168,10 +167,7 @@ def _whole_key(path: Path | None, type_name: str | None, rpcs: Sequence[str], *,
         if key_type not in {None, ED25519}:
             raise OperatorError(f"--type {type_name} requires --generate-key or --key")
         return None
-    key = read_key_file(path, rpcs, key_type)
-    if type_name not in {None, key.type_name}:
-        raise OperatorError(f"--type {type_name}: {path} specifies its own type, which is {key.type_name}")
-    return key
+    return read_key_file(path, rpcs, type_name)
 
 
 def _threshold(count: int, given: int | None, flags: Flags, *, shares: bool) -> int:

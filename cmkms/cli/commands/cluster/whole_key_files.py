@@ -8,7 +8,6 @@ from shlex import quote
 import typer
 
 from cmkms.cli.deadline import Deadline
-from cmkms.cli.key_backup import wait_until_recoverable
 from cmkms.cli.open_chains import saved_config
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import ask, printable
@@ -36,7 +35,6 @@ class WholeKeyFiles:
         if self._config is not None:
             copies = (path for pub_key in self._pub_keys for path in copies_of(pub_key, self._config.home))
             self._erasable = [path for path in copies if not is_mounted_read_only(path)]
-        self._relies_on_recovery_key = False
 
     def has_unused_copies(self) -> bool:
         return self._config is not None and bool(self._unused_copies(self._config))
@@ -45,19 +43,19 @@ class WholeKeyFiles:
         return [path for path in self._erasable if not is_key_file_in_use(config, path)]
 
     def require_backup(self, *, backed_up: bool, yes: bool) -> None:
-        """Raise `OperatorError` if there are files to erase, but neither an offline backup nor a recovery key."""
+        """Raise `OperatorError` if there are files to erase, unless the operator says that the key has a backup.
+
+        A recovery key does not count. It needs a surviving disk, and few signers can load the key that it rebuilds.
+        """
         if self._config is None or not self._erasable or backed_up:
             return
         may_ask = not yes and sys.stdin.isatty()
         if may_ask and ask("Do you have an offline backup of the key?", "--backed-up"):
             return
-        if not self._config.recovery_key:
-            raise OperatorError(
-                f"the split erases {', '.join(map(str, self._erasable))}, so the key needs a backup. Keep a copy "
-                "offline and add --backed-up, or set up a recovery key (see docs/KEYS.md#recovery-key). Nothing was "
-                "changed"
-            )
-        self._relies_on_recovery_key = True
+        raise OperatorError(
+            f"the split erases {', '.join(map(str, self._erasable))}, so the key needs a backup. Keep a copy offline "
+            "and add --backed-up. Nothing was changed"
+        )
 
     def dispose(self, deadline: Deadline) -> None:
         """Have the replica erase the copies that it can, and list the others. Call this once the keys are in shares."""
@@ -76,9 +74,6 @@ class WholeKeyFiles:
         _print_removal_steps([*map(_removal_step, elsewhere)])
 
     def _order_erasure(self, config: NodeConfig, files: Sequence[Path], deadline: Deadline) -> None:
-        if self._relies_on_recovery_key:
-            for key in self._keys:
-                wait_until_recoverable(config.home, self._replica.for_key(key), deadline)
         in_use, *_ = deadline.wait_for(self._replica.served_keys)
         order_erasure(config.home, in_use.id, in_use.height, self._pub_keys, files)
         typer.echo(printable(f"Once the shares have signed a vote, this replica erases {', '.join(map(str, files))}."))

@@ -175,7 +175,7 @@ async def rotation(sh, site):
 
 async def key_shares(sh, site):
     a, b, c = await _start(site, "whole")
-    await sh.run_on("cluster change --shares --yes", (a, b, c))
+    await sh.run_on("cluster change --shares --yes --backed-up", (a, b, c))  # Without it, the key's seed was lost.
     await sh.run("cluster wait --all", a)
     await sh.run("shares show", a)
     await sh.run("shares renew", a)

@@ -35,9 +35,12 @@ async def test_released_script_still_runs(script, has_terminal, tmp_path):
     await run(script, repository(), tmp_path, has_terminal=has_terminal)
 
 
-# The `activation` script includes an upgrade step from the changelog, which that release cannot run.
+WITH_UPGRADE_STEPS = (scripts.activation, scripts.key_shares)
+"""These include a step from the changelog, which that release cannot run."""
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("script", [script for script in scripts.SCRIPTS if script is not scripts.activation])
+@pytest.mark.parametrize("script", [script for script in scripts.SCRIPTS if script not in WITH_UPGRADE_STEPS])
 async def test_script_runs_on_the_release_that_it_was_written_for(script, tmp_path, tmp_path_factory):
     releases.unpack(releases.PREVIOUS, source := tmp_path_factory.mktemp("release"))
     await run(script, source, tmp_path, has_terminal=True)

@@ -130,16 +130,11 @@ def test_new_host_accepts_threshold_before_it_is_added(operator):
     assert "the threshold will be 3 once this replica has a share" in machines["new"].run("shares", "threshold", "3")
 
 
-@pytest.mark.parametrize(
-    ("has_consumer", "has_recovery_key"),
-    [(False, False), (True, False), (False, True)],
-    ids=["one chain", "another chain has the same key", "the backup is a recovery key"],
-)
-async def test_running_cluster_splits_its_key(tmp_path, node, oracle, has_consumer, has_recovery_key):
+@pytest.mark.parametrize("has_consumer", [False, True], ids=["one chain", "another chain has the same key"])
+async def test_running_cluster_splits_its_key(tmp_path, node, oracle, has_consumer):
     with CmkmsCluster(tmp_path, CHAIN, [node.address], home_setup=HomeSetup.CLUSTER_INIT) as cluster:
         node.knows(await asyncio.to_thread(cluster.initialize))
-        if has_recovery_key:
-            set_recovery_key(cluster.homes.values())
+        set_recovery_key(cluster.homes.values())  # It does not count as a backup.
         cluster.start_all()
         await asyncio.to_thread(cluster.wait_ready, READY)
         await signed(node, vote(1))
@@ -152,14 +147,12 @@ async def test_running_cluster_splits_its_key(tmp_path, node, oracle, has_consum
             words = ("cluster", "change", CHAIN, "--shares", "--yes", *words, "--home", str(replica.home))
             return asyncio.to_thread(replica.command, *words)
 
-        if not has_recovery_key:
-            with pytest.raises(SignerProcessError, match="the key needs a backup"):
-                await split(replicas[0])
-        consent = () if has_recovery_key else ("--backed-up",)
-        for answer in await asyncio.gather(*(split(replica, *consent) for replica in replicas)):
+        with pytest.raises(SignerProcessError, match="the key needs a backup"):
+            await split(replicas[0])
+        for answer in await asyncio.gather(*(split(replica, "--backed-up") for replica in replicas)):
             assert "2 of 3 replicas are needed to sign" in answer
             assert ("Another chain uses the same key" in answer) == has_consumer
-        assert "this replica erases" in await split(replicas[0], *consent), "the command can be repeated"
+        assert "this replica erases" in await split(replicas[0], "--backed-up"), "the command can be repeated"
         assert all(replica.key_file.exists() for replica in replicas), "the shares have not signed yet"
 
         await signed(node, vote(2))
@@ -179,6 +172,6 @@ def test_rotation_to_shares_requires_a_recovery_key(tmp_path, node):
         cluster.start_all()
         cluster.wait_ready(READY)
         replica = cluster.replica("node-0")
-        with pytest.raises(SignerProcessError, match="no backup without a recovery key"):
+        with pytest.raises(SignerProcessError, match="cannot be rebuilt without a recovery key"):
             replica.command("key", "rotate", "--shares", "--yes", "--home", str(replica.home))
         assert "pending" not in replica.command("key", "show", "--home", str(replica.home))

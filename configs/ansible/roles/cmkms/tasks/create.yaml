@@ -32,7 +32,7 @@
   failed_when: _cmkms_homes.rc | default(1) != 0
   run_once: true
 
-# It is the only backup of a key that is generated as shares, so no replica gets its home until this file is safe.
+# Without it, a key that is generated as shares cannot be rebuilt, so no replica gets its home until this file is safe.
 - name: Keep the recovery key
   when: "'@recovery' in _cmkms_homes.stdout"
   run_once: true
@@ -60,7 +60,7 @@
       ansible.builtin.set_fact:
         _cmkms_warnings: "{{ _cmkms_warnings | default([]) + [_cmkms_reminder] }}"
       vars:
-        _cmkms_reminder: Move {{ _cmkms_recovery_file }} offline. It is the only backup of the validator's key.
+        _cmkms_reminder: Move {{ _cmkms_recovery_file }} offline. With it, one surviving disk can rebuild the validator's key.
 
 # No home is unpacked until every host has its own, so an interrupted run can always either start over or finish.
 - name: Send each replica its home
