@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 
 from cmkms.keys.ed25519 import Ed25519Key
 from cmkms.keys.file import encode_key, parse_key
+from cmkms.keys.types import ED25519
 from judge.signbytes import vote_sign_bytes
 from tests.support.fake_rpc import ABSENT, NodeState, commit_entry
 from tests.support.standalone_replica import KEY, precommit
@@ -143,7 +144,10 @@ class _Signer:
     @property
     def has_key(self):
         """Whether the signer would load the validator's key if it started."""
-        return self.key_file.exists() and parse_key(self.key_file.read_bytes(), self.key_file).pub_key == KEY.pub_key
+        return (
+            self.key_file.exists()
+            and parse_key(self.key_file.read_bytes(), self.key_file, ED25519).pub_key == KEY.pub_key
+        )
 
     @property
     def state(self):
