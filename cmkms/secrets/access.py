@@ -75,6 +75,9 @@ class Access(Struct, frozen=True):
         published = self.published
         if published and service.has_dropped(app_id):
             published = replace(published, releases=(), is_revoked=True)
+        elif published:
+            releases = tuple(release.under(service.owner_claims) for release in published.releases)
+            published = replace(published, releases=releases)
         return replace(
             self,
             developer=developer,

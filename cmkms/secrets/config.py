@@ -21,6 +21,7 @@ For example:
     jwks = "jwks.json"                  # or an https URL
     issuer = "https://confidentialcomputing.googleapis.com"
     audience = "https://kms.example"
+    owner_claims = ["tenant_id"]        # the claims that say whose a token is; default: Google's
 """
 
 import hashlib
@@ -38,6 +39,7 @@ from nacl.signing import SigningKey
 from pydantic import AfterValidator, Field, IPvAnyNetwork
 
 from cmkms.core.errors import ConfigError
+from cmkms.secrets.claims import GOOGLE_ISSUER, GOOGLE_OWNER_CLAIMS
 from cmkms.secrets.encoding import digest_of, from_hex
 from cmkms.secrets.http_client import is_authenticated
 from cmkms.secrets.releases import Release
@@ -64,6 +66,24 @@ class TokenRules(Table):
     jwks: str = Field(min_length=1)
     issuer: str = Field(min_length=1)
     audience: str = Field(min_length=1)
+    owner_claims: tuple[Annotated[str, Field(min_length=1)], ...] | None = None
+
+    @property
+    def effective_owner_claims(self) -> frozenset[str]:
+        """The claims that say whose a token is: those in the file, or else Google's."""
+        if self.owner_claims is not None:
+            return frozenset(self.owner_claims)
+        if self.issuer == GOOGLE_ISSUER:
+            # Google's subject contains the project. Another issuer's may name something that its customers share.
+            return GOOGLE_OWNER_CLAIMS | {"sub"}
+        return GOOGLE_OWNER_CLAIMS
+
+    @property
+    def policy(self) -> list[object]:
+        """The settings that decide which tokens count, for digests. One that the file omits adds nothing to them."""
+        if self.owner_claims is None:
+            return [self.issuer, self.audience]
+        return [self.issuer, self.audience, sorted(self.effective_owner_claims)]
 
     @property
     def source(self) -> str:
@@ -146,10 +166,18 @@ class Service(Struct, frozen=True, dict=True):
         """Return the developer key that this server accepts, even if the application has left the file, or `b""`."""
         return self.developers.get(app_id) or self.pinned_developers.get(app_id, b"")
 
+    @property
+    def owner_claims(self) -> frozenset[str]:
+        return self.tokens.effective_owner_claims if self.tokens else frozenset()
+
+    def admits_tokens(self, release: Release) -> bool:
+        """Return True if any token can get this release's secrets."""
+        return self.tokens is not None and release.admits_tokens(self.owner_claims)
+
     @cached_property
     def settings(self) -> dict[str, str]:
         """A digest of each setting other than the key servers and the developers, by its name in the file."""
-        tokens = self.tokens and [self.tokens.source, self.tokens.issuer, self.tokens.audience]
+        tokens = self.tokens and [self.tokens.source, *self.tokens.policy]
         values = {
             "[jwt]": tokens,
             "recovery": self.recovery_key,
@@ -162,7 +190,7 @@ class Service(Struct, frozen=True, dict=True):
     def digest(self) -> str:
         """A digest of the key servers and the settings on which they must agree, as `GET /status` reports it."""
         operators = [(server.id, server.url, server.public_key.hex()) for server in self.operators.values()]
-        issuer = [self.tokens.issuer, self.tokens.audience] if self.tokens else []
+        issuer = self.tokens.policy if self.tokens else []
         # The empty list is part of the format. A server that has yet to be upgraded puts its file's releases there.
         text = json.dumps([sorted(operators), [], issuer, self.interval, self.recovery_key.hex()])
         return hashlib.sha256(text.encode()).hexdigest()[:16]

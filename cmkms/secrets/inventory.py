@@ -15,6 +15,7 @@ from nacl.signing import SigningKey, VerifyKey
 from cmkms.core.errors import PeerError
 from cmkms.core.json_text import read_json_as
 from cmkms.keys.ed25519 import verify
+from cmkms.secrets.claims import GOOGLE_OWNER_CLAIMS
 from cmkms.secrets.encoding import RequestNonce, signed_fields
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES, PublicationLog
 from cmkms.secrets.releases import MAX_NAME, Release
@@ -72,6 +73,7 @@ class Inventory(Struct, frozen=True):
         revoked: The application's publications, if the newest is revoked.
         pinned: Each application's pinned developer key, if the request names no application.
         revoked_numbers: The numbers of each application's revoked publications, if the request names no application.
+        owner_claims: The claims of which a release must require one in order to admit tokens.
     """
 
     digests: dict[str, str] = {}
@@ -81,6 +83,7 @@ class Inventory(Struct, frozen=True):
     revoked: PublicationLog | None = None
     pinned: dict[str, bytes] | None = None
     revoked_numbers: dict[str, tuple[int, ...]] = {}
+    owner_claims: frozenset[str] = GOOGLE_OWNER_CLAIMS
 
     @property
     def stored(self) -> PublicationLog | None:

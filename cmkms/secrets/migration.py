@@ -23,11 +23,12 @@ from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, Unavailabl
 from cmkms.core.files import write_durably
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.access import Access
+from cmkms.secrets.claims import explain_no_owner
 from cmkms.secrets.client import KMSClient
 from cmkms.secrets.config import DEV_CHAIN, read_service
 from cmkms.secrets.encoding import decoded, from_base64, to_base64
 from cmkms.secrets.publications import MAX_PUBLICATION_BYTES, Publication, latest_number, publish
-from cmkms.secrets.releases import NO_CLAIMS, Release, ReleaseFile, check_distinct
+from cmkms.secrets.releases import Release, ReleaseFile, check_distinct
 from cmkms.secrets.toml_tables import read_table, read_text
 from cmkms.signing.shares.shamir import usual_threshold
 
@@ -70,7 +71,7 @@ class Migration:
             signed_path = self._path.parent / str(signed_file)
             self._sources.add(signed_path.resolve())
             releases += read_table(signed_path, ReleaseFile).release
-        check_distinct(releases, accepts_tokens=self._service.tokens is not None)
+        check_distinct(releases, self._service.admits_tokens)
         for release in releases:
             where = f"{release.app_id}: the release for {release.image_digest}"
             developer = self._service.developers.get(release.app_id)
@@ -80,8 +81,8 @@ class Migration:
             # Otherwise, whoever maintains the file could get the developer to sign any image.
             if developer and not verify(developer, _signed_part(release), decoded(from_base64, release.signature)):
                 raise ConfigError(f"{self._path}: {where} is not signed by its developer")
-            if self._service.tokens and not release.admits_tokens:
-                self._say(f"warning: after the upgrade, {where} {NO_CLAIMS}")
+            if self._service.tokens and not self._service.admits_tokens(release):
+                self._say(f"warning: after the upgrade, {where} {explain_no_owner(self._service.owner_claims)}")
             elif self._service.tokens and not release.claims:  # No signature covers the difference from absent claims.
                 self._say(f"warning: {where} has claims = {{}}, so anyone who runs that image gets its secrets")
             self._pending[release.app_id].append(release)

@@ -4,11 +4,13 @@ An application has several releases during an upgrade. A release admits only the
 """
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from collections.abc import Set as AbstractSet
 from functools import cached_property
-from typing import Annotated, Final
+from typing import Annotated, Final, Self
 
 from msgspec import Struct
+from msgspec.structs import replace
 from pydantic import AfterValidator, Field
 
 from cmkms.core.errors import ConfigError
@@ -19,18 +21,6 @@ MAX_NAME: Final = 128
 """Maximum length of an application ID, in characters."""
 _KEY_PREFIX: Final = 16
 """The number of base64 characters that identify a key. Nobody can find another key with the same 96 bits."""
-_SHARED_CLAIMS: Final = frozenset(
-    {"iss", "aud", "image_digest", "swname", "swversion", "hwmodel", "oemid", "secboot", "dbgstat", "attester_tcb"}
-    | {"submods.gce.zone", "submods.gce.instance_name"}
-)
-"""The claims that any customer of a cloud can obtain, so they do not say whose a token is."""
-_SHARED_CLAIM_GROUPS: Final = ("submods.confidential_space.", "submods.container.", "submods.nvidia_gpu.", "tdx.")
-"""The prefixes of further such claims."""
-
-NO_CLAIMS: Final = (
-    "accepts no token, because its claims do not say whose. Publish it with "
-    'claims = { "submods.gce.project_id" = "YOUR-PROJECT" }, or with claims = {} to admit anyone who runs the image'
-)
 
 
 class ReleaseSummary(Struct, frozen=True):
@@ -43,6 +33,7 @@ class ReleaseSummary(Struct, frozen=True):
         secrets: A digest of the environment.
         image: The image itself, which appears in the public history anyway.
         admits_tokens: Whether the claims admit any token, or None if the key server does not report that.
+        claim_names: The claims for which the release requires a value, without those values.
     """
 
     image_id: str
@@ -51,6 +42,13 @@ class ReleaseSummary(Struct, frozen=True):
     secrets: str
     image: str = ""
     admits_tokens: bool | None = None
+    claim_names: tuple[str, ...] = ()
+
+    def under(self, owner_claims: AbstractSet[str]) -> Self:
+        """Return the summary as a key server with these owner claims reports it."""
+        if not self.claim_names:
+            return self
+        return replace(self, admits_tokens=not owner_claims.isdisjoint(self.claim_names))
 
 
 class Release(Table):
@@ -66,27 +64,27 @@ class Release(Table):
     signature: str = ""
     """The developer's signature in a release that comes from a file. It has no effect in a publication."""
 
-    @property
-    def admits_tokens(self) -> bool:
-        """Whether the claims say whose tokens to accept, or `claims = {}` says anyone's."""
-        if not self.claims:
-            return "claims" in self.model_fields_set
-        return any(map(_identifies_owner, self.claims))
+    def admits_tokens(self, owner_claims: AbstractSet[str]) -> bool:
+        """Return True if one of the `owner_claims` says whose tokens to accept, or `claims = {}` says anyone's."""
+        return bool(self.summary.under(owner_claims).admits_tokens)
 
     @cached_property
     def summary(self) -> ReleaseSummary:
+        """The summary before any claim counts as an owner claim; see `ReleaseSummary.under`."""
+        admits_anyone = not self.claims and "claims" in self.model_fields_set
         return ReleaseSummary(
             image_id=digest_of([self.app_id, self.image_digest]),
             keys=tuple(to_base64(key)[:_KEY_PREFIX] for key in self.keys),
             claims=digest_of([self.image_digest, self.claims]) if self.claims else "",
             secrets=digest_of([self.image_digest, self.encrypted_env, self.public_env]),
             image=self.image_digest,
-            admits_tokens=self.admits_tokens,
+            admits_tokens=admits_anyone,
+            claim_names=tuple(name for name, value in self.claims.items() if _has_value(value)),
         )
 
 
-def _identifies_owner(claim: str) -> bool:
-    return claim not in _SHARED_CLAIMS and not claim.startswith(_SHARED_CLAIM_GROUPS)
+def _has_value(claim: str | tuple[str, ...]) -> bool:
+    return bool(claim) if isinstance(claim, str) else any(claim)
 
 
 class ReleaseFile(Table):
@@ -99,7 +97,7 @@ def by_image(releases: Iterable[Release]) -> dict[str, Release]:
     return {release.image_digest: release for release in releases}
 
 
-def check_distinct(releases: Iterable[Release], *, accepts_tokens: bool) -> None:
+def check_distinct(releases: Iterable[Release], admits_tokens: Callable[[Release], bool]) -> None:
     """Raise `ConfigError` if an application lists an image twice, or one token would match two applications."""
     images = set[tuple[str, str]]()
     app_by_token = dict[str, str]()
@@ -107,7 +105,7 @@ def check_distinct(releases: Iterable[Release], *, accepts_tokens: bool) -> None
         if (release.app_id, release.image_digest) in images:
             raise ConfigError(f"releases file: two releases of {release.app_id} have the same image_digest")
         images.add((release.app_id, release.image_digest))
-        if not (accepts_tokens and release.admits_tokens):
+        if not admits_tokens(release):
             continue
         token = json.dumps([release.image_digest, release.claims], sort_keys=True)
         first_app = app_by_token.setdefault(token, release.app_id)

@@ -20,11 +20,12 @@ from nacl.secret import SecretBox
 from cmkms.config.files import normalize_utf8
 from cmkms.core.errors import OperatorError
 from cmkms.core.json_text import read_json, read_json_as
+from cmkms.secrets.claims import explain_no_owner
 from cmkms.secrets.encoding import decoded, from_base64, to_base64
 from cmkms.secrets.encryption import is_ciphertext
 from cmkms.secrets.environment import check_variables, read_environment, refuse_references
 from cmkms.secrets.inventory import Inventory, ReleaseOutline
-from cmkms.secrets.releases import NO_CLAIMS, Release, by_image
+from cmkms.secrets.releases import Release, by_image
 
 ANY_SECRET: Final = "*"  # noqa: S105
 """Names every secret for removal. It also stands for a file without names, such as a PEM key, which is one secret."""
@@ -156,23 +157,27 @@ def review(releases: Sequence[Release], secrets: PreparedSecrets | None, current
     if is_reordered and any(release.keys for release in releases):
         yield "the order of the releases will change, and an application that names no image gets the last with its key"
     for image, release in images.items():
-        yield from _find_defects(release, current.methods)
+        yield from _find_defects(release, current)
         # Compare with the same image or, for a new image, with the latest one, which it probably succeeds.
         if current.served:
             old = served.get(image, current.served[-1])
             yield from _describe_losses(old, release, secrets.names if secrets else frozenset())
 
 
-def _find_defects(release: Release, methods: frozenset[str]) -> Iterator[str]:
+def _find_defects(release: Release, current: Inventory) -> Iterator[str]:
     """Yield the reasons why an application may not start with a release, or raise `OperatorError` if none could."""
     where = f"{release.app_id}: the release for {release.image_digest}"
     if release.encrypted_env and not is_ciphertext(decoded(from_base64, release.encrypted_env)):
         raise OperatorError(f"{where}: encrypted_env must be the complete output of `cmkms kms-client encrypt`")
-    if not release.keys and "none" not in methods:
-        if "jwt" not in methods:
+    needs_token = not release.keys and "none" not in current.methods
+    if "jwt" not in current.methods:
+        if needs_token:
             yield f"{where} cannot authenticate: it has no keys, and the key servers accept no tokens"
-        elif not release.admits_tokens:
-            raise OperatorError(f"{where} has no keys and {NO_CLAIMS}")
+    elif not release.admits_tokens(current.owner_claims):
+        if needs_token:
+            raise OperatorError(f"{where} has no keys and {explain_no_owner(current.owner_claims)}")
+        if release.claims:
+            yield f"{where} {explain_no_owner(current.owner_claims)}"
     try:
         check_variables(release.public_env)
     except OperatorError as error:

@@ -347,6 +347,7 @@ class _Routes:
             revoked=revoked_log,
             pinned=None if app_id else dict(service.pinned_developers),
             revoked_numbers={} if app_id else published.revoked_numbers,
+            owner_claims=service.owner_claims,
         )
         return self._signed_reply(
             {"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce

@@ -19,10 +19,11 @@ from msgspec import Struct
 from cmkms.core.errors import CmkmsError, UnavailableError
 from cmkms.core.json_text import read_json
 from cmkms.keys.ed25519 import verify
+from cmkms.secrets.claims import explain_no_owner
 from cmkms.secrets.config import TokenRules
 from cmkms.secrets.encoding import decoded, from_base64, image_digest, statement, to_base64
 from cmkms.secrets.encryption import RSA_PADDING
-from cmkms.secrets.releases import NO_CLAIMS, Release
+from cmkms.secrets.releases import Release
 from cmkms.secrets.server.token_keys import TokenKeys
 
 CHALLENGE_SECONDS: Final = 300
@@ -198,8 +199,9 @@ async def release_for_token(
         raise ProofError(403, f"attestation: issued for application {claims['app_id']}, not {app_id}")
     attested_image = claims.get("image_digest") or _claim_at(claims, "submods.container.image_digest")
     release = _release_for(releases, attested_image)
-    if not release.admits_tokens:
-        raise ProofError(403, f"attestation: the release of {app_id} for {release.image_digest} {NO_CLAIMS}")
+    if not release.admits_tokens(rules.effective_owner_claims):
+        reason = explain_no_owner(rules.effective_owner_claims)
+        raise ProofError(403, f"attestation: the release of {app_id} for {release.image_digest} {reason}")
     defaults = {_SUPPORT_CLAIM: _STABLE} if is_google else {}
     for name, value in (defaults | release.claims).items():
         required = _as_set(value)

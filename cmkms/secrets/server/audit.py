@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from cmkms.core.errors import CmkmsError
 from cmkms.diagnosis.doctor import Finding
 from cmkms.secrets.access import Access, AccessReport, merge_by_server
+from cmkms.secrets.claims import explain_no_owner
 from cmkms.secrets.config import Service
-from cmkms.secrets.releases import NO_CLAIMS
 
 Reports = Mapping[str, AccessReport | CmkmsError]
 """Each key server's report, or the error that prevented fetching it, by URL."""
@@ -34,6 +34,9 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
 
     if old and old.tokens and new.tokens and old.tokens.source != new.tokens.source:
         yield Finding("doubt", "access", "whoever controls the new jwks can obtain any release's secrets")
+    if old and old.tokens and new.tokens and (added := new.owner_claims - old.owner_claims):
+        text = f"check that the issuer gives no two customers the same value for {', '.join(sorted(added))}"
+        yield Finding("doubt", "access", text)
     errors = "; ".join(str(error) for error in reports.values() if isinstance(error, CmkmsError))
     if any(isinstance(report, AccessReport) for report in reports.values()):
         if errors:
@@ -73,16 +76,17 @@ def _predict_for_app(app: str, before: Access, new: Service) -> Iterator[Finding
             yield Finding("doubt", app, f"{grant} gains access")
     if after.developer != after.listed:
         yield Finding("doubt", app, _UNAPPROVED)
-    yield from _name_releases_without_claims(app, after)
+    yield from _name_releases_without_claims(app, after, new)
 
 
-def _name_releases_without_claims(app: str, access: Access) -> Iterator[Finding]:
+def _name_releases_without_claims(app: str, access: Access, service: Service) -> Iterator[Finding]:
     for release in access.releases if access.issuer else ():
         # A key server that has yet to be upgraded reports only whether there are any claims.
         admits_tokens = bool(release.claims) if release.admits_tokens is None else release.admits_tokens
         if not admits_tokens:
-            # A release with keys is probably meant for those alone.
-            yield Finding("good" if release.keys else "doubt", app, f"the release for {release.image} {NO_CLAIMS}")
+            is_meant_for_keys = bool(release.keys) and not release.claims
+            text = f"the release for {release.image} {explain_no_owner(service.owner_claims)}"
+            yield Finding("good" if is_meant_for_keys else "doubt", app, text)
 
 
 def verify_access(reports: Reports, service: Service) -> Iterator[Finding]:
@@ -116,7 +120,7 @@ def _verify_app(app: str, access: Access, service: Service) -> Iterator[Finding]
     elif access.developer != access.listed:
         yield Finding("bad", app, _UNAPPROVED)
     yield Finding("doubt" if access.is_revoked else "good", app, access.describe())
-    yield from _name_releases_without_claims(app, access)
+    yield from _name_releases_without_claims(app, access, service)
 
 
 def _merge_findings(reports: Reports, examine: Callable[[AccessReport], Iterable[Finding]]) -> Iterator[Finding]:

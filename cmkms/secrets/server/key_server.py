@@ -313,7 +313,7 @@ class Server:
             return
         for app in service.developers:
             for release in self.published.releases(app, service):
-                if not release.admits_tokens:
+                if not service.admits_tokens(release):
                     self._log.warning(
                         "a release accepts no token, because its claims do not say whose",
                         app=app,

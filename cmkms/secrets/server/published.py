@@ -197,11 +197,10 @@ class PublishedReleases:
         developer = service.pinned_key(new.app_id)
         if not new.is_signed_by(developer):
             raise OperatorError(f"the releases for {new.app_id} are not signed by its developer")
-        accepts_tokens = service.tokens is not None
-        check_distinct(new.parsed, accepts_tokens=accepts_tokens)
+        check_distinct(new.parsed, service.admits_tokens)
         # Check against one application at a time, so that a conflict between two others cannot block this developer.
         for app in self._logs.keys() - {new.app_id}:
-            check_distinct([*self.releases(app, service), *new.parsed], accepts_tokens=accepts_tokens)
+            check_distinct([*self.releases(app, service), *new.parsed], service.admits_tokens)
         return developer.hex()
 
     def _extended_log(

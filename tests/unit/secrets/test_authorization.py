@@ -42,8 +42,10 @@ CLAIMS = {
     "anyone": "claims = {}",
     "only-stable": f'claims = {{ {SUPPORT} = "STABLE" }}',
     "only-software": 'claims = { swname = "CONFIDENTIAL_SPACE" }',
+    "only-hardware": 'claims = { attester_type = "TDX" }',
+    "only-subject": 'claims = { sub = "workload" }',
     "empty-list": f"claims = {{ {PROJECT} = [] }}",
-    "empty-value": 'claims = { sub = "" }',
+    "empty-value": f'claims = {{ {PROJECT} = "", hwmodel = "TDX" }}',
     "outdated": f'claims = {{ {PROJECT} = "shop-1", {SUPPORT} = "USABLE" }}',
     "empty-support": f'claims = {{ {PROJECT} = "shop-1", {SUPPORT} = [] }}',
 }
@@ -210,8 +212,10 @@ def space(*support, **changes):
         ({"app_id": "bare"}, 403, "its claims do not say whose"),
         ({"attestation": lambda: space("STABLE"), "app_id": "only-stable"}, 403, "its claims do not say whose"),
         ({"attestation": lambda: space("STABLE"), "app_id": "only-software"}, 403, "its claims do not say whose"),
-        ({"app_id": "empty-list"}, 403, "an empty value"),
-        ({"attestation": lambda: token(NONCE, sub=""), "app_id": "empty-value"}, 403, "an empty value"),
+        ({"attestation": lambda: token(NONCE, attester_type="TDX"), "app_id": "only-hardware"}, 403, "not say whose"),
+        ({"attestation": lambda: token(NONCE, sub="workload"), "app_id": "only-subject"}, 403, "not say whose"),
+        ({"app_id": "empty-list"}, 403, "its claims do not say whose"),
+        ({"attestation": lambda: token(NONCE, hwmodel="TDX"), "app_id": "empty-value"}, 403, "not say whose"),
     ],
 )
 def test_attestation_is_validated_and_refusal_gives_the_reason(operators, changes, status, reason):

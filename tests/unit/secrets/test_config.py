@@ -64,7 +64,7 @@ def test_application_can_have_several_releases():
     releases = read_releases(release("shop", DIGEST.upper()) + release("shop", "sha256:" + "cd" * 32))
     assert [release.image_digest for release in releases] == [f"sha256:{DIGEST}", "sha256:" + "cd" * 32]
     with pytest.raises(ConfigError, match="two releases of shop have the same image_digest"):
-        check_distinct([*releases, *read_releases(release("shop", f"sha256:{DIGEST}"))], accepts_tokens=False)
+        check_distinct([*releases, *read_releases(release("shop", f"sha256:{DIGEST}"))], lambda _: False)
 
 
 def test_single_brackets_for_array_of_tables_are_explained():
@@ -81,7 +81,7 @@ def test_invalid_url_is_rejected_with_its_location(tmp_path, url):
 def test_one_token_must_not_match_two_applications():
     def check(*claims):
         releases = [read_releases(release(app, DIGEST, more))[0] for app, more in zip("ab", claims, strict=True)]
-        check_distinct(releases, accepts_tokens=True)
+        check_distinct(releases, lambda one: one.admits_tokens({"project"}))
 
     check("claims = {}", 'claims = { project = "b" }')
     check("", "")
