@@ -32,6 +32,7 @@ SLOW_FILES := \
 	tests/process/acceptance/test_growing.py \
 	tests/process/acceptance/test_hand_back.py \
 	tests/process/acceptance/test_upgrade.py \
+	tests/process/secrets/test_backup.py \
 	tests/process/secrets/test_dev_server.py \
 	tests/process/secrets/test_existing_key.py \
 	tests/process/secrets/test_migration.py \

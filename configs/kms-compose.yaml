@@ -1,10 +1,13 @@
 # Three key servers for application secrets on one Docker host, for evaluation (docs/secrets/README.md). Anyone who controls
-# that host can read every secret, so in production run each server on a separate host.
+# that host can read every secret, so in production run each server on a separate host. The first `docker run` creates
+# one recovery key for all three. Move recovery/recovery.key offline afterwards.
 #
 #   (set -eo pipefail
 #   docker build -t cmkms .
 #   mkdir kms
-#   install -d -o 65532 -g 65532 -m 0700 kms-1 kms-2 kms-3
+#   install -d -o 65532 -g 65532 -m 0700 kms-1 kms-2 kms-3 recovery
+#   docker run --rm -v "$PWD/recovery:/recovery" cmkms shares recovery-key --out /recovery/recovery.key |
+#       grep -o 'recovery = ".*"' >kms/kms.toml
 #   for n in 1 2 3; do
 #       docker compose -f configs/kms-compose.yaml --project-directory . run --rm kms-$n \
 #           kms-server entry --node-id $n --url http://kms-$n:8000 >>kms/kms.toml

@@ -3,9 +3,11 @@
 #
 #   1. Build and push the image (see Dockerfile), replace `image: cmkms` with its digest, and run:
 #      kubectl apply -f kms-kubernetes.yaml
-#   2. Each pod logs its entry for the shared configuration file. Collect all three in kms.toml:
+#   2. A pod has nowhere to keep a recovery key, so generate one for the whole service with a local cmkms, and move
+#      ./recovery.key offline. Collect its public half and the entries that the pods have logged in kms.toml:
 #      (set -eo pipefail -o noclobber
-#      for n in 1 2 3; do kubectl -n kms logs kms-server-$n -c entry; done >kms.toml)
+#      cmkms shares recovery-key --out recovery.key | grep -o 'recovery = ".*"' >kms.toml
+#      for n in 1 2 3; do kubectl -n kms logs kms-server-$n -c entry | grep -v '^#'; done >>kms.toml)
 #   3. Install the file. The pods then start and generate the master key. Never restore their volumes from a backup.
 #      kubectl -n kms create configmap kms-server --from-file=kms.toml
 #   4. Once they are ready, list each application's developer under [developers] in kms.toml, and replace the ConfigMap.

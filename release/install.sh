@@ -10,7 +10,7 @@
 #                         `cmkms relay` options (docs/INSTALL.md). Without USER, upgrade and restart the existing relay.
 #   install.sh --kms-server NUMBER URL
 #                         As root: install the kms-server service, a key server for application secrets (docs/secrets),
-#                         and print its entry for the shared configuration file.
+#                         print its entry for the shared configuration file, and create its recovery key if it has none.
 #   install.sh DIR        As any user: install only the program, as DIR/bin/cmkms.
 set -eu
 umask 022
@@ -22,6 +22,7 @@ program=/opt/cmkms
 home=/var/lib/cmkms
 relay=/var/lib/cmkms-relay
 secrets=/var/lib/kms-server
+recovery=/var/lib/kms-server-recovery
 settings=/etc/kms-server
 # This is in sudo's path everywhere, whereas /usr/local/bin is not on RHEL and its derivatives.
 command=/usr/bin/cmkms
@@ -165,7 +166,9 @@ make_key_server() {
     [ -e "$settings/environment" ] || printf 'KMS_NODE_ID=%s\n' "$1" >"$settings/environment"
     install_unit kms-server
     echo "Add this to the configuration file that all key servers share:"
-    runuser -u kms-server -- "$program/bin/cmkms" kms-server entry --home "$secrets" --node-id "$1" --url "$2"
+    # The recovery key goes to the working directory, which must be on disk and writable for the service's user.
+    install -d -o kms-server -g kms-server -m 0700 "$recovery"
+    (cd "$recovery" && runuser -u kms-server -- "$program/bin/cmkms" kms-server entry --home "$secrets" --node-id "$1" --url "$2")
     echo "Copy that file to $settings/kms.toml on each server, and start them with: systemctl enable --now kms-server"
 }
 

@@ -102,6 +102,25 @@ class KeyRecoverable(KeyLost, frozen=True):
     )
 
 
+# ----------------------------------------------------------------------------------------------------------- its backup
+
+
+class NoRecoveryKey(KeyServerProblem, frozen=True):
+    code = "kms-no-backup"
+    message = (
+        "the key server accepts no publication without a backup, and it has no recovery key; its operator must run "
+        "`cmkms kms-server entry` again, or the operators must set `recovery` in the configuration file"
+    )
+
+
+class TooFewCopies(KeyServerProblem, frozen=True):
+    code = "kms-no-backup"
+    message = (
+        "the key server accepts no publication without a backup, and its disk has too few of the shares; if this "
+        "lasts, the operators must check that every server is online and has a share and a recovery key"
+    )
+
+
 # -------------------------------------------------------------------------------- degraded, but still holding its share
 
 

@@ -113,6 +113,7 @@ class ServerStatus(Struct, frozen=True):
         refuses_tokens: Whether the server lacks the keys of the configured token issuer.
         is_suspended: Whether the server withholds every publication, because its file has no `[developers]` table.
         chain: The server's chain ID, which determines the defaults in its configuration file.
+        backup: A value of `Backup`, or empty if the server does not report one.
     """
 
     operator: str
@@ -132,6 +133,7 @@ class ServerStatus(Struct, frozen=True):
     refuses_tokens: bool = False
     is_suspended: bool = False
     chain: int = 0
+    backup: str = ""
 
 
 @dataclass(frozen=True, slots=True)

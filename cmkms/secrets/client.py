@@ -37,6 +37,7 @@ from cmkms.secrets.answers import (
     most_common_answer,
     needed_answers,
 )
+from cmkms.secrets.backup import REFUSALS, Backup
 from cmkms.secrets.config import Operator, http_address, is_local, read_operators
 from cmkms.secrets.curve import G2, MASTER_KEY_BYTES
 from cmkms.secrets.encoding import from_base64, from_hex, statement, to_base64
@@ -358,7 +359,11 @@ class KMSClient:
         return max(now, last_number + 1)
 
     async def _fetch_inventory(self, app_id: str, key: SigningKey) -> Inventory:
-        """Return what enough key servers have stored for an application or, if they differ, the newest of it."""
+        """Return what enough key servers have stored for an application or, if they differ, the newest of it.
+
+        Only servers that would accept a publication count. One that a single server had stored would spread to the
+        rest, so it must not be sent unless enough of them have a backup.
+        """
         request = InventoryRequest.create(app_id, key)
         body = msgspec.json.encode(request)
         common = attrgetter("common")
@@ -367,15 +372,21 @@ class KMSClient:
             answer = await self._request(
                 http, "POST", f"{url}/publications", SealedInventory, request.nonce, content=body
             )
-            return InventoryAnswer(answer.operator, answer.open(key))
+            inventory = answer.open(key)
+            if refusal := REFUSALS.get(inventory.backup):
+                is_temporary = inventory.backup == Backup.TOO_FEW_COPIES
+                raise UnavailableError(str(refusal)) if is_temporary else OperatorError(str(refusal))
+            return InventoryAnswer(answer.operator, inventory)
 
         async with self._new_http() as http:
             polling = Polling(self._urls, partial(ask, http), self.patience)
             agreeing: list[InventoryAnswer] | None = await polling.until(partial(self._find_agreement, common))
         if agreeing:
             return agreeing[0].inventory
-        if count_servers(polling.answers) < self._needed_servers:
-            raise self._too_few_responses_error(polling)
+        count = count_servers(polling.answers)
+        if count < self._needed_servers:
+            shortfall = f"only {count} key servers can accept a publication; {self._needed_servers} are needed"
+            raise _query_error(f"{shortfall}, so nothing was published", polling)
         return max((answer.inventory for answer in polling.answers.values()), key=attrgetter("number"))
 
     def _too_few_responses_error(self, polling: Polling[Any]) -> CmkmsError:

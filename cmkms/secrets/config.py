@@ -4,7 +4,7 @@ For example:
 
     renew_seconds = 86400               # resharing interval; default 600 (120 on Sepolia, 60 on chain 31337)
     trusted_proxies = ["10.0.0.0/8"]    # proxies whose X-Forwarded-For header is trusted
-    recovery = "..."                    # also encrypt each share to this key; see `cmkms shares recovery-key`
+    recovery = "..."                    # one recovery key in place of each server's own, or "none" for no backup
 
     [[operator]]                        # one per key server
     id = 1
@@ -36,7 +36,7 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct
 from nacl.signing import SigningKey
-from pydantic import AfterValidator, Field, IPvAnyNetwork
+from pydantic import AfterValidator, BeforeValidator, Field, IPvAnyNetwork
 
 from cmkms.core.errors import ConfigError
 from cmkms.secrets.claims import GOOGLE_ISSUER, GOOGLE_OWNER_CLAIMS
@@ -47,6 +47,9 @@ from cmkms.secrets.toml_tables import PublicKey, Signature, Table, key_of, read_
 
 DEV_CHAIN: Final = 31337
 """The chain ID of Anvil and Hardhat, used for development. The private keys of its key servers are public."""
+
+NO_RECOVERY: Final = "none"
+"""The value of `recovery` with which the operators choose to have no backup."""
 
 _MAINNET: Final = 1
 _SEPOLIA: Final = 11155111
@@ -109,10 +112,17 @@ class _Operator(Table):
     public_key: PublicKey | None = None
 
 
+_RecoveryKey = Annotated[bytes, key_of(from_hex, 'the 64 hex digits printed by `cmkms shares recovery-key`, or "none"')]
+
+
+def _none_if_declined(recovery: object) -> object:
+    return None if recovery == NO_RECOVERY else recovery
+
+
 class _File(Table):
     renew_seconds: int = Field(0, ge=10, le=366 * 86400)
     trusted_proxies: tuple[IPvAnyNetwork, ...] = ()
-    recovery: Annotated[bytes, key_of(from_hex, "the 64 hex digits printed by `cmkms shares recovery-key`")] = b""
+    recovery: Annotated[_RecoveryKey | None, BeforeValidator(_none_if_declined)] = b""
     developers: dict[str, PublicKey] = Field(default_factory=dict)
     handed_over: dict[str, Signature] = Field(default_factory=dict)
     operator: tuple[_Operator, ...] = Field((), max_length=64)
@@ -138,6 +148,9 @@ class Service(Struct, frozen=True, dict=True):
     tokens: TokenRules | None = None
     trusted_proxies: tuple[str, ...] = ()
     recovery_key: bytes = b""
+    """The recovery key of the whole service, or empty if each server uses its own."""
+    declines_recovery: bool = False
+    """Whether the operators have chosen to have no backup."""
     developers: Mapping[str, bytes] = {}
     """The key that publishes each application's releases."""
     handed_over: Mapping[str, bytes] = {}
@@ -180,7 +193,7 @@ class Service(Struct, frozen=True, dict=True):
         tokens = self.tokens and [self.tokens.source, *self.tokens.policy]
         values = {
             "[jwt]": tokens,
-            "recovery": self.recovery_key,
+            "recovery": NO_RECOVERY if self.declines_recovery else self.recovery_key,
             "renew_seconds": self.interval,
             "trusted_proxies": sorted(self.trusted_proxies),
         }
@@ -191,8 +204,9 @@ class Service(Struct, frozen=True, dict=True):
         """A digest of the key servers and the settings on which they must agree, as `GET /status` reports it."""
         operators = [(server.id, server.url, server.public_key.hex()) for server in self.operators.values()]
         issuer = self.tokens.policy if self.tokens else []
+        recovery = NO_RECOVERY if self.declines_recovery else self.recovery_key.hex()
         # The empty list is part of the format. A server that has yet to be upgraded puts its file's releases there.
-        text = json.dumps([sorted(operators), [], issuer, self.interval, self.recovery_key.hex()])
+        text = json.dumps([sorted(operators), [], issuer, self.interval, recovery])
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
@@ -266,7 +280,8 @@ def read_service(path: Path | None, chain_id: int) -> Service:
         interval=content.renew_seconds or default_interval,
         tokens=tokens,
         trusted_proxies=proxies,
-        recovery_key=content.recovery,
+        recovery_key=content.recovery or b"",
+        declines_recovery=content.recovery is None,
         developers=content.developers,
         handed_over=content.handed_over,
         built_in=_TRIAL_RELEASES if content is _TRIAL else {},

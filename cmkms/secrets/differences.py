@@ -35,7 +35,7 @@ def changes(old: Service, new: Service) -> Iterator[Difference]:
         yield replace(difference, is_developer_key=True)
     settings: tuple[tuple[str, object, object], ...] = (
         ("the token issuer", old.tokens, new.tokens),
-        ("the recovery key", old.recovery_key, new.recovery_key),
+        ("the recovery key", old.settings["recovery"], new.settings["recovery"]),
         ("the resharing interval", old.interval, new.interval),
         ("the trusted proxies", old.trusted_proxies, new.trusted_proxies),
     )

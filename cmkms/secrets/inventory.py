@@ -74,6 +74,7 @@ class Inventory(Struct, frozen=True):
         pinned: Each application's pinned developer key, if the request names no application.
         revoked_numbers: The numbers of each application's revoked publications, if the request names no application.
         owner_claims: The claims of which a release must require one in order to admit tokens.
+        backup: A value of `Backup`, or empty if the server does not report one.
     """
 
     digests: dict[str, str] = {}
@@ -84,6 +85,7 @@ class Inventory(Struct, frozen=True):
     pinned: dict[str, bytes] | None = None
     revoked_numbers: dict[str, tuple[int, ...]] = {}
     owner_claims: frozenset[str] = GOOGLE_OWNER_CLAIMS
+    backup: str = ""
 
     @property
     def stored(self) -> PublicationLog | None:

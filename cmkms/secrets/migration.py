@@ -23,6 +23,7 @@ from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, Unavailabl
 from cmkms.core.files import write_durably
 from cmkms.keys.ed25519 import verify
 from cmkms.secrets.access import Access
+from cmkms.secrets.backup import REFUSALS
 from cmkms.secrets.claims import explain_no_owner
 from cmkms.secrets.client import KMSClient
 from cmkms.secrets.config import DEV_CHAIN, read_service
@@ -58,6 +59,7 @@ class Migration:
         """The applications whose publication each key server has accepted, by URL."""
         self._obstacles = dict[str, str]()
         """Why each pending application could not be published at the last attempt."""
+        self._reported_refusals = set[str]()
         self._sources = {path.resolve()}
         self._read_releases()
         self._unowned = self._pending.keys() - self._service.developers.keys()
@@ -172,11 +174,19 @@ class Migration:
         for url, result in results.items():
             if isinstance(result, CmkmsError):
                 errors.append(result)
+                self._report_missing_backup(url, str(result))
             else:
                 self._accepted[url].add(app)
         if len(results) - len(errors) < usual_threshold(len(results)):
             raise OperatorError(str(errors[0]))
         return "published"
+
+    def _report_missing_backup(self, url: str, error: str) -> None:
+        """Say once that a key server lacks a backup, because installing the new file does not end that refusal."""
+        lacks_backup = any(str(refusal) in error for refusal in REFUSALS.values())
+        if lacks_backup and url not in self._reported_refusals:
+            self._reported_refusals.add(url)
+            self._say(f"warning: {url}: {error.removeprefix(f'{url}: ')}")
 
     def _has_given_way_to_file(self, app: str, reports: Iterable[Access]) -> bool:
         """Return True if the publication was revoked when another developer, or none, took over through the file."""

@@ -37,6 +37,7 @@ from cmkms.problems import text_of
 from cmkms.problems.key_server import CatchingUp
 from cmkms.secrets.access import AccessReport, AccessRequest
 from cmkms.secrets.answers import ShareState
+from cmkms.secrets.backup import REFUSALS, Backup
 from cmkms.secrets.config import DEV_CHAIN
 from cmkms.secrets.encoding import SIGNATURE_HEADER, from_base64, signed_reply, to_base64
 from cmkms.secrets.inventory import Inventory, InventoryRequest, ReleaseOutline
@@ -312,6 +313,7 @@ class _Routes:
 
     async def publish(self, request: Request) -> Response:
         publication = _parse_json(Publication, await _read_body(request, MAX_PUBLICATION_BYTES))
+        self._require_backup(publication)
         try:
             if self._server.published.accept(publication, self._server.service):
                 _log.info("a developer has changed the releases", app=publication.app_id, number=publication.number)
@@ -320,6 +322,16 @@ class _Routes:
         except CmkmsError as error:
             raise ProofError(503, str(error)) from None
         return self._signed_reply({"operator": self._server.id, "number": publication.number})
+
+    def _require_backup(self, publication: Publication) -> None:
+        """Raise `ProofError` if this server lacks a backup, unless it has already fetched the publication."""
+        stored = self._server.published.logs.get(publication.app_id)
+        if stored and stored.newest == publication:
+            return
+        backup = self._server.backup
+        if refusal := REFUSALS.get(backup):
+            # Clients retry after a 503, and the copies may be on their way.
+            raise ProofError(503 if backup is Backup.TOO_FEW_COPIES else 403, str(refusal))
 
     async def inventory(self, request: Request) -> Response:
         """Handle `POST /publications`: return what this server has stored, encrypted to the key that asked."""
@@ -348,6 +360,7 @@ class _Routes:
             pinned=None if app_id else dict(service.pinned_developers),
             revoked_numbers={} if app_id else published.revoked_numbers,
             owner_claims=service.owner_claims,
+            backup=self._server.backup if app_id else "",
         )
         return self._signed_reply(
             {"operator": self._server.id, "sealed": inventory.seal(query.public_key)}, query.nonce
@@ -396,6 +409,7 @@ class _Routes:
             "catching_up": not server.catch_up.ready.is_set(),
             "refuses_tokens": server.token_keys.are_missing(server.service.tokens),
             "is_suspended": server.published.is_suspended(server.service),
+            "backup": server.backup,
             "trouble": text_of(server.trouble),
             "time": int(time.time()),
         }
@@ -495,6 +509,8 @@ def _page_context(status: Mapping[str, Any], differing: set[str]) -> dict[str, A
         title = "Applications can retrieve their secrets"
         is_good = True
     lines = [status["loss"], status["trouble"], status["why"]]
+    if status["epoch"]:
+        lines.append(text_of(REFUSALS.get(status["backup"])))
     if differing:
         lines.append(
             f"The published releases on key server {', '.join(sorted(differing))} differ from the ones here. If this "

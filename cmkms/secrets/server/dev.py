@@ -20,6 +20,7 @@ from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import read_bounded, write_durably
 from cmkms.monitoring.logs import Log
 from cmkms.secrets.client import KMSClient
+from cmkms.secrets.config import NO_RECOVERY
 from cmkms.secrets.developers import Developers
 from cmkms.secrets.encoding import to_base64
 from cmkms.secrets.environment import read_environment
@@ -47,7 +48,9 @@ def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
         public_key = bytes(key.verify_key)
         Developers(home.developers_file).accept(app_id, public_key)  # The key file may have been deleted.
         developers = tomlkit.dumps({"developers": {app_id: to_base64(public_key)}})
-        write_durably(config, f"{entry(options, f'http://{_HOST}:{port}')}\n\n{developers}".encode())
+        settings = tomlkit.dumps({"recovery": NO_RECOVERY})  # The secrets file is the backup.
+        operator = entry(options, f"http://{_HOST}:{port}")
+        write_durably(config, f"{settings}\n{operator}\n\n{developers}".encode())
     publisher = _Publisher(config, app_id, env_file, key)
     threading.Thread(target=publisher.follow, daemon=True).start()
     return run(options, publisher.create_app)

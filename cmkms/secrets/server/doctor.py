@@ -13,6 +13,7 @@ from cmkms.diagnosis.doctor import Finding
 from cmkms.monitoring.times import duration
 from cmkms.problems.key_server import CatchingUp
 from cmkms.secrets.answers import ServerStatus, needed_answers
+from cmkms.secrets.backup import REFUSALS, Backup
 from cmkms.secrets.client import KMSClient
 from cmkms.secrets.config import Service
 from cmkms.secrets.differences import Edit, changes
@@ -33,6 +34,10 @@ def diagnose_file(service: Service, path: Path) -> Iterator[Finding]:
     yield Finding("good", str(path), f"key servers: {len(service.operators)}, applications: {len(service.developers)}")
     if len(service.operators) == usual_threshold(len(service.operators)):
         yield Finding("doubt", str(path), "no fault tolerance; list at least three key servers")
+    if service.declines_recovery:
+        yield Finding("doubt", "backup", '`recovery` is "none", so losing too many disks loses every secret')
+    elif len(service.operators) == 1:
+        yield Finding("doubt", "backup", "losing the only disk loses every secret, because recovery needs a survivor")
 
 
 def diagnose_changes(old: Service, new: Service, path: Path) -> Iterator[Finding]:
@@ -65,7 +70,30 @@ def settled_statuses(client: KMSClient) -> Mapping[str, ServerStatus | str]:
 
 def _is_settling(reported: Mapping[str, ServerStatus | str]) -> bool:
     statuses = (status for status in reported.values() if isinstance(status, ServerStatus))
-    return bool(find_outliers(reported)) or any(status.catching_up or status.refuses_tokens for status in statuses)
+    is_starting = any(status.catching_up or status.refuses_tokens for status in statuses)
+    return is_starting or bool(find_outliers(reported)) or awaits_copies(reported)
+
+
+def awaits_copies(reported: Mapping[str, ServerStatus | str]) -> bool:
+    """Return True if a key server lacks recovery copies, which follow within a second or two of its first share."""
+    return bool(_holders_with_backup(reported, Backup.TOO_FEW_COPIES))
+
+
+def diagnose_backup(reported: Mapping[str, ServerStatus | str]) -> Iterator[Finding]:
+    """Report the key servers that lack a backup, as errors if too few others are left to accept a publication."""
+    servers_by_state = {state: _holders_with_backup(reported, state) for state in REFUSALS}
+    refusing = sum(map(len, servers_by_state.values()))
+    blocks_publishing = len(reported) - refusing < usual_threshold(len(reported))
+    for state, servers in servers_by_state.items():
+        if servers:
+            about = f"backup (key server {', '.join(servers)})"
+            yield Finding("bad" if blocks_publishing else "doubt", about, str(REFUSALS[state]))
+
+
+def _holders_with_backup(reported: Mapping[str, ServerStatus | str], state: str) -> list[str]:
+    """Return the key servers that have a share, and whose backup is in this state."""
+    statuses = [status for status in reported.values() if isinstance(status, ServerStatus)]
+    return [status.operator for status in statuses if status.epoch and status.backup == state]
 
 
 def find_outliers(reported: Mapping[str, ServerStatus | str]) -> dict[str, str]:
@@ -107,6 +135,7 @@ def diagnose_servers(
             "be unable to retrieve their secrets"
         )
         yield Finding("bad", "files", text)
+    yield from diagnose_backup(reported)
     yield _diagnose_availability(reported, unserved, releases_may_differ=bool(with_other_file))
 
 

@@ -51,6 +51,7 @@ from cmkms.problems.key_server import (
     RegistryUnreachable,
 )
 from cmkms.secrets.answers import ServerStatus
+from cmkms.secrets.backup import Backup
 from cmkms.secrets.config import DEV_CHAIN, Operator, Service, check_service, read_service, trial_port, trial_seed
 from cmkms.secrets.developers import Developers
 from cmkms.secrets.differences import changes
@@ -63,6 +64,7 @@ from cmkms.secrets.server.home import lock_home, open_home
 from cmkms.secrets.server.link import MAX_ANSWER_BYTES, Answer, Link, Question
 from cmkms.secrets.server.master_key import MasterKey
 from cmkms.secrets.server.published import PublishedReleases, versions_in_effect
+from cmkms.secrets.server.recovery_key import read_own_recovery_key
 from cmkms.secrets.server.shares import open_shares
 from cmkms.secrets.server.token_keys import TokenKeys
 from cmkms.signing.shares.dealing_policy import SharingPorts
@@ -247,6 +249,21 @@ class Server:
         candidates = (*self._problems.values(), issuer_problem, self.catch_up.trouble)
         problems = tuple(problem for problem in candidates if problem)
         return Degraded(problems) if problems else None
+
+    @property
+    def backup(self) -> Backup:
+        """The state of this server's backup, which decides whether it accepts publications."""
+        if self.service.declines_recovery or self.chain_id == DEV_CHAIN:
+            return Backup.WAIVED
+        if not self._read_recovery_key():
+            return Backup.NO_KEY
+        return Backup.READY if self.master.has_recovery_copies else Backup.TOO_FEW_COPIES
+
+    def _read_recovery_key(self) -> bytes:
+        """Return the key to which this server's share is backed up, or `b""`. `entry` may add one at any time."""
+        if self.service.declines_recovery:
+            return b""
+        return self.service.recovery_key or read_own_recovery_key(self._home)
 
     def _set_problem(self, problem: Problem, *, is_present: bool) -> None:
         """Report or resolve a problem. One that persists keeps the time at which it was first reported."""
@@ -495,7 +512,7 @@ class Server:
                 self.master.sign_of_existing_key = self.existing_key.find(
                     self.service, has_publications=has_publications
                 )
-            self.master.back_up_to(self.service.recovery_key)
+            self.master.back_up_to(self._read_recovery_key())
             self.master.tick(self.service.operators, self.service.interval)
             self._start_polls()
             await asyncio.sleep(_TICK_SECONDS)

@@ -190,6 +190,20 @@ class MasterKey(Sharing):
             self._send_share_backup(self._connected)
 
     @property
+    def has_recovery_copies(self) -> bool:
+        """Whether this server's share and its copies of the others' shares reach the threshold.
+
+        Any complete epoch will do, since all are of the same key. The previous one outlasts a resharing by a few
+        seconds, in which the new copies arrive.
+        """
+        complete_epochs = filter(self._holdings.was_complete, self._store.epochs)
+        return any(self._can_rebuild(epoch, {self._me}) for epoch in complete_epochs)
+
+    def _can_rebuild(self, epoch: Epoch, survivors: Iterable[str]) -> bool:
+        """Return True if the shares of `survivors` and the copies on this server's disk reach the threshold."""
+        return len({*survivors, *self._store.sealed_owners(epoch.number)}) >= epoch.threshold
+
+    @property
     def how_to_join(self) -> Problem:
         return ServerNotListed()
 
@@ -273,7 +287,8 @@ class MasterKey(Sharing):
         if any(len(holders_by_epoch[epoch.number]) >= epoch.threshold for epoch in self._store.epochs):
             return None
         newest = self._store.epochs[-1]
-        problem_type = KeyRecoverable if self.recovery_key else KeyLost
+        is_recoverable = any(self._can_rebuild(epoch, holders_by_epoch[epoch.number]) for epoch in self._store.epochs)
+        problem_type = KeyRecoverable if is_recoverable else KeyLost
         return problem_type(newest.threshold, tuple(holders_by_epoch[newest.number]))
 
     def objection(self, plan: DealingPlan) -> Problem | None:

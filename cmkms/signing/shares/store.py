@@ -235,6 +235,11 @@ class ShareStore:
         """Return the stored shares of the other replicas, each encrypted to the recovery key."""
         return [read_secret(path, _MAX_FILE_BYTES) for path in sorted(self._directory.glob(f"{_SEALED}*"))]
 
+    def sealed_owners(self, number: int) -> set[str]:
+        """Return the replicas whose encrypted share of an epoch is stored here."""
+        prefix = f"{_SEALED}{number}-"
+        return {path.name.removeprefix(prefix) for path in self._directory.glob(f"{prefix}*")}
+
     def look_for_key(self) -> bool:
         """Pick up a public key that an operator may have entered since startup, and return True if one is known."""
         marker = read_key_marker(self._home, self._key_id)
@@ -253,14 +258,19 @@ class ShareStore:
             self.staged |= {epoch.id}
 
 
-def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
-    """Return the other replicas' shares that the recovery key decrypts. Raises `OperatorError` or `DiskError`."""
+def read_recovery_key(key_file: Path) -> PrivateKey:
+    """Read a recovery key's private half. Raises `OperatorError` or `DiskError`."""
     try:
-        box = SealedBox(PrivateKey(bytes.fromhex(read_secret(key_file, _MAX_KEY_BYTES).decode())))
+        return PrivateKey(bytes.fromhex(read_secret(key_file, _MAX_KEY_BYTES).decode()))
     except ValueError, CryptoError:
         raise OperatorError(
             f"{key_file} is not a recovery key; expected a file written by `cmkms shares recovery-key`"
         ) from None
+
+
+def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
+    """Return the other replicas' shares that the recovery key decrypts. Raises `OperatorError` or `DiskError`."""
+    box = SealedBox(read_recovery_key(key_file))
     shares = []
     for sealed in store.sealed():
         with suppress(ValueError, CryptoError):  # Another holder could have sent anything.

@@ -6,6 +6,7 @@ and keeps its replicas running until it is closed.
 
 import os
 import shutil
+from contextlib import chdir
 
 from cmkms.config.settings import KEY_STORES
 from judge.signer_cluster import HomeSetup
@@ -86,7 +87,8 @@ def secrets_misplaced(at):
 
 
 def key_server(at):
-    run_cmkms("kms-server", "entry", "--url", "http://127.0.0.1:1", "--home", str(at / "home"))
+    with chdir(at):  # The recovery key goes to the working directory.
+        run_cmkms("kms-server", "entry", "--url", "http://127.0.0.1:1", "--home", str(at / "home"))
     return at / "home"
 
 

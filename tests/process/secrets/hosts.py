@@ -32,6 +32,11 @@ class Hosts(ExitStack):
     def wait(self, seconds=None):
         return self.run("kms-server", "wait", "--config", self.config, "--timeout", seconds or int(within(30)))
 
+    def enter(self, number):
+        """Return a server's entry, after giving it the keys that it lacks."""
+        url = f"http://127.0.0.1:{self.ports[number]}"
+        return self.run("kms-server", "entry", "--home", f"home-{number}", "--node-id", number, "--url", url).stdout
+
     def key_file(self, name):
         path = self.folder / f"{name}.pem"
         key = Ed25519PrivateKey.from_private_bytes(seed(name))

@@ -48,7 +48,7 @@ class Service:
     def command(self, *words, **variables):
         command = [sys.executable, "-m", "cmkms", *map(str, words)]
         environment = os.environ | {"KMS_CONFIG": str(self.config), "KMS_CA_FILE": str(self.authority)}
-        return {"args": command, "env": environment | variables}
+        return {"args": command, "env": environment | variables, "cwd": self.folder}
 
     def run(self, *words):
         return subprocess.run(**self.command(*words), capture_output=True, text=True, check=False, timeout=within(60))

@@ -19,7 +19,9 @@ from tests.support.timeouts import wait_until
 REPOSITORY = Path(__file__).resolve().parents[3]
 GUIDES = REPOSITORY / "docs" / "secrets"
 OBSTACLE = why_none() or why_not_here() or ("" if shutil.which("sudo") else "needs sudo")
-ACCOUNT = {"user": "4242:4242", "HOME": "/home/reader"}
+ACCOUNT = {"user": "4242:4242", "HOME": "/home/reader", "CMKMS_ALLOW_UNSAFE_DISK": "true"}
+"""The hosts' disks are overlays, on which no recovery key would otherwise be created."""
+SUDOERS = "Defaults env_keep += CMKMS_ALLOW_UNSAFE_DISK\nreader ALL=(ALL) NOPASSWD: ALL\n"
 RUN = "cmkms kms-client run --config kms.toml --app-id shop --key-file app.pem -- printenv PASSWORD"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200), pytest.mark.skipif(bool(OBSTACLE), reason=OBSTACLE)]
@@ -45,7 +47,7 @@ class Account:
     def __init__(self, host, archive):
         self.host = host
         host.run("useradd", "--uid", "4242", "--user-group", "--create-home", "--skel", "/dev/null", "reader")
-        host.write("/etc/sudoers.d/reader", "reader ALL=(ALL) NOPASSWD: ALL\n")
+        host.write("/etc/sudoers.d/reader", SUDOERS)
         host.write("/etc/hosts", f"127.0.0.1 localhost {os.uname().nodename}\n")  # sudo resolves the host's name
         host.run("install", "-o", "reader", archive, ACCOUNT["HOME"])
 
@@ -127,7 +129,9 @@ def start_service(accounts, guide):
 
 def recover(accounts, guide, config):
     *lost, survivor = accounts
-    for account in lost:
+    for number, account in enumerate(lost, 1):
+        name = f"recovery-{number}.key"
+        survivor.write(name, account.run(f"sudo cat /var/lib/kms-server-recovery/{name}"))
         account.run("sudo systemctl stop kms-server; sudo find /var/lib/kms-server -mindepth 1 -delete")
     keys = dict(re.findall(r'(?s)node-(\d).*?public_key = "(.*?)"', survivor.run(guide["kms-server recover"])))
     for number, account in enumerate(lost, 1):
@@ -147,8 +151,6 @@ def test_both_guides_work_as_written(accounts, archive):
     me.run("rm .env")
     entries = start_service(accounts, operators)
     assert me.run("/opt/cmkms/bin/python", developers["load_pem_private_key"].encode()) == "b'PASSWORD=swordfish\\n'\n"
-    printed = accounts[2].run("cmkms shares recovery-key --out recovery.key")
-    recovery = f'recovery = "{re.search("[0-9a-f]{64}", printed)[0]}"\n'
 
     def new_key():
         return me.run(developers[">developer.pem"]).strip()
@@ -161,7 +163,7 @@ def test_both_guides_work_as_written(accounts, archive):
 
     keys = me.run("grep keys releases.toml")
     unsigned = f'[[release]]\napp_id = "blog"\nimage_digest = "one"\n{keys}'
-    me.write("kms.toml", recovery + me.run("cat kms.toml") + unsigned)
+    me.write("kms.toml", me.run("cat kms.toml") + unsigned)
     with subprocess.Popen(me.words(operators["kms-client migrate"]), stdout=subprocess.PIPE, text=True) as migration:
         assert "Wrote new.toml" in migration.stdout.readline()
         distribute(accounts, me.run("cat new.toml"))
@@ -171,12 +173,12 @@ def test_both_guides_work_as_written(accounts, archive):
 
     me.run("mkdir old; mv developer.pem old")
     hand_over = operators["hand-over"].replace("NEW_PUBLIC_KEY", new_key())
-    distribute(accounts, recovery + entries + me.run(f"cd old; {hand_over}"))
+    distribute(accounts, entries + me.run(f"cd old; {hand_over}"))
     expect_password(me, "published")
     publish("handed-over", " --remove '*'")
 
     me.run("rm developer.pem")
-    config = f'{recovery}{entries}[developers]\nshop = "{new_key()}"\n'
+    config = f'{entries}[developers]\nshop = "{new_key()}"\n'
     distribute(accounts, config)
     for account in accounts:
         account.run(operators["accept-developer"])

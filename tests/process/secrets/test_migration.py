@@ -152,6 +152,9 @@ def test_migration_works_once_the_upgraded_servers_have_refused_to_start(hosts):
         hosts.install(new, *SERVERS)
         for number in SERVERS:
             hosts.start(number)
+        wait_until(lambda: "it has no recovery key" in hosts.log("migration"), within(30), "the warning")
+        for number in SERVERS:
+            hosts.enter(number)
     (hosts.folder / "signed.toml").unlink()
     (hosts.folder / "new.toml.unpublished").replace(hosts.folder / "old.toml")  # It replaces both files.
     assert hosts.run(*migrate(hosts, "bob")).returncode == 0

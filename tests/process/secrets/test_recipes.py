@@ -1,8 +1,10 @@
 """The Compose and Kubernetes files for the key servers, by running the commands in their comments."""
 
 import shutil
+import sys
 from base64 import b64encode
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -54,7 +56,7 @@ def test_compose_file_serves_a_secret_with_one_server_down(tmp_path, image):
         (tmp_path / name).symlink_to(REPOSITORY / name)
     with ExitStack() as cleanup:
         shell = Shell(tmp_path, "docker", Engine(tmp_path / "docker", {"cmkms": image}, {}, cleanup).docker, cleanup)
-        assert shell.run(script) == "All key servers have a share.\n"
+        assert shell.run(script).endswith("\nAll key servers have a share.\n")
         list_developer(tmp_path / "kms" / "kms.toml")
         shell.run(f"{compose} stop kms-2")
         expect_secret(shell, f"{compose} exec -T kms-1")
@@ -67,7 +69,7 @@ def test_kubernetes_manifest_serves_a_secret_after_a_rolling_restart(tmp_path, i
     with ExitStack() as cleanup:
         cluster = Cluster(tmp_path / "cluster", image, cleanup)
         shell = Shell(tmp_path, "kubectl", cluster.kubectl, cleanup)
-        shell.run("".join(set_up))
+        shell.run(f"PATH=$PATH:{Path(sys.executable).parent}\n{''.join(set_up)}")
         wait_until(lambda: "All key servers" in shell.run(f"{execute} cmkms kms-server wait || true"))
         list_developer(tmp_path / "kms.toml")
         shell.run(update)

@@ -58,6 +58,7 @@ TESTED = {
         "wrong-node-id": "test_wrong_relay_id_is_corrected_with_the_line_that_the_relay_prints",
     },
     "chain/test_cosmos_sdk.py": {"old-signer-runs": "test_cutover_advice_says_to_stop_the_old_signer_first"},
+    "process/secrets/test_backup.py": {"kms-no-backup": "test_service_accepts_publications_only_while_it_has_a_backup"},
     "process/secrets/test_deployment.py": {
         "kms-not-listed": "test_unlisted_server_receives_a_share_once_its_entry_is_added"
     },

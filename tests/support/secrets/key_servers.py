@@ -13,6 +13,7 @@ from cmkms.config.home import Home
 from cmkms.config.model import HostPort
 from cmkms.monitoring.http.server import HttpServer
 from cmkms.monitoring.logs import Log
+from cmkms.secrets.backup import Backup
 from cmkms.secrets.config import DEV_CHAIN, read_service, trial_seed
 from cmkms.secrets.curve import G2
 from cmkms.secrets.developers import Developers
@@ -57,6 +58,7 @@ class FakeKeyServer:
         )
         self.master = MasterKey(self.id, self.service.operators, store, ports, 60)
         self.trouble = None
+        self.backup = Backup.WAIVED
         self.existing_key = ExistingKey(config, is_ordered=False)
         self.http = new_http()
         self.token_keys = TokenKeys(self.http)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import httpx
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from nacl.public import PrivateKey
 from nacl.signing import SigningKey
 from typer.testing import CliRunner
 
@@ -25,6 +26,7 @@ from cmkms.secrets.developers import hand_over
 from cmkms.secrets.encoding import statement, to_base64
 from cmkms.secrets.publications import publish
 from cmkms.secrets.server.key_server import Options, Server
+from cmkms.secrets.server.recovery_key import record_own_recovery_key
 from cmkms.signing.shares.epoch import split_key
 from tests.support.secrets.key_servers import MASTER, FakeKeyServer, served
 
@@ -63,6 +65,7 @@ class OperatedServer(ExitStack):
         self.url = "http://127.0.0.1:1"
         self.config = self.write(file, "kms.toml")
         self.home = folder / "node-1"
+        record_own_recovery_key(Home(self.home), PrivateKey.generate().public_key)
         self._numbers = count(1)
         self.restart()
 

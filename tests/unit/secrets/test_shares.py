@@ -33,9 +33,9 @@ def test_one_home_and_recovery_key_restore_lost_shares(tmp_path):
     operators.kill(*"123")
     left = operators.homes["3"].path
     with pytest.raises(OperatorError, match="contains no share for the recovery key"):
-        recover_shares(left, "3", "", secret_file(tmp_path / "other", "00" * 32), tmp_path / "out", ED25519)
+        recover_shares(left, "3", "", [secret_file(tmp_path / "other", "00" * 32)], tmp_path / "out", ED25519)
     with pytest.raises(OperatorError, match="contains no share; expected the --home of key server 3"):
-        recover_shares(tmp_path / "slip", "3", "", tmp_path / "other", tmp_path / "out", ED25519)
+        recover_shares(tmp_path / "slip", "3", "", [tmp_path / "other"], tmp_path / "out", ED25519)
     # Garbage or forged copies from a dishonest server must not prevent recovery of the valid ones.
     [sealed, *_] = left.rglob("sealed-*-1")
     secret_file(sealed.with_name(f"{sealed.name}0"), "nonsense")
@@ -43,7 +43,7 @@ def test_one_home_and_recovery_key_restore_lost_shares(tmp_path):
     forged = SealedBox(recovery.public_key).encrypt(encode_epoch(replace(epoch, index=epoch.holders["1"])))
     write_durably(sealed.with_name(f"{sealed.name}1"), forged)
     file = secret_file(tmp_path / "recovery.key", recovery.encode().hex())
-    found = recover_shares(left, "3", "", file, tmp_path / "out", ED25519)
+    found = recover_shares(left, "3", "", [file], tmp_path / "out", ED25519).homes
     assert {*found} == {"1", "2"}
     for server, home in found.items():
         shutil.rmtree(operators.homes[server].path)

@@ -16,6 +16,7 @@ from msgspec.structs import asdict, replace
 from typer.core import TyperGroup
 
 from cmkms.cli.commands.secrets.key_servers import CaFile, KeyServers, setting
+from cmkms.cli.commands.secrets.recovery_key import provide_recovery_key
 from cmkms.cli.options import Output, OutputFormat, argument, flag, takes
 from cmkms.cli.terminal import EXIT_FAILED, print_findings, print_json, printable
 from cmkms.config.home import Home
@@ -34,7 +35,9 @@ from cmkms.secrets.server.app import create_app
 from cmkms.secrets.server.audit import Reports, predict_access, verify_access
 from cmkms.secrets.server.dev import serve_here
 from cmkms.secrets.server.doctor import (
+    awaits_copies,
     count_ready_and_needed,
+    diagnose_backup,
     diagnose_changes,
     diagnose_file,
     diagnose_issuer,
@@ -198,7 +201,7 @@ def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
     """Show the state of each key server's share.
 
     Exits with 1 if too few servers can serve applications, which takes a share, the same releases and any token
-    issuer's keys. Warns if they disagree about an application in --config.
+    issuer's keys. Warns if a server has no backup, or if they disagree about an application in --config.
     """
     client = servers.client()
     statuses = settled_statuses(client)
@@ -211,7 +214,7 @@ def status(servers: KeyServers, output: Output = OutputFormat.TEXT) -> None:
             typer.echo(printable(f"{url}  {_summary(state, outliers.get(url))}"))
         typer.echo(f"Key servers ready: {ready}; applications need {needed}.")
     reports = _query_online_servers(client, _list_applications(servers.config), statuses)
-    _warn(Agreement(statuses, reports).diagnose())
+    _warn([*Agreement(statuses, reports).diagnose(), *diagnose_backup(statuses)])
     if ready < needed:
         raise typer.Exit(EXIT_FAILED)
 
@@ -243,13 +246,19 @@ def entry(
 ) -> None:
     """Print this server's entry for the shared configuration file.
 
-    Generates the server's identity key if it does not exist yet.
+    Generates the server's identity key and recovery key if they do not exist yet. The recovery key is written to
+    recovery-N.key in the current directory; move that file offline.
     """
     try:
         address = http_address(url)
     except ValueError as error:
         raise ConfigError(f"--url {url}: {error}") from None
-    typer.echo(entry_of(_options(given), address))
+    options = _options(given)
+    typer.echo(entry_of(options, address))
+    if options.chain_id != DEV_CHAIN:
+        advice = provide_recovery_key(Home(options.home), options.node_id)
+        # This is a TOML comment, because a container's log mixes it with the entry.
+        typer.echo(printable(f"# {advice}"), err=True)
 
 
 @kms_server.command()
@@ -285,7 +294,8 @@ def wait(
         is_overdue = now > start + timeout
         if not obstacles:
             ready_since = ready_since or now
-            if not disagreements or is_overdue or now > ready_since + _SETTLE_SECONDS:
+            is_settled = not (disagreements or awaits_copies(statuses))
+            if is_settled or is_overdue or now > ready_since + _SETTLE_SECONDS:
                 break
         elif is_overdue:
             typer.echo("\n".join(map(printable, obstacles)), err=True)
@@ -296,7 +306,7 @@ def wait(
         time.sleep(1)
     if config:
         pin_master_key(config, client.get_pubkey())
-    _warn([*(finding for finding in findings if finding.kind == "doubt"), *disagreements])
+    _warn([*(finding for finding in findings if finding.kind == "doubt"), *disagreements, *diagnose_backup(statuses)])
     typer.echo("All key servers have a share.")
 
 
@@ -450,12 +460,24 @@ def doctor(config: _File, chain_id: _ChainId = 1, ca_file: CaFile = None, output
 def recover(
     survivor: Annotated[Path, argument("HOME", "Home directory of a surviving key server, which must be stopped.")],
     node_id: Annotated[int, flag("--node-id N", "Number of the surviving key server.")],
-    recovery: Annotated[Path, flag("--recovery FILE", "The offline recovery key.")],
+    recovery: Annotated[
+        list[Path], flag("--recovery FILE", "Recovery key of a lost key server, or of the whole service. Repeatable.")
+    ],
     out: Annotated[Path, flag("--out DIR", "Directory in which to create the other key servers' homes.")],
     passphrase: _Passphrase = "",
 ) -> None:
-    """Rebuild lost key servers from a surviving one and the recovery key."""
-    for operator, home in recover_shares(survivor, str(node_id), passphrase, recovery, out).items():
+    """Rebuild lost key servers from a surviving one and their recovery keys."""
+    recovered = recover_shares(survivor, str(node_id), passphrase, recovery, out)
+    for operator, home in recovered.homes.items():
         public = to_base64(load_identity(Home(home).identity_file).public_key)
         typer.echo(f"{home}: copy this to key server {operator} as its --home, owned by its user, then delete it here")
         typer.echo(f'In the shared configuration file, set this in its entry: public_key = "{public}"')
+    for key_file in recovered.unused_keys:
+        typer.echo(printable(f"warning: {key_file} decrypts no other server's share in {survivor}"), err=True)
+    if recovered.missing_shares:
+        typer.echo(
+            f"warning: these homes and key server {node_id} do not reach the threshold yet, and need "
+            f"{recovered.missing_shares} more of the shares. Unless enough other servers have survived or been "
+            "rebuilt, run this command again with more recovery keys",
+            err=True,
+        )

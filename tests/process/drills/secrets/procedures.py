@@ -334,6 +334,7 @@ async def restore(site):
     async with server.offline():
         shutil.rmtree(server.home)
         shutil.copytree(server.backup, server.home)
+    await site.enter(server)  # The backup may be older than its recovery key.
     await site.wait()
     if "a developer's key has changed" in (await server.status())["trouble"]:
         await _accept_developer(site, server)
@@ -344,10 +345,15 @@ async def upgrade(site):
     """Upgrade from the previous release, one host at a time. The steps before this one run on that release."""
     old = site.program
     site.program = site.target
+    # Old servers send recovery copies only if `recovery` is set. With 2 of 3, either the old or the new ones suffice.
+    can_always_publish = "recovery" in site.settings or (site.needed, len(site.servers)) == (2, 3)
     for server in site.random.sample(site.servers, len(site.servers)):
         await _restart(site, server)
+        await site.enter(server)
         await site.wait()
-        await site.publish(BUSY_APP)
+        if can_always_publish:
+            await site.publish(BUSY_APP)
+    await site.publish(BUSY_APP)
     # Developers and applications upgrade later, if at all.
     site.program = old
     await site.publish(BUSY_APP)

@@ -141,11 +141,15 @@ class Site(Workspace):
     async def run(self, *words):
         return await self.terminal.run(None, *words, "--config", self.config)
 
+    async def enter(self, server):
+        """Get a key server's entry, and give it the keys that it lacks."""
+        entry = "kms-server", "entry", "--node-id", server.number, "--url", server.url
+        server.entry = (await self.terminal.run(server, *entry)).out
+
     async def install(self, *servers):
         """Put key servers into service."""
         for server in servers:
-            entry = "kms-server", "entry", "--node-id", server.number, "--url", server.url
-            server.entry = (await self.terminal.run(server, *entry)).out
+            await self.enter(server)
         self.servers += servers
         self.distribute()
         await together(server.start() for server in servers)
