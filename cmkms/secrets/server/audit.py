@@ -37,6 +37,8 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
     if old and old.tokens and new.tokens and (added := new.owner_claims - old.owner_claims):
         text = f"check that the issuer gives no two customers the same value for {', '.join(sorted(added))}"
         yield Finding("doubt", "access", text)
+    if old and new.recovery_key not in {b"", old.recovery_key}:
+        yield Finding("doubt", "access", "whoever holds the new recovery key can read every secret with any one home")
     errors = "; ".join(str(error) for error in reports.values() if isinstance(error, CmkmsError))
     if any(isinstance(report, AccessReport) for report in reports.values()):
         if errors:

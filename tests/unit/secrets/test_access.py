@@ -33,6 +33,12 @@ def test_check_warns_of_a_revocation_but_not_of_a_hand_over(server):
     assert "nobody gains or loses access" in server.check(File("bob", "ann"))
 
 
+@pytest.mark.parametrize(("value", "warning"), [("09" * 32, "can read every secret"), ("none", "loses every secret")])
+def test_check_warns_of_a_file_that_overrides_the_servers_own_recovery_keys(server, value, warning):
+    output = server.check(File("ann", settings=f'recovery = "{value}"'))
+    assert ("the recovery key: changed" in output, warning in output) == (True, True)
+
+
 @pytest.mark.parametrize(("file", "revokes"), [(File(), True), (File("bob", "ann"), False), (COPY, False)])
 def test_check_allows_for_a_publication_if_the_servers_are_unreachable(server, file, revokes):
     server.close()

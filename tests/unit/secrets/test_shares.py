@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from nacl.public import PrivateKey, SealedBox
 
+from cmkms.cli.commands.secrets.server import kms_server
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import write_durably
 from cmkms.secrets.curve import G2
@@ -15,6 +16,7 @@ from cmkms.signing.shares.epoch import encode_epoch, split_key
 from cmkms.signing.shares.group import ED25519
 from tests.support.key_servers import Operators
 from tests.support.secrets.key_servers import make_home
+from tests.support.secrets.operated import run
 
 
 def secret_file(path, text):
@@ -52,6 +54,21 @@ def test_one_home_and_recovery_key_restore_lost_shares(tmp_path):
     operators.run(100)
     assert operators.settled(*"123")
     assert operators.recoverable() == {key}
+
+
+def test_recover_says_when_more_keys_are_needed(tmp_path):
+    key = PrivateKey.generate()
+    epochs = split_key(G2, bytes(31) + b"\7", 3, [*"1234"])
+    survivor = make_home(tmp_path / "home")
+    store = open_shares(survivor, "4", "")
+    store.stage(epochs["4"])
+    store.keep_sealed("1", epochs["1"].number, SealedBox(key.public_key).encrypt(encode_epoch(epochs["1"])))
+    keys = "--recovery", secret_file(tmp_path / "right", key.encode().hex())
+    keys += "--recovery", secret_file(tmp_path / "wrong", "09" * 32)
+    result = run(kms_server, "recover", survivor.path, "--node-id", 4, "--out", tmp_path / "out", *keys)
+    assert (result.exit_code, "node-1: copy this" in result.stdout) == (0, True)
+    assert "wrong decrypts no other server's share" in result.stderr
+    assert "do not reach the threshold yet, and need 1 more" in result.stderr
 
 
 def test_share_is_encrypted_with_a_passphrase(tmp_path, monkeypatch):
