@@ -18,6 +18,7 @@ from typing import Final
 import tomlkit
 from nacl.signing import SigningKey
 
+from cmkms.common.binary import inert
 from cmkms.config.files import read_text_file
 from cmkms.core.errors import CmkmsError, ConfigError, OperatorError, UnavailableError
 from cmkms.core.files import write_durably
@@ -183,7 +184,7 @@ class Migration:
 
     def _report_missing_backup(self, url: str, error: str) -> None:
         """Say once that a key server lacks a backup, because installing the new file does not end that refusal."""
-        lacks_backup = any(str(refusal) in error for refusal in REFUSALS.values())
+        lacks_backup = any(inert(str(refusal)) in error for refusal in REFUSALS.values())
         if lacks_backup and url not in self._reported_refusals:
             self._reported_refusals.add(url)
             self._say(f"warning: {url}: {error.removeprefix(f'{url}: ')}")

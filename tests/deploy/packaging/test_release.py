@@ -302,7 +302,10 @@ def test_installer_sets_up_and_restarts_a_relay(script, tmp_path):
 def test_installer_sets_up_and_upgrades_a_key_server(script, tmp_path):
     with machine(tmp_path) as host:
         install_this(host)
-        said = host.run(script, "--kms-server", "1", "http://127.0.0.1:8000")
+        install = script, "--kms-server", "1", "http://127.0.0.1:8000"
+        assert "has no recovery key of its own" in host.run(*install)  # This host's disk is an overlay.
+        said = host.run(*install, CMKMS_ALLOW_UNSAFE_DISK="true")
+        assert "/var/lib/kms-server-recovery/recovery-1.key. Move that file offline" in said
         host.write("/etc/kms-server/kms.toml", re.search(r"(?s)\[\[operator\]\].*?public_key.*?\n", said)[0])
         host.run("systemctl", "enable", "--now", "kms-server")
         wait = ("cmkms", "kms-server", "wait", "--config", "/etc/kms-server/kms.toml", "--timeout", "60")
