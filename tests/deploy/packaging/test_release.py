@@ -221,7 +221,7 @@ def install_this(host):
     """Make this checkout appear to be an installed release on the host."""
     host.share(sys.executable, REPOSITORY / "cmkms")
     host.run("mkdir", "-p", "/opt/cmkms-1/bin")
-    host.write("/opt/cmkms-1/bin/cmkms", f'#!/bin/sh\ncd {REPOSITORY} && exec {sys.executable} -m cmkms "$@"\n')
+    host.write("/opt/cmkms-1/bin/cmkms", f'#!/bin/sh\nPYTHONPATH={REPOSITORY} exec {sys.executable} -m cmkms "$@"\n')
     host.run("chmod", "+x", "/opt/cmkms-1/bin/cmkms")
     host.run("touch", "/opt/cmkms-1/requirements.txt")
 
