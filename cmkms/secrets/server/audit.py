@@ -32,13 +32,8 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
             text = f"this file removes {_count_applications(count)}, and {effect} any published releases"
             yield Finding("doubt", "access", f"{text}; to see the names, pass the installed file with --against")
 
-    if old and old.tokens and new.tokens and old.tokens.source != new.tokens.source:
-        yield Finding("doubt", "access", "whoever controls the new jwks can obtain any release's secrets")
-    if old and old.tokens and new.tokens and (added := new.owner_claims - old.owner_claims):
-        text = f"check that the issuer gives no two customers the same value for {', '.join(sorted(added))}"
-        yield Finding("doubt", "access", text)
-    if old and new.recovery_key not in {b"", old.recovery_key}:
-        yield Finding("doubt", "access", "whoever holds the new recovery key can read every secret with any one home")
+    if old:
+        yield from _name_new_trust(old, new)
     errors = "; ".join(str(error) for error in reports.values() if isinstance(error, CmkmsError))
     if any(isinstance(report, AccessReport) for report in reports.values()):
         if errors:
@@ -54,6 +49,17 @@ def predict_access(reports: Reports, old: Service | None, new: Service) -> Itera
         )
     for app in filter(new.has_dropped, old_apps):
         yield Finding("doubt", app, "this file permanently revokes any publication")
+
+
+def _name_new_trust(old: Service, new: Service) -> Iterator[Finding]:
+    """Warn of each changed setting that could give someone the secrets without a developer's consent."""
+    if old.tokens and new.tokens:
+        if old.tokens.source != new.tokens.source:
+            yield Finding("doubt", "access", "whoever controls the new jwks can obtain any release's secrets")
+        if added := ", ".join(sorted(new.owner_claims - old.owner_claims)):
+            yield Finding("doubt", "access", f"check that the issuer gives no two customers the same value for {added}")
+    if new.recovery_key not in {b"", old.recovery_key}:
+        yield Finding("doubt", "access", "whoever holds the new recovery key can read every secret with any one home")
 
 
 def _predict_for_app(app: str, before: Access, new: Service) -> Iterator[Finding]:
