@@ -9,6 +9,7 @@ import os
 import sys
 from pathlib import Path
 from typing import Final
+from urllib.error import URLError
 from urllib.request import ProxyHandler, build_opener
 
 SECONDS: Final = 2.0
@@ -25,17 +26,28 @@ def answers() -> bool:
     if "relay" in words and (address := _http_addr(words)):
         default_url = f"http://{address}/healthz"
     if url := os.environ.get("HEALTHCHECK_URL", default_url):
-        with build_opener(ProxyHandler({})).open(url, timeout=SECONDS) as response:
-            return bool(response.read(1))
+        return _responds_at(url)
     # Imported here because only replicas have a control socket.
     from cmkms.config.home import Home  # noqa: PLC0415
     from cmkms.replica.control.client import call  # noqa: PLC0415
-    from cmkms.replica.control.requests import GetStatus  # noqa: PLC0415
+    from cmkms.replica.control.requests import GetSettings  # noqa: PLC0415
 
     home = os.environ.get("CMKMS_HOME", "/var/lib/cmkms")
     if "--home" in words:
         home = words[words.index("--home") + 1]
-    return bool(call(Home(Path(home)).control_socket, GetStatus()).document)
+    # Any reply shows that the event loop runs. The status would have to wait its turn, and take long with many chains.
+    call(Home(Path(home)).control_socket, GetSettings(), SECONDS)
+    return True
+
+
+def _responds_at(url: str) -> bool:
+    try:
+        with build_opener(ProxyHandler({})).open(url, timeout=SECONDS) as response:
+            return bool(response.read(1))
+    except URLError as error:
+        raise OSError(f"{error.reason}. If the service listens on a different address, set HEALTHCHECK_URL") from None
+    except TimeoutError:
+        raise OSError("the service accepted the connection but did not respond in time") from None
 
 
 def _http_addr(words: list[str]) -> str:
@@ -57,4 +69,4 @@ if __name__ == "__main__":
     try:
         sys.exit(0 if answers() else 1)
     except Exception as error:  # noqa: BLE001 - the container runtime shows this line and retries
-        sys.exit(f"unhealthy: {error}. If the service listens on a different address, set HEALTHCHECK_URL")
+        sys.exit(f"unhealthy: {error}")

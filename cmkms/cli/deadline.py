@@ -1,7 +1,9 @@
 """Hold a command to its timeout, and tell the operator what it is doing or waiting for."""
 
+import math
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
 from typing import Final
 
 import typer
@@ -16,6 +18,10 @@ _MAX_STEP_SECONDS: Final = 1.0
 REPORT_AFTER_SECONDS: Final = 1.0
 """Delay before the first progress message, and between messages. Most waits finish sooner."""
 
+_MIN_REQUEST_SECONDS: Final = 2.0
+"""How long a request may take even if the deadline is closer, so that the last attempt can still succeed."""
+_waiting: Final = ContextVar["Deadline | None"]("waiting", default=None)
+
 
 class NotYetError(UnavailableError):
     """The replica is responding, but the awaited condition does not hold yet."""
@@ -27,6 +33,12 @@ class WaitAbortedError(UnavailableError):
 
 class _CutShortError(UnavailableError):
     """The deadline passed partway through a list. The message says how far the command got."""
+
+
+def request_seconds() -> float:
+    """Return how long a request may wait for the replica, which is unlimited outside `Deadline.wait_for`."""
+    deadline = _waiting.get()
+    return math.inf if deadline is None else max(deadline.remaining, _MIN_REQUEST_SECONDS)
 
 
 def settled[Result](query: Callable[[], Result], is_changing: Callable[[Result], bool], seconds: float) -> Result:
@@ -68,7 +80,9 @@ class Deadline:
             while True:
                 started_at = CommandClock.now()
                 try:
-                    return attempt()
+                    # A timeout of 0 asks for one complete attempt.
+                    with _waiting.set(self if self._timeout_seconds else None):
+                        return attempt()
                 except WaitAbortedError:
                     raise
                 except _CutShortError as error:

@@ -1,15 +1,17 @@
 """Check `--home` before a command runs, and adopt the settings of the replica that is running there."""
 
+import math
 import os
 import shlex
 import shutil
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, Final
 
-from cmkms.cli.terminal import CommandPrefix
+import typer
+
+from cmkms.cli.terminal import CommandPrefix, printable
 from cmkms.config.files import is_missing
-from cmkms.config.home import IF_EXISTING
+from cmkms.config.home import IF_EXISTING, Home
 from cmkms.config.home_kind import HomeKind, check_home, home_kind
 from cmkms.config.load import find_log_format
 from cmkms.config.settings import HOME, RELAY_HOME
@@ -17,11 +19,21 @@ from cmkms.config.value_sources import Flags, adopt_settings, find_home
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
 from cmkms.problems.actions import current_platform, user_prefix
-from cmkms.replica.control.client import call
+from cmkms.replica.control.client import NoReplyError, call
 from cmkms.replica.control.requests import GetSettings
 
 _HTTP_COMMANDS: Final = frozenset({"status", "cluster wait"})
 """Commands that can query a replica over HTTP and therefore do not always need a home."""
+
+_STATUS_COMMANDS: Final = _HTTP_COMMANDS | {"doctor", "chain list"}
+"""Commands that go on to query the replica, and report it themselves if that fails."""
+_INSPECTING_COMMANDS: Final = frozenset({
+    "cluster history", "config check", "config show", "guard show", "guard verify", "history", "identity show",
+    "key check", "key show", "shares show", "state show",
+})  # fmt: skip
+"""The other commands that change nothing, and so must work even if the replica is hung."""
+_BRIEF_SECONDS: Final = 2.0
+"""How long both kinds wait for the replica's settings, which normally arrive within milliseconds."""
 
 _KEY_SERVER_COMMAND: Final = "kms-server"
 """Prefix of the commands that validate their own home (see `secrets/server/key_server.py`)."""
@@ -52,11 +64,26 @@ def check_and_use_home(command: str, options: Mapping[str, Any]) -> None:
             f"`cmkms init --home {shlex.quote(str(home.path))}`"
         )
     if command != "start":
-        with suppress(CmkmsError):  # The replica is not running.
-            adopt_settings(call(home.control_socket, GetSettings()).settings)
+        _adopt_running_settings(command, home)
     owner = home.path.stat().st_uid
     if owner != os.geteuid() and shutil.which("sudo"):
         CommandPrefix.before = user_prefix(user_name(owner), current_platform())
+
+
+def _adopt_running_settings(command: str, home: Home) -> None:
+    """Adopt the replica's settings if it is running. Raises NoReplyError if the command cannot do without them."""
+    is_read_only = command in _STATUS_COMMANDS | _INSPECTING_COMMANDS
+    try:
+        reply = call(home.control_socket, GetSettings(), _BRIEF_SECONDS if is_read_only else math.inf)
+    except NoReplyError as error:
+        if not is_read_only:
+            raise NoReplyError(f"{error}. Nothing was changed") from None
+        if command in _INSPECTING_COMMANDS:
+            typer.echo(printable(f"warning: ignoring any flags that the replica was started with: {error}"), err=True)
+    except CmkmsError:
+        return  # The replica is stopped, or belongs to another user or release.
+    else:
+        adopt_settings(reply.settings)
 
 
 def last_log_line(command: str, options: Mapping[str, Any], error: CmkmsError) -> str:

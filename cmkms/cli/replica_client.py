@@ -2,13 +2,12 @@
 
 import os
 from collections.abc import Iterable
-from http import HTTPStatus
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cmkms.cli.deadline import settled
+from cmkms.cli.deadline import request_seconds, settled
 from cmkms.cli.options import parse_given
 from cmkms.config.home import Home
 from cmkms.config.model import HostPort
@@ -19,7 +18,8 @@ from cmkms.core.json_text import read_json_as
 from cmkms.core.votes.names import KeyId
 from cmkms.monitoring.status import NodeStatus
 from cmkms.problems.signing import Electing
-from cmkms.replica.control.client import MAX_ANSWER_BYTES, call
+from cmkms.replica.control.client import call
+from cmkms.replica.control.codec import parse_line
 from cmkms.replica.control.replies import (
     ServedKey,
 )
@@ -30,8 +30,6 @@ from cmkms.replica.control.requests import (
     Request,
 )
 
-TIMEOUT_SECONDS: Final = 2.0
-"""HTTP timeout. A local replica responds within milliseconds, and a remote replica within about 0.1 s."""
 _ELECTION_SECONDS: Final = 2.0
 """How long the lack of a leader counts as routine. An election normally ends much sooner."""
 
@@ -61,11 +59,11 @@ class ReplicaClient:
 
         Raises:
             OperatorError: If the replica rejects the request.
-            UnavailableError: If the replica is not running.
+            UnavailableError: If the replica does not reply. Only NotRunningError means that it is stopped.
         """
         if request.chain is None:
             request = replace(request, chain=self._key or self.chain, is_exact=self._key is not None)
-        return call(self._socket, request)
+        return call(self._socket, request, request_seconds())
 
     def served_keys(self) -> list[ServedKey]:
         """Return the chain's live keys, starting with the one in use."""
@@ -115,13 +113,15 @@ def fetch_status(home: str | None, http_addr: str | None) -> tuple[NodeStatus, s
     if http_addr is None:
         path = home_at(home).control_socket
         where = str(path)
-        text = call(path, GetStatus()).document
+        text = call(path, GetStatus(), request_seconds()).document
     else:
         address = parse_given("--http-addr", http_addr, parse_listen_addr)
         if address.is_every_interface:
             address = HostPort("::1" if address.host == "::" else "127.0.0.1", address.port)
         where = f"http://{address}/status"
-        text = _get(where)
+        from cmkms.cli.http_status import get_status  # noqa: PLC0415 - urllib3 would slow the start of every command
+
+        text = get_status(where, request_seconds())
     return read_status(text, where), text
 
 
@@ -130,27 +130,14 @@ def read_status(text: str, where: str) -> NodeStatus:
     try:
         return read_json_as(text, NodeStatus)
     except ValueError as error:
+        document = parse_line(text.encode())
+        if document is None:
+            raise UnavailableError(f"{where}: the response is not a replica's status; check the address") from None
+        if "can_answer" in document:
+            raise UnavailableError(
+                f"{where}: this is a relay, not a replica; give a replica's address, or read this page with curl"
+            ) from None
         raise UnavailableError(
             f"{where}: the response is not from this release of cmkms: {error}. If this is a replica, query it with "
             "the version of cmkms that it runs"
         ) from None
-
-
-def _get(url: str) -> str:
-    """Fetch a status document directly, without a proxy or a redirect."""
-    import urllib3  # noqa: PLC0415 - it would slow the start of every command
-
-    from cmkms.common import http  # noqa: PLC0415 - as above
-
-    pool = urllib3.PoolManager(headers={"accept": "application/json"}, timeout=TIMEOUT_SECONDS, retries=False)
-    try:
-        with pool, pool.request("GET", url, redirect=False, preload_content=False) as response:
-            content = response.read(MAX_ANSWER_BYTES + 1)
-    except urllib3.exceptions.HTTPError as error:
-        reason = http.describe(http.cause_of(error))
-        raise UnavailableError(
-            f"cannot get the status from {url}: {reason}; check that a replica is listening there"
-        ) from None
-    if response.status != HTTPStatus.OK or len(content) > MAX_ANSWER_BYTES:
-        raise UnavailableError(f"cannot get the status from {url}: HTTP {response.status} {response.reason}")
-    return content.decode("utf-8", "replace")

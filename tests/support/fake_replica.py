@@ -13,9 +13,11 @@ from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import status_json
 from cmkms.replica.control.replies import (
+    SettingsReply,
     StatusReply,
 )
 from cmkms.replica.control.requests import (
+    GetSettings,
     GetStatus,
 )
 from cmkms.replica.control.server import ControlServer
@@ -42,6 +44,8 @@ class FakeReplica:
         return self
 
     def _answer(self, request):
+        if request == GetSettings():
+            return SettingsReply({})
         assert request == GetStatus()
         return StatusReply(status_json(self.status))
 

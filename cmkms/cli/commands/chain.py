@@ -30,13 +30,14 @@ from cmkms.config.settings import CHAIN_ID
 from cmkms.config.syntax import parse_chain_id, parse_rpc, parse_validator_addr
 from cmkms.config.value_sources import Flags, given_outside_file, read_config_text
 from cmkms.config.writing import chain_table, check_new_ids, without_chain, write_config
-from cmkms.core.errors import CmkmsError, OperatorError, UnavailableError
+from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import make_private_dir
 from cmkms.core.votes.names import ChainId, KeyId, chain_of, keys_of
 from cmkms.keys.file import generate_key, load_key_file, write_key_file
 from cmkms.keys.types import ED25519, WholeKey, type_of
 from cmkms.monitoring.chain_status import ChainStatus
 from cmkms.problems.actions import Action, Platform, current_platform
+from cmkms.replica.control.client import NoReplyError, NotRunningError
 from cmkms.replica.control.requests import (
     Reload,
 )
@@ -204,7 +205,7 @@ def _served_chain_ids(home: str | None) -> tuple[str, ...]:
     """Return the chains that the running replica serves, which may include some that are no longer configured."""
     try:
         return ask_status(home).chain_ids
-    except UnavailableError:
+    except NotRunningError:
         return ()
 
 
@@ -314,9 +315,11 @@ def _reload_and_report(home: str | None, chain: str, *, should_serve: bool) -> N
     replica = ReplicaClient(home)
     try:
         replica.call(Reload(removed=None if should_serve else chain))
-    except UnavailableError:
+    except NotRunningError:
         typer.echo("done. The replica is not running and will use the new settings when it starts")
         return
+    except NoReplyError as error:
+        raise NoReplyError(f"config.toml has been changed, but the replica has not confirmed that: {error}") from None
 
     def require_reloaded() -> ChainStatus | None:
         """Return the chain's status once it has been added, or None once it has been removed."""

@@ -22,6 +22,7 @@ from cmkms.diagnosis.doctor.cluster import diagnose_cluster, diagnose_guard, dia
 from cmkms.diagnosis.doctor.home import diagnose_chains, diagnose_home, why_not_started
 from cmkms.diagnosis.doctor.host import diagnose_machine
 from cmkms.diagnosis.doctor.network import diagnose_network
+from cmkms.replica.control.client import NoReplyError, NotRunningError
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.home.stored_members import stored_members
@@ -98,10 +99,9 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
     try:
         status = status_after_election(str(config.home.path))
     except CmkmsError as error:
-        hangs = isinstance(error.__context__, TimeoutError)
-        yield Finding("bad" if hangs else "doubt", "replica", str(error))
+        yield Finding("bad" if isinstance(error, NoReplyError) else "doubt", "replica", str(error))
         yield from map(diagnose_guard, loaded_keys)
-        if not hangs:  # A hung replica still holds its ports and connections.
+        if isinstance(error, NotRunningError):  # Otherwise, the replica may be holding its ports and connections.
             yield from asyncio.run(diagnose_network(config))
     else:
         yield from diagnose_cluster(status)

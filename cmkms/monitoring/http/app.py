@@ -13,7 +13,7 @@ from fastapi import Depends, FastAPI, Request, Response
 from fastapi.responses import JSONResponse, PlainTextResponse
 from starlette.exceptions import HTTPException
 
-from cmkms.common.pacer import Pacer
+from cmkms.common.report_queue import ReportQueue
 from cmkms.common.steps import Steps, as_steps
 from cmkms.config.model import HostPort
 
@@ -32,18 +32,20 @@ def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
     """Create an application that serves `/healthz`, `/livez` and `pages`. Pages are rendered one at a time."""
     app = FastAPI(openapi_url=None, redirect_slashes=False, dependencies=[Depends(_host_check(address))])
     get = partial(app.api_route, methods=["GET", "HEAD"])
-    throttle = _Throttle()
+    queue = ReportQueue[Response](REST_RATIO)
 
     @get("/healthz")
     @get("/livez")
     async def healthz() -> Response:
-        # A response proves that the event loop, which also signs, is alive. This route bypasses the throttle.
+        # A response proves that the event loop, which also signs, is alive. This route bypasses the queue.
         return PlainTextResponse("ok")
 
     def add(path: str, handler: Handler) -> None:
         @get(path)
         async def page(request: Request) -> Response:
-            return await throttle(request, handler)
+            name = (path, request.scope["query_string"])
+            response = await queue.build(name, _render(handler, request), partial(_has_disconnected, request))
+            return response or Response()
 
     for path, handler in pages.items():
         add(path, handler)
@@ -53,24 +55,6 @@ def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
         return JSONResponse({"error": error.detail}, error.status_code, error.headers)
 
     return app
-
-
-class _Throttle:
-    """Limits the share of event loop time spent on rendering pages."""
-
-    def __init__(self) -> None:
-        self._lock = asyncio.Lock()
-
-    async def __call__(self, request: Request, handler: Handler) -> Response:
-        """Wait for our turn and render the page, unless the client has disconnected by then."""
-        await self._lock.acquire()
-        pacer = Pacer()
-        try:
-            return Response() if await _has_disconnected(request) else await pacer.run(_render(handler, request))
-        finally:
-            # Keep the lock for a while longer, so that the next page waits but this response does not.
-            rest = REST_RATIO * pacer.worked_seconds
-            asyncio.get_running_loop().call_later(rest, self._lock.release)
 
 
 async def _has_disconnected(request: Request) -> bool:

@@ -11,7 +11,7 @@ from msgspec import Struct, convert, to_builtins
 
 from cmkms.core.errors import OperatorError, TryAgainError
 from cmkms.core.json_text import read_json
-from cmkms.replica.control.replies import TRY_AGAIN, UNKNOWN_REQUEST, Refusal
+from cmkms.replica.control.replies import BUSY, TRY_AGAIN, UNKNOWN_REQUEST, Refusal
 from cmkms.replica.control.requests import REQUEST_TYPES, AnyRequest
 
 _MAX_QUOTED: Final = 80
@@ -20,6 +20,10 @@ _MAX_QUOTED: Final = 80
 
 class UnknownRequestError(OperatorError):
     """The request is of a type that this replica does not have."""
+
+
+class BusyError(TryAgainError):
+    """The replica has too many requests waiting, and has not read this one."""
 
 
 def encode_line(document: Mapping[str, object]) -> bytes:
@@ -88,6 +92,8 @@ def decode_reply[Reply: Struct](line: bytes, reply_type: type[Reply]) -> Reply:
             "the running replica is from a different release and does not support this command. Use the release that "
             "started it, or restart it with this one"
         )
+    if refusal.code == BUSY:
+        raise BusyError(refusal.reason)
     if refusal.code == TRY_AGAIN:
         raise TryAgainError(refusal.reason)
     raise OperatorError(refusal.reason)

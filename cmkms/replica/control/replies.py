@@ -17,6 +17,8 @@ from cmkms.core.votes.names import ChainId, KeyId, chain_of
 from cmkms.keys.state_file import SignState
 from cmkms.signing.shares.status import SharesStatus
 
+BUSY: Final = "busy"
+"""The `Refusal.code` for a request that was not read because too many are waiting."""
 TRY_AGAIN: Final = "try-again"
 """The `Refusal.code` for a request that may be repeated."""
 UNKNOWN_REQUEST: Final = "unknown-request"

@@ -1,34 +1,41 @@
 """Server side of the control socket. Each connection carries one JSON request and one JSON reply.
 
-Request size, duration and concurrency are all bounded. `replica/commands/dispatch.py` routes requests to their
-handlers.
+The size of a request, the time that a client may take and the number of connections are all bounded. Requests for the
+status, which is expensive, wait their turn without holding up any others. `replica/commands/dispatch.py` routes
+requests to their handlers.
 """
 
 import asyncio
 import contextlib
 import os
+import select
 import socket
 import struct
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
 from cmkms.common.pacer import paced
+from cmkms.common.report_queue import ReportQueue
 from cmkms.common.steps import Steps, as_steps
 from cmkms.core.errors import OperatorError, TryAgainError
-from cmkms.replica.control.codec import UnknownRequestError, decode_request, encode_reply
-from cmkms.replica.control.replies import TRY_AGAIN, UNKNOWN_REQUEST, Refusal
-from cmkms.replica.control.requests import AnyRequest
+from cmkms.replica.control.codec import UnknownRequestError, decode_request, encode_reply, encode_request
+from cmkms.replica.control.replies import BUSY, TRY_AGAIN, UNKNOWN_REQUEST, Refusal
+from cmkms.replica.control.requests import AnyRequest, GetStatus
 from cmkms.replica.control.socket_path import short_name
 
 MAX_LINE_BYTES: Final = 64 * 1024
 """Upper bound on a request. A plan for five members takes 2 KiB."""
-EXCHANGE_SECONDS: Final = 5.0
-"""Time limit for a whole exchange. Clients send their request and read the reply without delay."""
-MAX_CONNECTIONS: Final = 8
-BACKLOG: Final = 8
+CLIENT_SECONDS: Final = 5.0
+"""How long a client may take to send its request, and again to read the reply."""
+MAX_CONNECTIONS: Final = 64
+"""Upper bound on open connections, so that clients cannot use up our file descriptors. Any more are told to wait."""
+BACKLOG: Final = 128
+_BUSY_REPLY: Final = encode_reply(Refusal("the replica is busy with too many other commands; try again", BUSY))
+_STATUS_REQUEST: Final = encode_request(GetStatus())
 _UCRED: Final = struct.Struct("iII")
 """`struct ucred` from unix(7): pid, uid, gid."""
 
@@ -67,6 +74,7 @@ class ControlServer:
         self._report = report
         self._server: asyncio.Server | None = None
         self._connection_count = 0
+        self._statuses = ReportQueue[bytes]()
 
     async def start(self) -> None:
         """Start listening. We hold the home directory's lock, so any existing socket file is stale and is replaced.
@@ -86,7 +94,7 @@ class ControlServer:
             sock.setblocking(False)  # noqa: FBT003 - the socket API takes it positionally
             # The loop must not look up the socket's name, whose descriptor may belong to another file by now.
             self._server = await asyncio.start_unix_server(
-                self._serve, sock=sock, limit=MAX_LINE_BYTES, cleanup_socket=False
+                self._serve, sock=sock, limit=MAX_LINE_BYTES, backlog=BACKLOG, cleanup_socket=False
             )
         except BaseException:
             sock.close()
@@ -105,19 +113,39 @@ class ControlServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._connection_count += 1
         try:
-            if self._connection_count <= MAX_CONNECTIONS and _is_owner_or_root(writer.get_extra_info("socket")):
-                async with asyncio.timeout(EXCHANGE_SECONDS):
-                    await self._exchange(reader, writer)
+            if not _is_owner_or_root(writer.get_extra_info("socket")):
+                return
+            if self._connection_count > MAX_CONNECTIONS:
+                writer.write(_BUSY_REPLY)
+            else:
+                await self._exchange(reader, writer)
         except OSError, TimeoutError, ValueError:
-            return
+            writer.transport.abort()  # Closing would wait for a client that does not read.
         finally:
             self._connection_count -= 1
             writer.close()
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        line = await reader.readline()
-        writer.write(await paced(respond(line, self._handle, self._report)))
-        await writer.drain()
+        async with asyncio.timeout(CLIENT_SECONDS):
+            line = await reader.readline()
+        steps = respond(line, self._handle, self._report)
+        if line == _STATUS_REQUEST:
+            reply = await self._statuses.build(line, steps, partial(_has_left, writer))
+        else:
+            reply = await paced(steps)
+        if reply is not None and not writer.is_closing():
+            writer.write(reply)
+            async with asyncio.timeout(CLIENT_SECONDS):
+                await writer.drain()
+
+
+async def _has_left(writer: asyncio.StreamWriter) -> bool:
+    """Return True if a client has closed its socket. End-of-file may only mean that it has finished sending."""
+    if writer.is_closing():
+        return True
+    poll = select.poll()
+    poll.register(writer.get_extra_info("socket").fileno(), select.POLLHUP)
+    return bool(poll.poll(0))
 
 
 def _is_owner_or_root(sock: socket.socket) -> bool:

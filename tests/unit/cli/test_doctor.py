@@ -7,7 +7,7 @@ from shlex import quote
 
 from msgspec.structs import replace
 
-from cmkms.config.home import Home
+from cmkms.config.home import Home, HomeLock
 from cmkms.core.guard.disk_operations import Disk
 from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus, ReplicaHealth
 from cmkms.problems import Verbatim
@@ -86,6 +86,14 @@ def test_hung_replica_is_reported_instead_of_its_ports(ready, monkeypatch):
         code, found = findings(ready)
     assert (code, found["replica"][0]) == (1, "bad")
     assert "did not respond" in found["replica"][1]
+    assert "http_addr" not in found
+
+
+def test_ports_of_a_replica_that_is_still_starting_are_not_checked(ready, monkeypatch):
+    monkeypatch.setattr("cmkms.replica.control.client.TIMEOUT_SECONDS", 0.1)
+    with HomeLock(Home(ready.home), "cmkms start --id a"):
+        _, found = findings(ready)
+    assert "the replica is running" in found["replica"][1]
     assert "http_addr" not in found
 
 

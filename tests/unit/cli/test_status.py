@@ -3,7 +3,8 @@
 import json
 import socket
 import threading
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from itertools import chain, repeat
 
 import pytest
 from msgspec.structs import replace
@@ -33,26 +34,36 @@ def test_http_addr_from_environment_is_used_without_a_home(operator, served, mon
 
 
 @contextmanager
-def answering(answer):
-    """Reply to one connection with `answer`. Empty bytes keep it open without a reply, and None closes it."""
+def answering(*answers):
+    """Reply to each connection with the next answer, and to any more with the last.
+
+    Empty bytes keep a connection open without a reply, and None closes it.
+    """
     listener = socket.create_server(("127.0.0.1", 0))
 
     def serve():
-        connection, _ = listener.accept()
-        with closing(connection):
-            connection.recv(65536)
-            if answer is not None:
-                connection.sendall(answer)
-            if answer == b"":
-                connection.recv(65536)
+        with suppress(OSError):  # The listener has been shut down.
+            for answer in chain(answers, repeat(answers[-1])):
+                connection, _ = listener.accept()
+                with closing(connection):
+                    connection.recv(65536)
+                    if answer is not None:
+                        connection.sendall(answer)
+                    if answer == b"":
+                        connection.recv(65536)
 
     thread = threading.Thread(target=serve)
     thread.start()
     try:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
     finally:
+        listener.shutdown(socket.SHUT_RDWR)
         thread.join(10)
         listener.close()
+
+
+def http_response(body):
+    return b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
 
 
 def with_guard(**changed):
@@ -181,23 +192,27 @@ class TestUnexpectedServer:
     @pytest.mark.parametrize(
         ("answer", "why"),
         [
-            (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", "not from this release of cmkms: Object missing"),
-            (b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>", "not from this release of cmkms: JSON is"),
+            (http_response(b"{}"), "not from this release of cmkms: Object missing"),
+            (http_response(b"<html>"), "not a replica's status"),
+            (http_response(b'{"can_answer": true}'), "this is a relay"),
+            (http_response(b"{}")[:-1], "closed the connection without a complete response"),
             (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", "HTTP 403 Forbidden"),
             (b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n", "HTTP 302"),
             (b"\x15\x03\x01\x00\x02\x02\x46", "check that a replica is listening there"),
-            (None, "closed connection without response; check that a replica is listening there"),
+            (None, "closed the connection without a complete response"),
         ],
-        ids=["other form", "page", "forbidden", "redirect", "tls", "hangs up"],
+        ids=["other form", "page", "relay", "cut short", "forbidden", "redirect", "tls", "hangs up"],
     )
     def test_response_from_another_program_is_reported(self, operator, answer, why):
         with answering(answer) as address:
             ran = operator.run("status", "--http-addr", address)
         assert (ran.code, why in ran.err, ran.err.count("\n")) == (1, True, 1)
 
-    def test_unresponsive_server_times_out(self, operator, monkeypatch):
-        monkeypatch.setattr("cmkms.cli.replica_client.TIMEOUT_SECONDS", 0.2)
+    def test_slow_replica_is_not_reported_as_absent(self, operator, monkeypatch):
+        monkeypatch.setattr("cmkms.replica.control.client.TIMEOUT_SECONDS", 0.2)
         with answering(b"") as address:
-            assert ("timed out; check that a replica is listening there") in operator.run(
-                "status", "--http-addr", address
-            ).failed
+            assert "did not respond in time" in operator.run("status", "--http-addr", address).failed
+
+    def test_request_is_repeated_if_a_busy_replica_closes_the_connection(self, operator):
+        with answering(None, http_response(status_json(STATUS).encode())) as address:
+            assert operator.run("status", "--check", "--http-addr", address).code == 0

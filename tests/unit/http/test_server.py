@@ -129,8 +129,8 @@ async def test_health_check_responds_during_flood_of_scrapes(served):
 
     served.snapshots = slow
     asking = [await served.connect() for _ in range(8)]
-    for _, writer in asking:
-        writer.write(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    for number, (_, writer) in enumerate(asking):
+        writer.write(b"GET /metrics?%d HTTP/1.1\r\nHost: localhost\r\n\r\n" % number)
     started = time.monotonic()
     assert (await served.client.get("/healthz")).text == "ok"
     assert len(made) < len(asking)

@@ -24,7 +24,7 @@ from cmkms.cli.terminal import confirm, printable
 from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer, parse_replica_id
 from cmkms.config.value_sources import SERVICE_HOME
-from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.errors import OperatorError, TryAgainError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of
 from cmkms.problems.actions import current_platform
 from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
@@ -185,7 +185,7 @@ def _would_rejoin(client: ReplicaClient, name: str) -> bool:
     """Return whether a member has a new guard that a membership change could admit."""
     try:
         return name in client.call(PlanChange(members=[f"+{name}"])).new
-    except OperatorError, UnavailableError:
+    except OperatorError, TryAgainError:
         return False
 
 

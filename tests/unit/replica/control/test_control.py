@@ -10,14 +10,19 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from cmkms.common.steps import finish
+from cmkms.config.home import Home, HomeLock
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control import server
-from cmkms.replica.control.client import call
-from cmkms.replica.control.codec import decode_reply, parse_line
-from cmkms.replica.control.replies import Done
+from cmkms.replica.control.client import NoReplyError, NotRunningError, call
+from cmkms.replica.control.codec import decode_reply, encode_request, parse_line
+from cmkms.replica.control.replies import Done, StatusReply
 from cmkms.replica.control.requests import GetStatus, HandOver, Reopen
 from cmkms.replica.control.server import ControlServer, respond
 from cmkms.replica.control.socket_path import short_name
+from tests.support.timeouts import eventually
+
+BRIEF_SECONDS = 0.2
+"""The deadline for a request that is expected to fail."""
 
 
 class RecordingServer:
@@ -125,14 +130,91 @@ async def test_error_in_a_command_is_reported_and_the_next_command_is_served(ser
     assert await served.ask(Reopen()) == Done()
 
 
-async def test_missing_or_stale_socket_reports_that_no_replica_is_running(tmp_path, monkeypatch):
-    monkeypatch.setattr("cmkms.replica.control.client.TIMEOUT_SECONDS", 0.3)
-    with pytest.raises(UnavailableError, match="no replica is running in this home"):
+def test_missing_socket_reports_that_no_replica_is_running(tmp_path):
+    with pytest.raises(NotRunningError, match="does not exist"):
         call(tmp_path / "@control", Reopen())
+
+
+def test_stale_socket_reports_that_no_replica_is_running(tmp_path):
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(tmp_path / "@control"))
-    with pytest.raises(UnavailableError, match="no replica is running in this home"):
+    os.utime(tmp_path / "@control", (0, 0))
+    with pytest.raises(NotRunningError, match="nothing is listening"):
         call(tmp_path / "@control", Reopen())
+
+
+def test_replica_without_a_socket_counts_as_running_until_it_releases_its_home(tmp_path):
+    home = Home(tmp_path)
+    with HomeLock(home, "cmkms start --id a"), pytest.raises(NoReplyError, match="the replica is running"):
+        call(home.control_socket, Reopen(), BRIEF_SECONDS)
+    with pytest.raises(NotRunningError):
+        call(home.control_socket, Reopen())
+
+
+@pytest.mark.parametrize(
+    ("sent", "reason"), [(b"", "closed the connection without a reply"), (b'{"ok"', "without a complete reply")]
+)
+async def test_closed_connection_is_not_reported_as_another_release(tmp_path, sent, reason):
+    async def hang_up(reader, writer):
+        await reader.readline()
+        writer.write(sent)
+        writer.close()
+
+    async with await asyncio.start_unix_server(hang_up, tmp_path / "@control"):
+        with pytest.raises(NoReplyError, match=f"{reason}; the command may still have taken effect"):
+            await asyncio.to_thread(call, tmp_path / "@control", Reopen())
+
+
+def test_silence_and_then_a_full_backlog_are_reported_as_such(tmp_path):
+    with socket.socket(socket.AF_UNIX) as hung:
+        hung.bind(str(tmp_path / "@control"))
+        hung.listen(0)  # This leaves room for one connection.
+        for reason in ("did not respond in time", "queue of connections is full"):
+            with pytest.raises(NoReplyError, match=reason):
+                call(tmp_path / "@control", Reopen(), BRIEF_SECONDS)
+
+
+async def test_command_waits_its_turn_on_a_busy_socket_and_runs_once(served):
+    others = [await asyncio.open_unix_connection(served.path) for _ in range(server.MAX_CONNECTIONS + 1)]
+    assert b"busy" in await others[-1][0].readline()
+    with pytest.raises(NoReplyError):
+        await asyncio.to_thread(call, served.path, Reopen(), BRIEF_SECONDS)
+
+    answer = asyncio.create_task(served.ask(Reopen()))
+    for _, writer in others:
+        writer.close()
+    assert (await answer, served.asked) == (Done(), [Reopen()])
+
+
+async def test_waiting_clients_share_a_status_without_delaying_other_commands(tmp_path):
+    builds = []
+    is_released = False
+
+    def build_status():
+        builds.append(None)
+        while not is_released:
+            yield
+        return StatusReply(str(len(builds)))
+
+    async def request_status():
+        reader, writer = await asyncio.open_unix_connection(path)
+        writer.write(encode_request(GetStatus()))
+        return reader, writer
+
+    path = tmp_path / "@control"
+    control = ControlServer(path, lambda request: build_status() if request == GetStatus() else Done(), pytest.fail)
+    await control.start()
+    clients = [await request_status()]
+    await eventually(lambda: builds)
+    clients += [await request_status() for _ in range(20)]
+    assert await asyncio.to_thread(call, path, Reopen()) == Done()
+
+    is_released = True
+    documents = [decode_reply(await reader.readline(), StatusReply).document for reader, _ in clients]
+    for _, writer in clients:
+        writer.close()
+    await control.stop()
+    assert documents == ["1", *["2"] * 20]
 
 
 ASK_AS_NOBODY = """
