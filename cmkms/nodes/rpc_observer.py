@@ -30,6 +30,7 @@ from cmkms.nodes.backends import SAMPLES, Backends
 from cmkms.nodes.rpc.commit_dates import CommitDates
 from cmkms.nodes.rpc.endpoint import RpcError, RpcTimeoutError
 from cmkms.nodes.rpc.node_rpc import HANGING_VERSIONS, TIMEOUT_SECONDS, MalformedError, NodeRpc
+from cmkms.nodes.rpc.power_cache import LARGE_SET, PowerCache, Powers
 from cmkms.nodes.rpc.replies import ConsensusState, RoundState, SignedHeader
 from cmkms.problems import Problem, Verbatim, problem_of
 from cmkms.problems.network import EndpointFails
@@ -158,7 +159,10 @@ class RpcObserver:
         self._address = address
         self._addresses = addresses or {address}
         self.backends: Final = Backends(node, self._addresses)
-        self._dates = CommitDates(node)
+        self._sets = PowerCache(node)
+        self._dates = CommitDates(self._sets)
+        self._standstill_power: tuple[int, _Power] | None = None
+        """A halted chain's tip and its voting power, if the validator set is large."""
         self._power: _Power | None = None
         self._power_read_at_block: tuple[int, float | None] | None = None
         """The height and time of the block at which `_power` was determined."""
@@ -195,7 +199,7 @@ class RpcObserver:
         try:
             observed, signed_header = self._observe_blocks(height)
             yield observed
-            blocks = self._classify(observed)
+            blocks = self._classify(observed, signed_header)
             if blocks != observed:
                 yield blocks
             if not blocks.is_own:
@@ -209,7 +213,9 @@ class RpcObserver:
                 yield VoteObservation()  # The endpoint no longer shows where the chain is.
         else:
             self.problem = None
-        self._has_queried_sentry = self.backends.has_sentry
+        # A guard must not refuse a vote before it knows whether the chain needs the key.
+        is_power_pending = blocks is not None and _awaits_power(blocks)
+        self._has_queried_sentry = self.backends.has_sentry and not is_power_pending
         # The exact date may take another request. It comes last, so that it cannot delay the news of a conflicting
         # vote.
         if blocks is not None:
@@ -217,13 +223,13 @@ class RpcObserver:
             if dated != blocks:
                 yield dated
 
-    def _classify(self, observed: ChainObservation) -> ChainObservation:
+    def _classify(self, observed: ChainObservation, signed_header: SignedHeader | None) -> ChainObservation:
         """Add whose node this is, and whether the chain needs the key. Raises `RpcError` if it is another chain."""
         if not signs_for(self._key_id, observed.chain_id):
             raise RpcError(Verbatim(f"{self._node.name} is on chain {self._node.endpoint.quote(observed.chain_id)}"))
         self.backends.classify()
         is_height_undecided = observed.newest < observed.height
-        with_power = self._with_power(observed) if is_height_undecided else observed
+        with_power = self._with_power(observed, signed_header, may_defer=True) if is_height_undecided else observed
         return replace(with_power, is_own=self.backends.is_own_node)
 
     def _show_sentry(self, blocks: ChainObservation) -> Iterator[VoteObservation]:
@@ -250,17 +256,24 @@ class RpcObserver:
 
     def show_own_node(self) -> ChainObservation | None:
         """Observe the latest block of a node known to be the validator's, such as a relay's. Return None on failure."""
-        observed = next(self.show_tip(), None)
-        return None if observed is None else replace(self._with_power(observed), is_own=True, is_from_sentry=False)
+        try:
+            observed, signed_header = self._observe_blocks(None)
+        except RpcError:
+            return None
+        # A relay's report cannot say that the power is unknown, so it may be left out only if the key was not needed.
+        with_power = self._with_power(observed, signed_header, may_defer=self._needs_key is False)
+        return replace(self._with_exact_date(with_power, signed_header), is_own=True, is_from_sentry=False)
 
     def inspect(self, height: int) -> tuple[ChainObservation | None, Problem | None]:
         """Run the queries of `show`, and return the blocks and the problem, if there are any."""
         blocks = [observed for observed in self.show(height) if isinstance(observed, ChainObservation)]
         final_blocks = blocks[-1] if blocks else None
+        if final_blocks is not None and _awaits_power(final_blocks):
+            final_blocks = self._with_power(final_blocks, None, may_defer=False)  # There will be no later query.
         return final_blocks, self.problem
 
     def explain_standstill(self, tip: int) -> Standstill:
-        """Ask why the node has no block after `tip`. This changes only `unreadable`, so any thread may call it."""
+        """Ask why the node has no block after `tip`. This does not affect `show`, so any thread may call it."""
         try:
             status = self._node.status()
             self._check_versions({status.node_info.version, *self.backends.versions})
@@ -270,10 +283,18 @@ class RpcObserver:
             except RpcTimeoutError as error:
                 # A load balancer may have sent this query to the validator's own node.
                 return Standstill(tip, problem_of(error), is_own=is_own or self.backends.has_own_node, is_busy=True)
-            power = self._read_power()
+            power = self._read_standstill_power(tip)
         except RpcError as error:
             return Standstill(tip, problem_of(error))
         return self._describe_standstill(tip, dump, power, is_own=is_own)
+
+    def _read_standstill_power(self, tip: int) -> _Power:
+        """Return the voting power after `tip`. A large set is read only once, since a halt may last for hours."""
+        if self._standstill_power is not None and self._standstill_power[0] == tip:
+            return self._standstill_power[1]
+        power = self._read_power()
+        self._standstill_power = (tip, power) if power.validators > LARGE_SET else None
+        return power
 
     def _describe_standstill(self, tip: int, dump: ConsensusState, power: _Power, *, is_own: bool) -> Standstill:
         """Interpret a node's consensus state: where its peers are, and whether the chain is waiting for our vote."""
@@ -362,17 +383,40 @@ class RpcObserver:
     def _with_exact_date(self, observed: ChainObservation, signed_header: SignedHeader | None) -> ChainObservation:
         return observed if signed_header is None else replace(observed, made=self._dates.read(signed_header))
 
-    def _with_power(self, observed: ChainObservation) -> ChainObservation:
-        """Add whether the validator has a third of the voting power or more, which any block can change."""
+    def _with_power(
+        self, observed: ChainObservation, signed_header: SignedHeader | None, *, may_defer: bool
+    ) -> ChainObservation:
+        """Add whether the validator has a third of the voting power or more, which any block can change.
+
+        `signed_header` is that of the latest block. With `may_defer`, the result stays provisional while a large
+        validator set is being read, so that the votes do not wait for it.
+        """
         block = (observed.newest, observed.newest_at)
         if block != self._power_read_at_block:
-            self._power = self._power_read_at_block = None
-            with suppress(RpcError):
-                self._power = self._read_power()
+            try:
+                power = self._read_next_power(observed, signed_header, may_defer=may_defer)
+            except RpcError:
+                self._power = self._power_read_at_block = None
+            else:
+                if power is None:
+                    return observed
+                self._power = power
                 self._power_read_at_block = block
         return replace(
             observed, needs_key=self._needs_key, is_only_validator=self._is_only_validator, is_provisional=False
         )
+
+    def _read_next_power(
+        self, observed: ChainObservation, signed_header: SignedHeader | None, *, may_defer: bool
+    ) -> _Power | None:
+        """Return the voting power after the latest block, or None if that is deferred. Raises `RpcError`."""
+        if signed_header is None or len(signed_header.commit.signatures) <= LARGE_SET:
+            return self._read_power()
+        next_hash = signed_header.header.next_validators_hash if signed_header.header else ""
+        key = next_hash or f"after {observed.newest} at {observed.newest_at}"
+        read = self._sets.read_briefly if may_defer else self._sets.read
+        powers = read(key, observed.newest + 1)
+        return None if powers is None else self._power_in(powers)
 
     @property
     def _needs_key(self) -> bool | None:
@@ -383,7 +427,9 @@ class RpcObserver:
         return self._power is not None and self._power.is_only_validator
 
     def _read_power(self, height: int = 0) -> _Power:
-        powers = self._node.all_powers(height)
+        return self._power_in(self._node.all_powers(height))
+
+    def _power_in(self, powers: Powers) -> _Power:
         own = max(powers.get(address, 0) for address in tuple(self._addresses))
         return _Power(own, sum(powers.values()), len(powers))
 
@@ -506,6 +552,11 @@ class RpcObserver:
         yield from _votes_matching(re.compile(self._author_pattern), state)
         if state.proposal is not None and _proposer(state) == self._address:
             yield HRS(state.height, max(state.proposal.round, 0), Step.PROPOSE)
+
+
+def _awaits_power(blocks: ChainObservation) -> bool:
+    """Return True if the voting power matters at this height, and a large validator set has yet to arrive."""
+    return blocks.is_provisional and blocks.newest < blocks.height
 
 
 def _latest_due_vote(state: RoundState, power: _Power) -> HRS:

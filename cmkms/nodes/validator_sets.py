@@ -35,11 +35,13 @@ class KeyQuery(NamedTuple):
     """A query for which of a validator's keys is in the validator set.
 
     Attributes:
+        addresses: The addresses of the validator's keys.
         chain_ids: The chain IDs that an endpoint may report.
         height: The node's height, or 0 if it is unknown.
         not_before: The height of the validator's last vote. The set at an earlier height is out of date.
     """
 
+    addresses: Collection[str]
     chain_ids: Collection[str]
     height: int
     not_before: int
@@ -57,7 +59,7 @@ class ValidatorSets:
         self._sources = [_Source(NodeRpc(rpc, patience=0)) for rpc in rpcs]
 
     async def find(self, query: KeyQuery, fatal: Callable[[BaseException], None]) -> Collection[str] | None:
-        """Return the validators' addresses at the query's height, or None if they are unknown.
+        """Return those of the query's addresses that are in the set at its height, or None if that is unknown.
 
         If no endpoint reports that height in time, the most recent set is used. `fatal` receives unexpected errors.
         """
@@ -176,7 +178,7 @@ def _read_set(node: NodeRpc, query: KeyQuery, *, is_on_our_chain: bool) -> _Vali
         while True:
             if height and is_on_our_chain:
                 with suppress(RpcError):
-                    return _ValidatorSet(height, node.powers(_REQUEST_SECONDS, height))
+                    return _ValidatorSet(height, node.find_members(query.addresses, _REQUEST_SECONDS, height))
                 time.sleep(_RETRY_SECONDS)  # The node may be about to receive the block that it needs for that.
             status = node.status(_REQUEST_SECONDS)
             if status.node_info.network not in query.chain_ids:
@@ -185,5 +187,5 @@ def _read_set(node: NodeRpc, query: KeyQuery, *, is_on_our_chain: bool) -> _Vali
             is_on_our_chain = True
             is_within_reach = 0 < height <= node_height + 1  # The height is known, and at most one block ahead.
             if not is_within_reach or time.monotonic() >= deadline:
-                return _ValidatorSet(node_height, node.powers(_REQUEST_SECONDS))
+                return _ValidatorSet(node_height, node.find_members(query.addresses, _REQUEST_SECONDS))
     return None

@@ -16,7 +16,7 @@ from cmkms.core.votes.values import NIL_BLOCK, BlockID, PartSetHeader, SignedMsg
 from cmkms.monitoring.on_chain import HEIGHTS, SEARCHED_COMMITS, Block, Presence, Tip, is_reset
 from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.nodes.rpc.node_rpc import MAX_VALIDATORS, NodeRpc
 from cmkms.nodes.rpc.replies import Commit, CommitSignature
 from cmkms.nodes.rpc.schedule import Poll
 
@@ -26,7 +26,6 @@ _BACKFILL_SECONDS: Final = 1.0
 """How long a poll may spend on older blocks. Activation and the detection of other signers wait for its result."""
 _SET_BLOCKS: Final = 20
 """For how many blocks a validator set is reused if the commits fit it. Its hash changes with every delegation."""
-_MAX_VOTERS: Final = 1000
 _ORDER_BLOCKS: Final = 20
 """How many blocks on either side of a lost turn are compared with the predicted order of proposers."""
 _MAX_ROUNDS: Final = 100
@@ -153,6 +152,11 @@ class BlockReader:
             except RpcError:  # A proxy may not allow this call.
                 return None
         return self._address in self._validator_set.addresses
+
+    @property
+    def validator_count(self) -> int:
+        """The size of the validator set that `was_member` has last read, or 0."""
+        return 0 if self._validator_set is None else len(self._validator_set.addresses)
 
     def find_misses(self, *, is_outside: bool) -> Blocks:
         """Read back through the blocks since the last poll, and decide which absences are misses.
@@ -287,7 +291,7 @@ class BlockReader:
             # A height of 0 means that the response omits it.
             is_final=result.canonical and commit.height in {0, height},
             precommit=None if ours is None else precommit_of(self._chain_id, commit, ours),
-            voters=frozenset(signature.validator_address for signature in present[:_MAX_VOTERS]),
+            voters=frozenset(signature.validator_address for signature in present[:MAX_VALIDATORS]),
             set_hash=header.validators_hash if header else "",
             proposer=header.proposer_address if header else "",
         )

@@ -10,30 +10,29 @@ from itertools import accumulate
 
 from cmkms.monitoring.times import unix
 from cmkms.nodes.rpc.endpoint import RpcError
-from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.nodes.rpc.power_cache import LARGE_SET, PowerCache, SetKey
 from cmkms.nodes.rpc.replies import Commit, SignedHeader
 
 
 class CommitDates:
-    """Dates one node's commits, and remembers the last validator set that this required."""
+    """Dates one node's commits. `sets` holds that node's validator sets."""
 
-    def __init__(self, node: NodeRpc) -> None:
-        self._node = node
-        self._powers: dict[str | int, Mapping[str, int]] = {}
+    def __init__(self, sets: PowerCache) -> None:
+        self._sets = sets
 
     def estimate(self, signed: SignedHeader) -> float | None:
         """Date a commit without a request. If its validator set is not cached, the result is only a lower bound."""
-        return _date(signed.commit, self._powers.get(_cache_key(signed), {}))
+        return _date(signed.commit, self._sets.get(_cache_key(signed)) or {})
 
     def read(self, signed: SignedHeader) -> float | None:
-        """Like `estimate`, but first request the validator set if necessary."""
-        if _cache_key(signed) not in self._powers:
-            with suppress(RpcError):  # A proxy may not allow this call.
-                self._powers = {_cache_key(signed): self._node.all_powers(signed.commit.height)}
+        """Like `estimate`, but first request the validator set if necessary. A large one is not waited for."""
+        read = self._sets.read_briefly if len(signed.commit.signatures) > LARGE_SET else self._sets.read
+        with suppress(RpcError):  # A proxy may not allow this call.
+            read(_cache_key(signed), signed.commit.height)
         return self.estimate(signed)
 
 
-def _cache_key(signed: SignedHeader) -> str | int:
+def _cache_key(signed: SignedHeader) -> SetKey:
     """Return the cache key for a commit's validator set: its hash or, failing that, the height."""
     if signed.header and signed.header.validators_hash:
         return signed.header.validators_hash

@@ -1,7 +1,10 @@
 """A CometBFT RPC client for querying a sentry or the validator's node. Each call has its own limits and result type."""
 
-from collections.abc import Iterable
+import math
+import threading
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import quote
@@ -9,6 +12,7 @@ from urllib.parse import quote
 from msgspec import Raw, Struct, ValidationError
 from msgspec.json import decode
 
+from cmkms.common.background import in_background
 from cmkms.nodes.rpc import replies
 from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS, Endpoint, Limits, RpcError
 from cmkms.problems import Problem
@@ -25,16 +29,25 @@ HANGING_VERSIONS: Final = frozenset({"0.34.28", "0.37.1"})
 
 _SMALL_BYTES: Final = 256 * 1024
 """The size limit for a status, the consensus parameters or an ABCI query, which take about 2 KiB."""
-_LIST_BYTES: Final = 2 * 1024 * 1024
-"""The size limit for a commit or a page of validators. Each validator takes 250 bytes, or 5 KiB if post-quantum."""
-_CONSENSUS_STATE_BYTES: Final = 8 * 1024 * 1024
-"""The size limit for a consensus state without its transactions, enough for 100 rounds of 200 validators."""
+_PAGE_BYTES: Final = 2 * 1024 * 1024
+"""The size limit for a page of validators. Each takes 250 bytes, or 5 KiB if post-quantum."""
+_LIST_BYTES: Final = 8 * 1024 * 1024
+"""The size limit for a commit or a block's results. A commit by `MAX_VALIDATORS` takes up to 4 MB."""
+_CONSENSUS_STATE_BYTES: Final = 48 * 1024 * 1024
+"""The size limit for a consensus state without its blocks' contents, enough for 10 rounds of `MAX_VALIDATORS`."""
 _MAX_OBJECTS: Final = 65_536
-"""Upper bound on JSON objects, since tiny objects expand severalfold when decoded. Each vote string counts as one."""
+"""Upper bound on JSON objects, since tiny objects expand severalfold when decoded."""
 
+MAX_VALIDATORS: Final = 10_000
+"""`MaxVotesCount` in CometBFT's `types/vote_set.go`. A larger set could not commit a block."""
 _PER_PAGE: Final = 100
 """CometBFT's maximum page size for validators (`rpc/core/env.go`)."""
-_MAX_PAGES: Final = 10
+_MAX_PAGES: Final = math.ceil(MAX_VALIDATORS / 30)
+"""Enough pages even if a proxy reduces them to CometBFT's default size."""
+_SEQUENTIAL_PAGES: Final = 4
+"""The most pages after the first that are requested one by one."""
+_CONNECTIONS: Final = 4
+"""The number of connections over which any more pages are spread."""
 _NANOSECONDS: Final = 10**9
 
 _INVALID_PARAMS: Final = Raw(b"-32602")
@@ -91,6 +104,9 @@ class NodeRpc:
     def __init__(self, url: str, patience: float = TIMEOUT_SECONDS, *, keep_alive: bool = False) -> None:
         self.endpoint: Final = Endpoint(url, patience, keep_alive=keep_alive)
         self.name: Final = self.endpoint.name
+        self._clone = partial(NodeRpc, url, patience, keep_alive=True)
+        self._page_of: dict[str, int] = {}
+        """The page on which `find_members` last saw each address."""
         self._working_paths: set[str] = set()
         self._hex_prefix = "0x"
 
@@ -100,27 +116,45 @@ class NodeRpc:
     def commit(self, height: int) -> replies.CommitResult:
         return self._call(f"/commit?height={height}", replies.CommitResult, Limits(_LIST_BYTES, TIMEOUT_SECONDS))
 
-    def powers(self, seconds: float = TIMEOUT_SECONDS, height: int = 0) -> dict[str, int]:
-        """Return each validator's voting power by address, at `height` or by default at the current height.
+    def all_powers(self, height: int = 0, seconds: float = TIMEOUT_SECONDS) -> dict[str, int]:
+        """Return every validator's voting power by address, at `height` or by default at the current height.
 
-        The timeout `seconds` applies to each page.
+        The timeout `seconds` applies to each page. An incomplete set is an error.
         """
-        validators, _ = self._read_validator_pages(seconds, height)
+        validators = self._complete_set(self._read_validator_pages(seconds, height))
         return {address: validator.voting_power for address, validator in validators.items()}
 
-    def all_powers(self, height: int = 0, seconds: float = TIMEOUT_SECONDS) -> dict[str, int]:
-        """Like `powers`, but reject an incomplete set."""
-        return {address: validator.voting_power for address, validator in self._complete_set(height, seconds).items()}
+    def find_members(self, addresses: Collection[str], seconds: float = TIMEOUT_SECONDS, height: int = 0) -> set[str]:
+        """Return those of `addresses` that are in the validator set. If nothing has changed, this takes one request."""
+        known = {address: page for address, page in self._page_of.items() if address in addresses}
+        # A validator has one key in the set at a time, so its others do not matter while that one stays on its page.
+        if len(known) == 1:
+            ((address, page_number),) = known.items()
+            with suppress(_CallFailedError):  # The set may have shrunk.
+                page = self._read_page(page_number, seconds, height)
+                members = _by_address([page]).keys() & addresses
+                if address in members:
+                    return members
+        pages = self._read_validator_pages(seconds, height)
+        found = {
+            address: page_number
+            for page_number, page in enumerate(pages, 1)
+            for address in _by_address([page]).keys() & addresses
+        }
+        if not found and pages[0].total:
+            self._complete_set(pages)  # Only the whole set can show that a key is absent.
+        self._page_of = found
+        return set(found)
 
     def proposers(self, height: int, turns: int) -> list[str]:
         """Predict the proposers of the `turns` heights after `height`, or none if the node omits the priorities.
 
         This follows `IncrementProposerPriority` in CometBFT's `types/validator_set.go`, for an unchanged set.
         """
-        validators = self._complete_set(height)
+        validators = self._complete_set(self._read_validator_pages(TIMEOUT_SECONDS, height))
         priorities = {
             address: validator.proposer_priority
-            for address, validator in validators.items()
+            for address, validator in sorted(validators.items())
             if validator.proposer_priority is not None
         }
         if not priorities:
@@ -130,13 +164,15 @@ class NodeRpc:
         for _ in range(turns):
             for address in priorities:
                 priorities[address] += validators[address].voting_power
-            proposer = max(sorted(priorities), key=priorities.__getitem__)  # The lowest address wins a tie.
+            proposer = max(priorities, key=priorities.__getitem__)  # The lowest address wins a tie.
             priorities[proposer] -= total_power
             proposers.append(proposer)
         return proposers
 
-    def _complete_set(self, height: int, seconds: float = TIMEOUT_SECONDS) -> dict[str, replies.Validator]:
-        validators, total = self._read_validator_pages(seconds, height)
+    def _complete_set(self, pages: Sequence[replies.ValidatorsPage]) -> dict[str, replies.Validator]:
+        """Return the validators on these pages by address, or raise `RpcError` if any are missing."""
+        validators = _by_address(pages)
+        total = max(page.total for page in pages)
         if not validators or len(validators) < total:
             raise RpcError(
                 EndpointFails.of(
@@ -145,27 +181,58 @@ class NodeRpc:
             )
         return validators
 
-    def _read_validator_pages(self, seconds: float, height: int) -> tuple[dict[str, replies.Validator], int]:
-        """Return the validators from up to `_MAX_PAGES` pages, and the number that the node reports."""
-        height_parameter = f"&height={height}" if height else ""
-        validators = dict[str, replies.Validator]()
-        total = 0
-        for page_number in range(1, _MAX_PAGES + 1):
-            target = f"/validators?page={page_number}&per_page={_PER_PAGE}{height_parameter}"
+    def _read_validator_pages(self, seconds: float, height: int) -> list[replies.ValidatorsPage]:
+        """Return the pages of the validator set, in order. The timeout `seconds` applies to each."""
+        try:
+            first = self._read_page(1, seconds, height)
+        except _CallFailedError:
+            # The call may have failed because the chain has no block yet.
+            initial = self._initial_validators(seconds)
+            if not initial:
+                raise
+            return [replies.ValidatorsPage(initial, total=len(initial))]
+        page_count = math.ceil(first.total / len(first.validators)) if first.validators else 1
+        numbers = range(2, min(page_count, _MAX_PAGES) + 1)
+        if len(numbers) <= _SEQUENTIAL_PAGES:
+            return [first, *(self._read_page(number, seconds, height) for number in numbers)]
+        # So many requests may span several blocks, each of which can reorder the set, so name the first page's height.
+        return [first, *self._read_pages_concurrently(numbers, seconds, height or first.block_height)]
+
+    def _read_pages_concurrently(
+        self, numbers: Sequence[int], seconds: float, height: int
+    ) -> list[replies.ValidatorsPage]:
+        """Read pages over `_CONNECTIONS` connections, and stop at the first failure."""
+        pages = dict[int, replies.ValidatorsPage]()
+        has_failed = threading.Event()
+
+        def read_share(share: Sequence[int]) -> None:
+            client = self._clone()
             try:
-                page = self._call(target, replies.ValidatorsPage, Limits(_LIST_BYTES, seconds))
-            except _CallFailedError:
-                # The call may have failed because the chain has no block yet.
-                initial = self._initial_validators(seconds)
-                if not initial:
-                    raise
-                page = replies.ValidatorsPage(initial, total=len(initial))
-            validators |= {validator.address.upper(): validator for validator in page.validators}
-            total = max(total, page.total)
-            expected_count = min(page.total, _MAX_PAGES * _PER_PAGE)
-            if not page.validators or len(validators) >= expected_count:
-                break
-        return validators, total
+                for number in share:
+                    if not has_failed.is_set():
+                        pages[number] = client._read_page(number, seconds, height)  # noqa: SLF001 - our own clone
+            except RpcError:
+                has_failed.set()
+                raise
+            finally:
+                client.endpoint.disconnect()
+
+        shares = (numbers[offset::_CONNECTIONS] for offset in range(_CONNECTIONS))
+        readers = [in_background("rpc", partial(read_share, share)) for share in shares]
+        for reader in readers:
+            reader.result()
+        return [pages[number] for number in numbers]
+
+    def _read_page(self, number: int, seconds: float, height: int) -> replies.ValidatorsPage:
+        height_parameter = f"&height={height}" if height else ""
+        target = f"/validators?page={number}&per_page={_PER_PAGE}{height_parameter}"
+        page = self._call(target, replies.ValidatorsPage, Limits(_PAGE_BYTES, seconds))
+        if page.total > MAX_VALIDATORS:
+            reason = f"it reports {page.total:,} validators, but CometBFT allows at most {MAX_VALIDATORS:,}"
+            raise RpcError(EndpointFails.of(self.name, reason, CHECK_ADDRESS))
+        if number > 1 and len(page.validators) > _PER_PAGE:
+            raise self.malformed("/validators")  # Many such pages could exhaust our memory.
+        return page
 
     def _initial_validators(self, seconds: float) -> list[replies.Validator]:
         """Return the validator set from the consensus state if the chain has no block yet, or else an empty list.
@@ -184,13 +251,13 @@ class NodeRpc:
 
     def adds_validator(self, height: int, pub_key: bytes) -> bool:
         """Return True if the block at `height` gives this key voting power, which takes effect two blocks later."""
-        limits = Limits(_CONSENSUS_STATE_BYTES, TIMEOUT_SECONDS)
+        limits = Limits(_LIST_BYTES, TIMEOUT_SECONDS)
         updates = self._call(f"/block_results?height={height}", replies.BlockResults, limits).validator_updates
         return any(update.power and update.has_key(pub_key) for update in updates or ())
 
     def consensus_state(self, idle_seconds: float = TIMEOUT_SECONDS) -> replies.ConsensusState:
         """Return the votes at the node's height and its peers' heights. `/consensus_state` would omit the latter."""
-        limits = Limits(_CONSENSUS_STATE_BYTES, _CONSENSUS_STATE_SECONDS, idle_seconds, replies.without_transactions)
+        limits = Limits(_CONSENSUS_STATE_BYTES, _CONSENSUS_STATE_SECONDS, idle_seconds, replies.without_block_contents)
         return self._call("/dump_consensus_state", replies.ConsensusState, limits)
 
     def evidence_params(self) -> replies.EvidenceParams:
@@ -236,7 +303,8 @@ class NodeRpc:
         """Request `target` and decode its result. Raises `RpcError` for a JSON-RPC error or a malformed response."""
         call = target.partition("?")[0]
         status, body = self.endpoint.get(target, limits, retry=retry)
-        is_safe_to_decode = body.count(b"{") <= _MAX_OBJECTS
+        # The text of a vote has a brace too, but is not an object.
+        is_safe_to_decode = body.count(b"{") - body.count(b'"Vote{') <= _MAX_OBJECTS
         if is_safe_to_decode:
             with suppress(ValueError, RecursionError):  # A body that cannot be decoded is reported below.
                 envelope = decode(body, type=_Envelope)
@@ -254,6 +322,10 @@ class NodeRpc:
         error_type = _InvalidParamsError if error.code == _INVALID_PARAMS else _CallFailedError
         reason = self.endpoint.quote(error.data or error.message)
         return error_type(EndpointFails.of(self.name, f"{call} failed with {reason}", "see the node's log"))
+
+
+def _by_address(pages: Iterable[replies.ValidatorsPage]) -> dict[str, replies.Validator]:
+    return {validator.address.upper(): validator for page in pages for validator in page.validators}
 
 
 def _decode_result[Result](envelope: _Envelope, body: bytearray, result_type: type[Result]) -> Result:

@@ -106,6 +106,7 @@ class Header(Struct):
     """A block's header."""
 
     validators_hash: _Short = ""
+    next_validators_hash: _Short = ""
     proposer_address: _Short = ""
 
 
@@ -139,6 +140,7 @@ class ValidatorsPage(Struct):
 
     validators: list[Validator]
     total: _Count
+    block_height: _Count = 0
 
 
 class EvidenceParams(Struct):
@@ -283,16 +285,17 @@ def with_cometbft_names(body: bytes) -> bytes:
     return body
 
 
-_TRANSACTIONS: Final = re.compile(rb'"txs" ?: ?\[')
-_OVERLAP: Final = len(b'"txs" : ')
-"""Maximum length of a partial match of the `txs` pattern at the end of a chunk."""
+_BLOCK_CONTENTS: Final = re.compile(rb'"(?:txs|signatures)" ?: ?\[')
+_OVERLAP: Final = len(b'"signatures" : ')
+"""Maximum length of a partial match of that pattern at the end of a chunk."""
 
 
-def without_transactions(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Empty every `txs` array in a JSON stream.
+def without_block_contents(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Empty every `txs` and `signatures` array in a JSON stream.
 
-    A consensus state contains the block up to three times, so a 21 MiB block yields an 84 MiB response. Transactions
-    are base64, which never contains `]`, and JSON escapes quotes inside strings, so the pattern can only match a key.
+    A consensus state contains the block up to three times, so a 21 MiB block yields an 84 MiB response. Neither
+    array can contain `]`, and JSON escapes quotes inside strings, so the pattern can only match a key. The signatures
+    are those of the previous block's commit, and not the votes at this height.
     """
     pending = b""
     is_inside_array = False
@@ -303,7 +306,7 @@ def without_transactions(chunks: Iterable[bytes]) -> Iterator[bytes]:
                 _, bracket, rest = pending.partition(b"]")
                 pending = bracket + rest
                 is_inside_array = not bracket
-            array_start = _TRANSACTIONS.search(pending)
+            array_start = _BLOCK_CONTENTS.search(pending)
             if not array_start:
                 break
             yield pending[: array_start.end()]

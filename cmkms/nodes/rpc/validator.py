@@ -13,6 +13,7 @@ from cmkms.nodes.rpc import slashing
 from cmkms.nodes.rpc.block_reader import BlockReader, Blocks, Precommit
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.nodes.rpc.power_cache import LARGE_SET
 from cmkms.nodes.rpc.replies import SyncInfo
 from cmkms.nodes.rpc.schedule import Poll
 from cmkms.problems import Hinted, Problem, problem_of
@@ -160,15 +161,16 @@ class ValidatorReader:
         """Return True if the key is outside the validator set.
 
         Except in a thorough poll, the cached set of the previous block is enough if it agrees with the last jail
-        status. That saves a request per block while the validator is down or jailed.
+        status. That saves a request per block while the validator is down or jailed. A large set is too expensive to
+        read for every block, so the cached one is also enough to show that the key is still outside it.
         """
         if Poll.THOROUGH not in poll:
             was_member = self.blocks.was_member(tip - 1)
             if was_member is True and not self._last_report.is_jailed:
                 return False
-            if was_member is False and self._last_report.is_jailed:
+            if was_member is False and (self._last_report.is_jailed or self.blocks.validator_count > LARGE_SET):
                 return True
-        return self._address not in self._node.powers()
+        return not self._node.find_members({self._address})
 
     def _with_slashing(self, report: OnChain, block_time: float) -> OnChain:
         """Add the jail status and missed blocks. A query that fails leaves only its own part of the report unknown."""

@@ -8,6 +8,7 @@ from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.rpc.commit_dates import CommitDates
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
+from cmkms.nodes.rpc.power_cache import PowerCache
 from cmkms.nodes.rpc.replies import Commit, CommitSignature, Header, SignedHeader
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.fake_rpc import NodeState, commit_entry, serve
@@ -53,19 +54,19 @@ def signed(times, height=9, set_hash=""):
     ],
 )
 def test_date_is_the_weighted_median_or_else_the_earliest_time(powers, times, expected):
-    assert CommitDates(Node(powers)).read(signed(times)) == START + expected
+    assert CommitDates(PowerCache(Node(powers))).read(signed(times)) == START + expected
 
 
 def test_signature_without_an_address_has_an_unknown_power():
     header = signed([HOUR])
     header.commit.signatures.append(CommitSignature(2, None, rfc3339(START)))
-    assert CommitDates(Node([1])).read(header) == START
+    assert CommitDates(PowerCache(Node([1]))).read(header) == START
 
 
 @given(st.lists(st.tuples(st.integers(1, 100), st.integers(0, HOUR)), min_size=1, max_size=12))
 def test_date_is_a_signers_time_that_less_than_half_of_the_power_precedes(votes):
     powers, times = zip(*votes, strict=True)
-    dates = CommitDates(Node(powers))
+    dates = CommitDates(PowerCache(Node(powers)))
     estimate = dates.estimate(signed(times)) - START
     date = dates.read(signed(times)) - START
     assert estimate <= date
@@ -75,7 +76,7 @@ def test_date_is_a_signers_time_that_less_than_half_of_the_power_precedes(votes)
 
 
 def test_each_validator_set_is_requested_once_and_at_its_own_height():
-    dates = CommitDates(node := Node([1]))
+    dates = CommitDates(PowerCache(node := Node([1])))
     for height, set_hash in [(1, "A"), (2, "A"), (3, "B"), (4, ""), (4, ""), (5, "")]:
         dates.read(signed([0], height, set_hash))
     assert node.asked == [1, 3, 4, 5]

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from cmkms.core.votes.hrs import MAX_HEIGHT
 from cmkms.nodes.rpc.endpoint import RpcError
 from cmkms.nodes.rpc.node_rpc import NodeRpc
-from cmkms.nodes.rpc.replies import without_transactions
+from cmkms.nodes.rpc.replies import without_block_contents
 from cmkms.nodes.rpc_observer import RpcObserver
 from tests.support.certificates import certify
 from tests.support.operator import Operator
@@ -148,7 +148,7 @@ def test_response_with_too_many_objects_is_not_decoded():
 )
 def test_only_transactions_are_dropped_regardless_of_chunk_boundaries(blocks, size, indent):
     text = json.dumps([{"memo": memo, "txs": txs, "votes": [memo]} for txs, memo in blocks], indent=indent).encode()
-    kept = b"".join(without_transactions(text[start : start + size] for start in range(0, len(text), size)))
+    kept = b"".join(without_block_contents(text[start : start + size] for start in range(0, len(text), size)))
     assert json.loads(kept) == [{"memo": memo, "txs": [], "votes": [memo]} for _, memo in blocks]
 
 
