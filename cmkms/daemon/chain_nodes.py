@@ -64,6 +64,7 @@ class _RequestRecorder:
         self._request_log = services.request_log
         self._recent = services.recent
         self.raw_bytes = services.request_log.raw_bytes
+        self.held_seconds = services.recent.held_seconds
         self.refusals: Final = Counter[str]()
 
     def signed(self, event: SignEvent) -> None:
@@ -146,6 +147,7 @@ class ChainNodes:
             key.observe_relay,
             standing,
             lambda: key.roster,
+            lambda: key.rpc.own_node_versions,
         )
 
     def refusals(self, key: OpenKey) -> dict[str, int]:

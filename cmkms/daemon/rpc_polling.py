@@ -148,6 +148,10 @@ class PolledNodes:
         return bool(self._polled) and all(node.is_own for node in self._polled)
 
     @property
+    def own_node_versions(self) -> Collection[str]:
+        return {version for node in self._polled for version in node.backends.own_versions}
+
+    @property
     def identifying(self) -> Sequence[str]:
         return [node.name for node in self._polled if node.is_identifying]
 
@@ -190,6 +194,7 @@ class _PolledNode:
         self._listener = listener
         self.reader: Final = ValidatorReader(self._keep_alive_node, key_id, address)
         self._observer = RpcObserver(node, key_id, address, addresses)
+        self.backends: Final = self._observer.backends
         self._loop = asyncio.get_running_loop()
         self._queried_height = 0
         """The height whose votes are wanted, or 0 if only the tip is."""

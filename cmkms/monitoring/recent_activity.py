@@ -43,8 +43,10 @@ _ONGOING_SECONDS: Final = 1.5 * _REPORT_SECONDS
 _REPORTED_SECONDS: Final = 0.001
 """Shorter spans are not worth reporting to the peers."""
 _ALL_CHAINS: Final = ChainId("")
-_DELIBERATE_STAGES: Final = frozenset({Stage.VERIFICATION, Stage.MEMBERSHIP})
+_DELIBERATE_STAGES: Final = frozenset({Stage.VERIFICATION, Stage.MEMBERSHIP, Stage.CUSTODY})
 """The stages in which a vote is held back for safety."""
+_FAULT_STAGES: Final = frozenset({Stage.FAILED_DISK, Stage.KEY_STORE, Stage.DISK, Stage.QUORUM, Stage.GUARDS})
+"""The stages that are never part of a wait for another node."""
 
 
 class RecentActivity:
@@ -229,10 +231,26 @@ class RecentActivity:
 
     def was_held_on_purpose(self, event: SignEvent) -> bool:
         """Return True if a slow request that has just ended was waiting by design, and not for a slow component."""
-        if len(self.directory.nodes(event.chain_id)) > 1 and self._has_awaited_other_node(event):
-            return True
+        held_seconds = self.held_seconds(event)
+        return held_seconds > 0 and event.seconds - held_seconds < STALL_SECONDS
+
+    def held_seconds(self, event: SignEvent) -> float:
+        """Return how much of the node's wait was by design, for a request that has just ended and is not recorded yet.
+
+        That includes any earlier attempts on which the node gave up.
+        """
+        now = self.clock()
+        waited = max(event.seconds, now - self.requests.unanswered_since(event.chain_id, now))
+        if waited < STALL_SECONDS:
+            return 0.0
         stall = self.stall(event.chain_id)
-        return stall is not None and stall.stage in _DELIBERATE_STAGES
+        if stall is not None and stall.stage in _DELIBERATE_STAGES:
+            return waited
+        if len(self.directory.nodes(event.chain_id)) > 1 and self._has_awaited_other_node(event):
+            request = CompletedRequest(now, self._me, event, waited)
+            stages = self.evidence(event.chain_id).timeline_of(request).seconds
+            return max(0.0, event.seconds - sum(stages.get(stage, 0.0) for stage in _FAULT_STAGES))
+        return 0.0
 
     def _has_awaited_other_node(self, event: SignEvent) -> bool:
         """Return True if the leader's wait for a better request (`signing/voting_nodes.py`) explains a delay.

@@ -105,6 +105,10 @@ class Backends:
         return {backend.version for backend in tuple(self._by_id.values())}  # Another thread may be sampling.
 
     @property
+    def own_versions(self) -> set[str]:
+        return {backend.version for backend in tuple(self._by_id.values()) if self._is_own(backend)}
+
+    @property
     def has_sentry(self) -> bool:
         """Whether any backend uses none of the validator's keys. A backend still counts while it is down."""
         return not all(map(self._is_own, self._by_id.values()))

@@ -26,7 +26,14 @@ from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKi
 from cmkms.nodes.reply import ERROR_CODE
 from cmkms.nodes.request_timing import RequestTiming
 from cmkms.privval.errors import HandshakeError, RequestKind, WrongNodeError
-from cmkms.privval.messages import PingRequest, Request, encode_error_response, encode_ping_response
+from cmkms.privval.messages import (
+    COMMON_RESPONSE_BYTES,
+    MAX_RESPONSE_BYTES,
+    PingRequest,
+    Request,
+    encode_error_response,
+    encode_ping_response,
+)
 from cmkms.privval.noise import NoiseConnection, peer_id
 from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import (
@@ -54,6 +61,8 @@ MAX_RELAY_BACKLOG: Final = 1024
 """The same for a relay, which goes on with another replica's responses while this one is slow."""
 _MAX_QUEUED_BYTES: Final = 8 * 1024 * 1024
 """Upper bound on the data that arrives while any request is queued."""
+_MAX_UNSENT_BYTES: Final = MAX_RESPONSE_BYTES + 64 * 1024
+"""Upper bound on the unread responses of a node that is sent large ones, which fits the largest when encrypted."""
 
 _OPTIONS: Final = (
     # Close with RST, because after a FIN the node keeps the dead connection and wastes a 0.1 s retry on it. Set this up
@@ -142,6 +151,8 @@ class NodeConnection(asyncio.Protocol):
         """The request that is awaiting a response, or None."""
         self._received_at = 0.0
         """When data last arrived, by `perf_counter`, or 0 if none has. `_last_data_at` uses the event loop's clock."""
+        self._asked_at = 0.0
+        """`_received_at` as of the latest request. A relay may send pings while that request is pending."""
         self._timing = RequestTiming(time.time() - time.monotonic())
         self._timer: asyncio.TimerHandle | None = None
         self._last_data_at = 0.0
@@ -334,10 +345,13 @@ class NodeConnection(asyncio.Protocol):
                 is_supported = isinstance(kind, RequestKind)
                 self._report_refusal(RejectedBecause.UNDECODABLE.value if is_supported else "unsupported", reason)
             case _:
+                self._asked_at = self._received_at
                 self._timing.received(request, time.monotonic())
                 self._serve(request)
 
     def _send_message(self, message: bytes) -> None:
+        if len(message) > COMMON_RESPONSE_BYTES and self._transport is not None:
+            self._transport.set_write_buffer_limits(high=_MAX_UNSENT_BYTES)
         self._write(self._session.reply(message))
         self._timing.responded(time.monotonic())
 

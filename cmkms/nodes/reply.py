@@ -11,6 +11,7 @@ from cmkms.core.votes.signbytes import parse_sign_bytes
 from cmkms.core.votes.values import Proposal, SignedMsgType, Vote
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
+    COMMON_RESPONSE_BYTES,
     SignProposalRequest,
     SignVoteRequest,
     encode_error_response,
@@ -33,8 +34,16 @@ _MAX_SHOWN_CHAIN_ID: Final = 50
 _STEPS: Final[dict[SignKind, int]] = {"proposal": 1, "prevote": 2, "precommit": 3}
 
 
-def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: bytes, answer: Answer) -> bytes:
-    """Encode the response to a request with these sign-bytes, without a length prefix."""
+def encode_answer(
+    request: SignVoteRequest | SignProposalRequest,
+    sign_bytes: bytes,
+    answer: Answer,
+    limit: int = COMMON_RESPONSE_BYTES,
+) -> bytes:
+    """Encode the response to a request with these sign-bytes, without a length prefix.
+
+    Every signed vote takes this path, wherever its signature came from. It echoes its extension within `limit` bytes.
+    """
     if isinstance(answer, Rejected):
         kind = RequestKind.SIGN_VOTE if isinstance(request, SignVoteRequest) else RequestKind.SIGN_PROPOSAL
         code = OTHER_NODE_CODE if answer.because is RejectedBecause.OTHER_NODE else ERROR_CODE
@@ -44,7 +53,7 @@ def encode_answer(request: SignVoteRequest | SignProposalRequest, sign_bytes: by
     vote = request.vote
     if answer.sign_bytes != sign_bytes:  # The same vote was signed with another timestamp, which the node must adopt.
         vote = replace(vote, timestamp=parse_sign_bytes(answer.sign_bytes).timestamp)
-    return encode_signed_vote_response(request, vote, answer.signature, answer.extension_signature)
+    return encode_signed_vote_response(request, vote, answer.signature, answer.extension_signature, limit)
 
 
 def describe_wrong_chain(chain_id: str, served: str) -> str:

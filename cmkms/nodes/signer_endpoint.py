@@ -25,11 +25,13 @@ from cmkms.nodes.key_choice import KeyChoice, KeyStanding, named_key
 from cmkms.nodes.known_relays import KnownRelays
 from cmkms.nodes.node_progress import NodeProgress
 from cmkms.nodes.reply import ERROR_CODE, describe_wrong_chain, encode_answer, sign_event
+from cmkms.nodes.response_limit import response_limit
 from cmkms.nodes.rpc_observer import unpack
 from cmkms.nodes.validator_sets import KeyQuery, ValidatorSets
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.memberships import KeyMembership
 from cmkms.privval.messages import (
+    COMMON_RESPONSE_BYTES,
     PingRequest,
     PubKeyRequest,
     Request,
@@ -40,6 +42,7 @@ from cmkms.privval.messages import (
     encode_ping_response,
     encode_pub_key_response,
     encode_signed_raw_bytes_response,
+    with_held_seconds,
 )
 from cmkms.problems.network import OldMembership
 from cmkms.signing.answers import UNSIGNABLE, Answer, RejectedBecause
@@ -53,6 +56,9 @@ class RequestObserver(Protocol):
 
     def signed(self, event: SignEvent) -> None:
         """Record a sign request that was either answered or abandoned by its node."""
+
+    def held_seconds(self, event: SignEvent) -> float:
+        """Return how much of the node's wait for a request that has just ended was deliberate."""
 
     def raw_bytes(self, event: RawBytesEvent) -> None:
         """Record a raw bytes request that was either answered or abandoned by its node."""
@@ -69,6 +75,8 @@ class SigningContext(Struct, frozen=True):
     """Receives the chain state from the node behind a relay."""
     standing: Callable[[], KeyStanding]
     roster: Callable[[], Roster | None]
+    node_versions: Callable[[], Collection[str]]
+    """Returns the CometBFT versions that the validator's own nodes have reported, if any of them is in `rpc`."""
 
 
 class ChainKeys:
@@ -159,6 +167,8 @@ class SignerEndpoint(NodeConnection):
         self._current_key = self._keys.all[0]
         """The key that signs the pending request."""
         self._progress = NodeProgress()
+        self._lookup_seconds = 0.0
+        """How long the latest request has waited for the validator set."""
         self.newer_memberships: tuple[KeyMembership, ...] = ()
         """The memberships that this replica must reach to be used, according to the relay's latest ping."""
 
@@ -182,6 +192,7 @@ class SignerEndpoint(NodeConnection):
             if not is_connection_open:
                 return
         self._progress.follow(request)
+        self._lookup_seconds = 0.0
         if named_address := named_key(request):
             self._key_choice.address = named_address.hex().upper()
         self._current_key = self._key_of(self._key_choice.address)
@@ -249,9 +260,12 @@ class SignerEndpoint(NodeConnection):
 
         async def look_up_and_proceed() -> None:
             last_vote_height = max((signing.standing().height for signing in self._keys.all), default=0)
-            query = KeyQuery(self._current_key.signer.chain_ids, self._progress.height, not_before=last_vote_height)
+            addresses = {signing.key.address for signing in self._keys.all}
+            chain_ids = self._current_key.signer.chain_ids
+            query = KeyQuery(addresses, chain_ids, self._progress.height, not_before=last_vote_height)
             validators = await self._keys.validators.find(query, self._caller.fatal)
             if self._pending is request:  # Otherwise, the node has disconnected.
+                self._lookup_seconds = time.perf_counter() - self._asked_at
                 standings = [signing.standing() for signing in self._keys.all]
                 self._key_choice.choose(standings, validators, self._progress)
                 self._current_key = self._key_of(self._key_choice.address)
@@ -320,16 +334,29 @@ class SignerEndpoint(NodeConnection):
         else:
             answer = encode_pub_key_response(self._current_key.key.type_name, self._current_key.key.pub_key)
             self._keys.log_if_changed(self.chain_id, self._name, self._current_key.key.address)
-        self._send_message(answer)
+        self._send_message(with_held_seconds(answer, self._lookup_seconds) if self.relay else answer)
 
     def _send_answer(self, request: SignVoteRequest | SignProposalRequest, answer: Answer) -> None:
         pending = self._pending
         if not isinstance(pending, PendingRequest) or pending.request is not request:
             raise BrokenInvariantError("received an answer to a request that is not pending")
-        self._answer_pending(encode_answer(request, pending.sign_bytes, answer))
+        self._answer_pending(self._encode_for_relay(pending, answer) if self.relay else self._encode(pending, answer))
         # The loop sends the response before it runs this callback, so the node never waits for logging.
         self._loop.call_soon(self._current_key.observer.signed, self._sign_event(pending, answer))
         self._handle_queued()
+
+    def _encode(self, pending: PendingRequest, answer: Answer) -> bytes:
+        request = pending.request
+        limit = COMMON_RESPONSE_BYTES
+        if isinstance(request, SignVoteRequest) and request.vote.extension:
+            limit = response_limit(self.address.scheme, self._current_key.node_versions())
+        return encode_answer(request, pending.sign_bytes, answer, limit)
+
+    def _encode_for_relay(self, pending: PendingRequest, answer: Answer) -> bytes:
+        """Encode a response with any deliberate wait, and without the extension, which the relay adds for its node."""
+        response = encode_answer(pending.request, pending.sign_bytes, answer, limit=0)
+        held_seconds = self._current_key.observer.held_seconds(self._sign_event(pending, answer))
+        return with_held_seconds(response, max(held_seconds, self._lookup_seconds + pending.held_seconds))
 
     def _sign_raw_bytes(self, request: SignRawBytesRequest) -> None:
         """Sign raw bytes, and respond once the signature is ready. With key shares or a device, that happens later."""
@@ -355,12 +382,12 @@ class SignerEndpoint(NodeConnection):
             refuse(str(error))
 
     def _report_raw_bytes(self, request: SignRawBytesRequest, result: RawBytesResult, detail: str = "") -> None:
-        seconds = time.perf_counter() - self._received_at
+        seconds = time.perf_counter() - self._asked_at
         # The node chooses this ID, so report it only if it is one of the configured ones.
         unique_id = request.unique_id if request.unique_id in self._current_key.raw_bytes.ids else ""
         event = RawBytesEvent(self.chain_id, unique_id, len(request.raw_bytes), self._name, result, detail, seconds)
         self._loop.call_soon(self._current_key.observer.raw_bytes, event)
 
     def _sign_event(self, pending: PendingRequest, answer: Answer | None) -> SignEvent:
-        seconds = time.perf_counter() - self._received_at
+        seconds = time.perf_counter() - self._asked_at
         return sign_event(pending.request, answer, self.chain_id, self._name, seconds)

@@ -47,8 +47,16 @@ from cmkms.privval.memberships import KeyMembership, decode_memberships, encode_
 from cmkms.privval.message_reader import delimit
 from cmkms.privval.pb import privval_pb2, types_pb2
 
+COMMON_RESPONSE_BYTES = 10 * 1024
+"""The largest response that every node reads, not counting its length prefix.
+
+It is `maxRemoteSignerMsgSize` in `privval/signer_endpoint.go`, for all transports, up to v0.39 and in v1, Sei and Gno.
+"""
+MAX_RESPONSE_BYTES = 1024 * 1024 + 2 * 3309 + 1024
+"""The same limit from v0.40: the largest extension, two ML-DSA signatures and the other fields."""
+
 MAX_DESCRIPTION_BYTES = 200
-"""Upper bound on an error description in UTF-8. Nodes up to v0.39 cannot read responses over 10 KiB."""
+"""Upper bound on an error description in UTF-8, which keeps the response well within a node's limit."""
 
 MAX_UNIQUE_ID_BYTES = 100
 """Upper bound on the unique ID of a raw bytes request. Celestia's are at most 21 bytes."""
@@ -87,6 +95,10 @@ NOT_LISTED_MESSAGE = chunk_field(1006, b"not listed")
 Its field number is even, unlike a request's. A signer that does not know it therefore closes the connection, whereas it
 would take any request, even an unknown one, as evidence that it is serving the node.
 """
+_HELD = 1008
+"""The field of a response's `Message` that tells a relay for how many milliseconds the request was held on purpose."""
+_HELD_BYTES = 4
+_MAX_HELD_MILLISECONDS = 256**_HELD_BYTES - 1
 MAX_CHAIN_STATE_BYTES = 1024
 """Upper bound on the encoded chain state, which is a few numbers and a chain ID."""
 _REPLICA_ID = re.compile(rb"[A-Za-z0-9._-]{1,32}")
@@ -408,15 +420,24 @@ def encode_request(request: Request) -> bytes:
 
 
 def encode_signed_vote_response(
-    request: SignVoteRequest, vote: Vote, signature: bytes, extension_signature: bytes
+    request: SignVoteRequest, vote: Vote, signature: bytes, extension_signature: bytes, limit: int
 ) -> bytes:
-    """Encode a signed vote, omitting its extension, which can be 1 MiB and which the node does not read.
+    """Encode a signed vote, with its extension unless the response would then be longer than `limit` bytes.
 
-    `vote` is the requested vote, possibly with an earlier timestamp.
+    `vote` is the requested vote, possibly with an earlier timestamp. A node may compare the extension with its own, but
+    no release so far needs it.
     """
-    signatures = chunk_field(8, signature) + chunk_field(10, extension_signature)
-    signed = _vote_bytes(vote, _voter_bytes(request) + signatures)
-    return message_field(_SIGN_VOTE + 1, message_field(1, signed))  # A response's field follows its request's.
+
+    def encode(extension: bytes) -> bytes:
+        signed_fields = chunk_field(8, signature) + chunk_field(9, extension) + chunk_field(10, extension_signature)
+        signed = _vote_bytes(vote, _voter_bytes(request) + signed_fields)
+        return message_field(_SIGN_VOTE + 1, message_field(1, signed))  # A response's field follows its request's.
+
+    if 0 < len(vote.extension) < limit:
+        with_extension = encode(vote.extension)
+        if len(with_extension) <= limit:
+            return with_extension
+    return encode(b"")
 
 
 def encode_signed_proposal_response(proposal: Proposal, signature: bytes) -> bytes:
@@ -495,6 +516,21 @@ def decode_response(kind: RequestKind, message: bytes) -> Response:
             return Response(pub_key=getattr(response.pub_key, key_field) if key_field else b"")
         case RequestKind.PING:
             return Response(memberships=decode_memberships(response.memberships))
+
+
+def with_held_seconds(response: bytes, seconds: float) -> bytes:
+    """Add to a response for a relay how long its request was held on purpose."""
+    milliseconds = min(round(seconds * 1000), _MAX_HELD_MILLISECONDS)
+    return response + chunk_field(_HELD, milliseconds.to_bytes(_HELD_BYTES) if milliseconds else b"")
+
+
+def read_held_seconds(response: bytes) -> float:
+    """Return what `with_held_seconds` has added to a response, or 0 if that is missing or malformed."""
+    try:
+        milliseconds = _bytes_fields(response).get(_HELD, b"")
+    except WireFormatError:
+        return 0.0
+    return int.from_bytes(milliseconds[:_HELD_BYTES]) / 1000
 
 
 def _bytes_fields(message: bytes) -> dict[int, bytes]:

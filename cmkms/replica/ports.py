@@ -3,7 +3,7 @@
 The daemon supplies real implementations and the simulator supplies fakes. Both pass them to `assembly.build_replica`.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -179,6 +179,10 @@ class RpcNodes(Protocol):
     @property
     def are_all_own(self) -> bool:
         """Whether there are endpoints, and each has shown that it is the validator's own node."""
+
+    @property
+    def own_node_versions(self) -> Collection[str]:
+        """The CometBFT versions that the validator's own nodes have last reported, if any endpoint leads to one."""
 
     @property
     def reports(self) -> Mapping[str, OnChain]:

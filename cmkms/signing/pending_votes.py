@@ -64,6 +64,8 @@ class PendingRequest(Struct, eq=False):
     route: ViaPeer | None = None
     forward_ids: list[int] = field(default_factory=list)
     ticks: int = 0
+    held_seconds: float = 0.0
+    """How long the local arbiter has made it wait. Only monitoring uses this."""
     stage: Stage | None = None
     """What it has been waiting for since the monotonic time `stage_since`. Only monitoring uses this."""
     stage_since: float = 0.0

@@ -18,6 +18,7 @@ from cmkms.keys.types import type_of
 from cmkms.nodes.reply import ERROR_CODE, OTHER_NODE_CODE, encode_answer
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
+    COMMON_RESPONSE_BYTES,
     PingRequest,
     PubKeyRequest,
     Request,
@@ -81,8 +82,10 @@ def read_pub_key(message: bytes) -> ValidatorKey | None:
     return None
 
 
-def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | ReplicaRefusal:
-    """Verify a replica's response, and return its refusal or the message for the node.
+def read_answer(
+    request: Request, message: bytes, key: ValidatorKey, limit: int = COMMON_RESPONSE_BYTES
+) -> bytes | ReplicaRefusal:
+    """Verify a replica's response, and return its refusal or the message for a node that reads `limit` bytes.
 
     Raises `FalseAnswerError` if the response is incorrect, or `WireFormatError` if it is malformed.
     """
@@ -100,7 +103,7 @@ def read_answer(request: Request, message: bytes, key: ValidatorKey) -> bytes | 
         case SignVoteRequest() | SignProposalRequest():
             requested, signed = _requested_and_signed(request, response)
             if is_answer_to(request, requested, signed, key.verify):
-                return encode_answer(request, requested, signed)
+                return encode_answer(request, requested, signed, limit)
     raise FalseAnswerError(
         "its signature is invalid: it is not by the validator's key, or not for what the node requested"
     )

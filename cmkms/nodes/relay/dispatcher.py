@@ -19,6 +19,9 @@ A replica responds in order, so a hung request also delays the next one. The rel
 is still holding a request long after the node got a response, and the replica reconnects. That interrupts its guards,
 so the limit grows with the measured delays, up to `MAX_RESPONSE_SECONDS`. A ping, or a response that is still needed,
 always gets that long.
+
+A request may be held on purpose, by the replicas or by the relay itself. That time does not count toward a replica's
+latency. Only a replica knows why it has waited, so it says in its response how much of that was deliberate.
 """
 
 from collections import deque
@@ -40,6 +43,7 @@ from cmkms.nodes.relay.node_key import KeyReports, NodeKey
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.memberships import KeyMembership
 from cmkms.privval.messages import (
+    COMMON_RESPONSE_BYTES,
     PingRequest,
     PubKeyRequest,
     Request,
@@ -48,6 +52,7 @@ from cmkms.privval.messages import (
     SignVoteRequest,
     decode_response,
     encode_request,
+    read_held_seconds,
 )
 
 HEDGE_SECONDS: Final = 0.01
@@ -73,6 +78,9 @@ This equals CometBFT's signer timeout, on which replicas rely to detect a vote t
 """
 
 _TIMEOUT_REASON: Final = "it did not respond in time"
+_UNSIGNED_REASON: Final = (
+    "the request is still unsigned, and may be held on purpose; `cmkms status` on a replica says why"
+)
 _NO_AGREED_KEY: Final = ReplicaRefusal("too few replicas agree on the validator's key; check `cmkms status` on each")
 _PING: Final = PingRequest()
 
@@ -103,7 +111,7 @@ class DispatchObserver(Protocol):
     """Receives the outcomes of the node's requests."""
 
     def answered(self, replica: str, seconds: float) -> None:
-        """Record that the node received this replica's response."""
+        """Record that the node received this replica's response after `seconds`, not counting deliberate waits."""
 
     def refused(self, replica: str, refusal: ReplicaRefusal) -> None:
         """Record that a replica refused a request."""
@@ -136,6 +144,10 @@ class _Call(Struct, eq=False):
     wait_seconds: float = 0.0
     """How long the node waited for the response."""
     sent_to: set[ReplicaConnection] = field(default_factory=set)
+    withheld_seconds: dict[bytes, float] = field(default_factory=dict)
+    """How long the relay kept the request from each replica that was barred, by the replica's identity."""
+    barred: set[bytes] = field(default_factory=set)
+    """The replicas from which it is being kept."""
     refusals: dict[bytes, ReplicaRefusal] = field(default_factory=dict)
     """The refusals so far, by the replica's identity."""
     reports: KeyReports = field(default_factory=dict)
@@ -180,6 +192,8 @@ class Dispatcher:
         """How long each replica took to respond to its latest ping."""
         self._current_call: _Call | None = None
         self._chain_state = b""
+        self.response_limit = COMMON_RESPONSE_BYTES
+        """The largest response that the node is known to read."""
         self._refresh_chain_state = refresh_chain_state
         """Called when a guard may be looking for a new block: a replica connects, or a request is slow or refused."""
 
@@ -363,7 +377,7 @@ class Dispatcher:
             needs_more_reports = self._count_key_report(call, connection, message)
             if needs_more_reports:
                 return
-            answer = read_answer(call.request, message, self.key)
+            answer = read_answer(call.request, message, self.key, self.response_limit)
         except PeerError as error:
             self._hang_up(connection, str(error))
             return
@@ -371,6 +385,8 @@ class Dispatcher:
             self._count_refusal(call, connection, answer)
         else:
             self._accept_answer(call, connection, answer)
+            held_seconds = call.withheld_seconds.get(connection.identity, 0.0) + read_held_seconds(message)
+            self._observer.answered(connection.name, max(0.0, call.wait_seconds - held_seconds))
 
     def _count_key_report(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
         """Count the key in a replica's response, if any, and return True if more replicas must report it.
@@ -401,7 +417,9 @@ class Dispatcher:
             self._observer.turned_away(*outdated)
         for connection, pending in tuple(self._connections.items()):
             if self._is_stuck(connection):
-                self._hang_up(connection, _TIMEOUT_REASON)
+                oldest = pending[0].call
+                is_unsigned = oldest is not None and self._is_open(oldest)
+                self._hang_up(connection, _UNSIGNED_REASON if is_unsigned else _TIMEOUT_REASON)
             elif not pending:
                 self._ping(connection)
 
@@ -444,7 +462,11 @@ class Dispatcher:
         if self._memberships.barred and self._is_barred(call, connection.identity):
             if not self._connections[connection]:
                 self._ping(connection)  # It may have caught up since its last report.
+            call.barred.add(connection.identity)
             return False
+        if connection.identity in call.barred:
+            call.barred.remove(connection.identity)
+            call.withheld_seconds[connection.identity] = self._clock() - call.since
         call.sent_to.add(connection)
         self._connections[connection].append(_PendingAnswer(call, self._clock()))
         connection.send(call.message)
@@ -457,7 +479,6 @@ class Dispatcher:
             self._connections = {connection: self._connections.pop(connection)} | self._connections
         call.answer = answer
         self._finish_call(call, answer)
-        self._observer.answered(connection.name, call.wait_seconds)
 
     def _count_refusal(self, call: _Call, connection: ReplicaConnection, refusal: ReplicaRefusal) -> None:
         """Refuse the node's request once a majority has. Until then, give the other replicas some time to sign it."""

@@ -23,7 +23,7 @@ from cmkms.privval.secret_connection import SecretConnection
 from cmkms.privval.session import SessionState
 
 MAX_ANSWER_BYTES: Final = 10 * 1024
-"""Maximum response size that nodes up to v0.39 accept. Our responses are about 300 bytes."""
+"""Upper bound on a replica's response, which omits a vote's extension and so takes about 300 bytes."""
 MAX_UNKNOWN_CALLERS: Final = 32
 """Upper bound on unauthenticated connections. At the limit, a new connection evicts the oldest.
 

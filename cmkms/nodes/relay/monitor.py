@@ -51,7 +51,7 @@ class RelayMonitor:
         )
         self._duration = Histogram(
             "cmkms_relay_duration_seconds",
-            "Time from a node's request to its signature.",
+            "Time from a node's request to its signature, not counting deliberate waits.",
             buckets=_BUCKETS,
             registry=registry,
         )

@@ -24,6 +24,7 @@ from cmkms.nodes.relay.dispatcher import MAX_RESPONSE_SECONDS, Dispatcher
 from cmkms.nodes.relay.handover import ConnectionState, Handover, OpenConnection, export
 from cmkms.nodes.relay.listener import ListenerConnection, ReplicaListener
 from cmkms.nodes.relay.monitor import RelayMonitor
+from cmkms.nodes.response_limit import response_limit
 from cmkms.nodes.rpc.background import run_detached
 from cmkms.nodes.rpc.node_rpc import NodeRpc
 from cmkms.nodes.rpc_observer import RpcObserver, pack
@@ -31,7 +32,7 @@ from cmkms.privval.messages import Request
 
 PING_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
-"""How often to retry listening. The address may be freed by another process or become available later."""
+"""How often to retry listening, or querying the node. Either address may become available later."""
 TAKEOVER_SECONDS: Final = 3.0
 """How long to retry quickly and without logging, because a relay that is handing over may still have the address."""
 TAKEOVER_RETRY_SECONDS: Final = 0.02
@@ -68,6 +69,7 @@ class Relay:
             self.monitor,
             self._chain_state_wanted.set,
         )
+        self._dispatcher.response_limit = response_limit(config.node.scheme, versions=())
         self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
         self._node_rpc = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
         # The chain ID only labels events, and a relay does not know it.
@@ -188,10 +190,14 @@ class Relay:
             # The state says whether the chain can advance without the key, so a rotated key needs a new observer.
             if (address := address_of(self._dispatcher.key.pub_key)) not in observers:
                 observers = {address: RpcObserver(self._node_rpc, KeyId(""), address)}
-            if observed := await run_detached(observers[address].show_own_node):
+            observer = observers[address]
+            if observed := await run_detached(observer.show_own_node):
                 self._dispatcher.announce(pack(observed))
+            if versions := observer.backends.versions:
+                self._dispatcher.response_limit = response_limit(self._link.address.scheme, versions)
             with suppress(TimeoutError):
-                async with asyncio.timeout(OBSERVE_SECONDS):
+                # A node that is starting opens its RPC port only after it has connected to us.
+                async with asyncio.timeout(OBSERVE_SECONDS if observed else RETRY_SECONDS):
                     await self._chain_state_wanted.wait()
             self._chain_state_wanted.clear()
 

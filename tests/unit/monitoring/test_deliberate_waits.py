@@ -22,7 +22,7 @@ WITH_EXTENSION = replace(WITHOUT_EXTENSION, who="second", reason=FULL_EXTENSION,
 
 
 def activity(history, nodes=("first", "second")):
-    recent = RecentActivity("a", ["c-1"], history.request)
+    recent = RecentActivity("a", ["c-1"], history.request, clock=lambda: 1000.0)
     recent.directory = SimpleNamespace(nodes=lambda _: nodes)
     return recent
 
@@ -56,10 +56,25 @@ def test_only_a_weaker_request_of_one_of_several_nodes_is_excused(history, nodes
 
 
 @pytest.mark.parametrize("stage", Stage)
-def test_wait_for_proof_or_for_a_membership_change_is_deliberate(history, stage):
+def test_wait_for_safety_is_deliberate(history, stage):
     recent = activity(history, ("first",))
     recent.record_span("c-1", Stall(stage), 1.5)
-    assert recent.was_held_on_purpose(FOR_BLOCK) == (stage in {Stage.VERIFICATION, Stage.MEMBERSHIP})
+    assert recent.was_held_on_purpose(FOR_BLOCK) == (stage in {Stage.VERIFICATION, Stage.MEMBERSHIP, Stage.CUSTODY})
+
+
+@pytest.mark.parametrize("stage", [Stage.DISK, Stage.KEY_STORE, Stage.GUARDS, Stage.QUORUM])
+def test_slow_component_is_not_excused_by_a_wait_for_another_node(history, stage):
+    recent = activity(history)
+    recent.record_span("c-1", Stall(stage), 1.2)
+    assert recent.held_seconds(NIL) == pytest.approx(0.3)
+    assert not recent.was_held_on_purpose(NIL)
+
+
+def test_wait_for_proof_includes_the_attempts_that_the_node_gave_up(history):
+    recent = activity(history, ("first",))
+    recent.record_request(replace(FOR_BLOCK, result="gone", seconds=5.0))
+    recent.record_span("c-1", Stall(Stage.VERIFICATION), 5.0)
+    assert recent.held_seconds(replace(FOR_BLOCK, seconds=0.001)) == pytest.approx(5.0)
 
 
 def test_held_request_is_counted_but_not_timed():

@@ -42,6 +42,8 @@ class LinkHarness(SignerHarness):
         self.chain_states = []
         self.keys = None
         self.roster = None
+        self.node_versions = ()
+        self.held = 0.0
         self.listed = [CHAIN]
         self.log = Log()
         self.home = Home(Path(mkdtemp()))
@@ -64,6 +66,7 @@ class LinkHarness(SignerHarness):
             self.on_chain_state,
             lambda: KeyStanding(KEY.address),
             lambda: self.roster,
+            lambda: self.node_versions,
         )
         keys = self.keys or ChainKeys(self.log, signing)
         return ConnectionContext(
@@ -101,6 +104,9 @@ class LinkHarness(SignerHarness):
 
     def signed(self, event):
         self.signs.append(event)
+
+    def held_seconds(self, _event):
+        return self.held
 
     def raw_bytes(self, event):
         self.raw.append(event)

@@ -5,6 +5,7 @@ import pytest
 from cmkms.core.votes.values import Proposal, SignedMsgType, Timestamp, Vote
 from cmkms.privval.errors import RequestKind
 from cmkms.privval.messages import (
+    COMMON_RESPONSE_BYTES,
     SignVoteRequest,
     encode_error_response,
     encode_pub_key_response,
@@ -48,7 +49,7 @@ def test_nodes_of_v1_can_read_a_public_key():
 
 def respond(vote, signature=b"", extension_signature=b"", validator=bytes(20), index=0):
     request = SignVoteRequest("c-1", vote, skip_extension_signing=False, validator=validator, validator_index=index)
-    return encode_signed_vote_response(request, vote, signature, extension_signature)
+    return encode_signed_vote_response(request, vote, signature, extension_signature, COMMON_RESPONSE_BYTES)
 
 
 def test_signed_vote_matches_go_including_validator_address_and_index():
@@ -68,10 +69,19 @@ def test_signed_vote_has_both_signatures():
     assert not message.signed_vote_response.HasField("error")
 
 
-def test_longest_vote_stays_below_300_bytes_because_extension_is_omitted():
-    vote = Vote(SignedMsgType.PRECOMMIT, 2**63 - 1, 2**31 - 1, BLOCK, LONGEST_TIME, extension=b"x" * 1024 * 1024)
+@pytest.mark.parametrize("limit", [10_240, 1_056_218])
+def test_extension_is_echoed_up_to_the_last_byte_that_the_node_reads(limit):
+    def encode(size):
+        vote = Vote(SignedMsgType.PRECOMMIT, 3, 2, BLOCK, TIME, extension=b"x" * size)
+        request = SignVoteRequest("c-1", vote, skip_extension_signing=False, validator=bytes(20))
+        return encode_signed_vote_response(request, vote, b"s" * 64, b"e" * 64, limit)
 
-    assert len(respond(vote, b"s" * 64, b"e" * 64)) < MAX_ANSWER_BYTES
+    half = limit // 2
+    largest = limit - (len(encode(half)) - half)
+
+    assert len(encode(largest)) == limit
+    assert pb.Message.FromString(encode(largest)).signed_vote_response.vote.extension == b"x" * largest
+    assert encode(largest + 1) == encode(0)
 
 
 def test_signed_proposal_has_the_requested_fields_and_a_signature():
