@@ -34,7 +34,7 @@ _NAME = b"Noise_XX_25519_ChaChaPoly_SHA256"
 _KEY_BYTES = 32
 _TAG_BYTES = 16
 _LENGTH = struct.Struct(">H")
-_MAX_PLAINTEXT_BYTES = 0xFFFF - _TAG_BYTES
+MAX_PLAINTEXT_BYTES = 0xFFFF - _TAG_BYTES
 
 _STATIC_KEY_PREFIX = b"noise-libp2p-static-key:"
 """The prefix that precedes the static key in the signed data."""
@@ -181,8 +181,8 @@ class NoiseConnection:
         if sealer is None:
             raise BrokenInvariantError("attempt to send before the handshake completed")
         return b"".join(
-            _framed(sealer.encrypt(plaintext[start : start + _MAX_PLAINTEXT_BYTES]))
-            for start in range(0, len(plaintext), _MAX_PLAINTEXT_BYTES)
+            _framed(sealer.encrypt(plaintext[start : start + MAX_PLAINTEXT_BYTES]))
+            for start in range(0, len(plaintext), MAX_PLAINTEXT_BYTES)
         )
 
     def export(self) -> SessionKeys | None:

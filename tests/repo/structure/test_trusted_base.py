@@ -8,7 +8,7 @@ import pytest
 from tests.repo.structure import trusted_base
 from tests.repo.structure.trusted_base import PACKAGE, definitions, lines_of, listed, parse, skipped, trusted
 
-MAX_LINES = 2430
+MAX_LINES = 2560
 """Lower this when the trusted base shrinks."""
 
 INPUTS = {

@@ -28,7 +28,8 @@ def precommit(size):
         (Scheme.TCP, ("0.40.1", "0.39.4"), 10_240),
         (Scheme.TCP, ("0.40.1",), 1_056_218),
         (Scheme.UNIX, ("v0.41.0-rc1",), 1_056_218),
-        (Scheme.NOISE, (), 1_056_218),
+        (Scheme.NOISE, (), 65_516),
+        (Scheme.NOISE, ("0.40.1",), 65_516),
     ],
 )
 def test_higher_limit_needs_evidence_of_a_recent_node(scheme, versions, limit):
