@@ -55,21 +55,17 @@ def call[Reply: Struct](path: Path, request: Request[Reply], seconds: float = ma
     deadline = time.monotonic() + min(seconds, TIMEOUT_SECONDS)
     while True:
         try:
-            return _decode(path, _exchange(path, request, deadline), request.reply_type())
+            return _decode(path, _attempt(path, request, deadline), request.reply_type())
         except _NotReadError:
             time.sleep(_RETRY_SECONDS)
             if time.monotonic() + _RETRY_SECONDS >= deadline:
                 raise
 
 
-def _exchange(path: Path, request: AnyRequest, deadline: float) -> bytes:
+def _attempt(path: Path, request: AnyRequest, deadline: float) -> bytes:
     """Send a request once, and return the reply's line. Raises the error that describes any failure."""
     try:
-        with short_name(path) as name, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-            sock.settimeout(_time_left(deadline))
-            sock.connect(name)
-            sock.sendall(encode_request(request))
-            line = _read_line(sock, deadline)
+        line = _exchange(path, request, deadline)
     except FileNotFoundError:
         raise _explain_absence(path, "it does not exist") from None
     except ConnectionRefusedError:
@@ -105,6 +101,14 @@ def _advice(request: AnyRequest) -> str:
     if isinstance(request, GetStatus | GetSettings):
         return "check its log"
     return "the command may still have taken effect, so check the replica's log before retrying"
+
+
+def _exchange(path: Path, request: AnyRequest, deadline: float) -> bytes:
+    with short_name(path) as name, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+        sock.settimeout(_time_left(deadline))
+        sock.connect(name)
+        sock.sendall(encode_request(request))
+        return _read_line(sock, deadline)
 
 
 def _read_line(sock: socket.socket, deadline: float) -> bytes:

@@ -91,7 +91,7 @@ class Shell:
     def _uptime(self):
         return _UPTIME_SECONDS + self._events.now
 
-    def _exchange(self, _path, request):
+    def _exchange(self, _path, request, _deadline):
         self._events.run(REQUEST_SECONDS)
         if self.host is None or self.host.process is None:
             raise ConnectionRefusedError

@@ -169,7 +169,7 @@ class Terminals(Shell):
                 for terminal in self.all:
                     terminal.close()
 
-    def _exchange(self, _path, request):
+    def _exchange(self, _path, request, _deadline):
         terminal = self.current
         terminal.pause(REQUEST_SECONDS)
         if self.host is None or self.host.process is None:
