@@ -8,8 +8,9 @@ from typing import Final
 import urllib3
 from urllib3.exceptions import HTTPError, ReadTimeoutError
 
-from cmkms.common import http
+from cmkms.common import http, http_deadline
 from cmkms.common.tls_errors import causes
+from cmkms.common.tls_trust import client_context
 from cmkms.core.errors import UnavailableError
 from cmkms.replica.control import client
 
@@ -43,15 +44,22 @@ def _request(url: str, deadline: float) -> str:
     failure = f"cannot get the status from {url}"
     seconds = max(deadline - time.monotonic(), 0.001)
     timeout = urllib3.Timeout(connect=min(seconds, _CONNECT_SECONDS), read=seconds)
-    pool = urllib3.PoolManager(headers={"accept": "application/json"}, timeout=timeout, retries=False)
+    context = client_context() if url.lower().startswith("https:") else None
+    pool = urllib3.PoolManager(
+        headers={"accept": "application/json"}, timeout=timeout, retries=False, ssl_context=context
+    )
     try:
-        with pool, pool.request("GET", url, redirect=False, preload_content=False) as response:
+        with (
+            http_deadline.deadline(seconds),
+            pool,
+            pool.request("GET", url, redirect=False, preload_content=False) as response,
+        ):
             if response.status != HTTPStatus.OK:
                 raise UnavailableError(f"{failure}: HTTP {response.status} {response.reason}")
-            return http.collect(http.stream(response, deadline), client.MAX_ANSWER_BYTES).decode("utf-8", "replace")
+            return http.collect(http.stream(response), client.MAX_ANSWER_BYTES).decode("utf-8", "replace")
     except http.LimitError as error:
         raise UnavailableError(f"{failure}: {error}") from None
-    except ReadTimeoutError:
+    except ReadTimeoutError, TimeoutError:
         raise UnavailableError(
             f"{failure}: it accepted the connection but did not respond in time, so the replica is overloaded or hung"
         ) from None

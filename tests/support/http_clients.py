@@ -7,6 +7,7 @@ that `trust` sets.
 import asyncio
 from contextlib import closing
 
+from cmkms.cli.http_status import get_status
 from cmkms.core.errors import CmkmsError
 from cmkms.keys.stores.aws_client import KmsClient, Region
 from cmkms.keys.stores.store import StoreTable
@@ -27,6 +28,10 @@ def trust(monkeypatch, authority):
 
 def rpc(url, _authority, seconds=_SECONDS):
     endpoint.Endpoint(url, patience=0).get("/status", endpoint.Limits(1000, seconds))
+
+
+def status(url, _authority, seconds=_SECONDS):
+    get_status(url, seconds)
 
 
 def vault(url, authority, seconds=_SECONDS):

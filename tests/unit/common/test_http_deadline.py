@@ -14,7 +14,7 @@ from cmkms.keys.stores.store import StoreTable
 from cmkms.secrets import client as secrets_client
 from tests.support.certificates import certify
 from tests.support.dns import fake_dns
-from tests.support.http_clients import aws, rpc, secrets, trust, vault
+from tests.support.http_clients import aws, rpc, secrets, status, trust, vault
 from tests.support.timeouts import within
 from tests.support.web_server import web
 
@@ -82,11 +82,14 @@ def test_any_part_of_a_response_times_out(authority, client, part):
         client(url, authority, SECONDS)
 
 
-@pytest.mark.parametrize("client", [rpc, vault, aws, secrets])
+@pytest.mark.parametrize("client", [rpc, status, vault, aws, secrets])
 def test_every_client_gives_up_over_tls(authority, client):
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(authority.with_name("server.pem"))
-    with dripping(tls=tls) as url, pytest.raises(UnavailableError, match=r"timed out|Timeout|no response within"):
+    with (
+        dripping(tls=tls) as url,
+        pytest.raises(UnavailableError, match=r"timed out|Timeout|no response within|in time"),
+    ):
         client(url, authority, SECONDS)
 
 
