@@ -340,9 +340,14 @@ class SignerEndpoint(NodeConnection):
         pending = self._pending
         if not isinstance(pending, PendingRequest) or pending.request is not request:
             raise BrokenInvariantError("received an answer to a request that is not pending")
-        self._answer_pending(self._encode_for_relay(pending, answer) if self.relay else self._encode(pending, answer))
+        if self.relay:
+            event = self._sign_event(pending, answer)
+            self._answer_pending(self._encode_for_relay(pending, answer, event))
+        else:
+            self._answer_pending(self._encode(pending, answer))
+            event = self._sign_event(pending, answer)
         # The loop sends the response before it runs this callback, so the node never waits for logging.
-        self._loop.call_soon(self._current_key.observer.signed, self._sign_event(pending, answer))
+        self._loop.call_soon(self._current_key.observer.signed, event)
         self._handle_queued()
 
     def _encode(self, pending: PendingRequest, answer: Answer) -> bytes:
@@ -352,11 +357,14 @@ class SignerEndpoint(NodeConnection):
             limit = response_limit(self.address.scheme, self._current_key.node_versions())
         return encode_answer(request, pending.sign_bytes, answer, limit)
 
-    def _encode_for_relay(self, pending: PendingRequest, answer: Answer) -> bytes:
+    def _encode_for_relay(self, pending: PendingRequest, answer: Answer, event: SignEvent) -> bytes:
         """Encode a response with any deliberate wait, and without the extension, which the relay adds for its node."""
         response = encode_answer(pending.request, pending.sign_bytes, answer, limit=0)
-        held_seconds = self._current_key.observer.held_seconds(self._sign_event(pending, answer))
-        return with_held_seconds(response, max(held_seconds, self._lookup_seconds + pending.held_seconds))
+        held_seconds = self._current_key.observer.held_seconds(event)
+        local_seconds = self._lookup_seconds + pending.held_seconds
+        if not held_seconds and not local_seconds:
+            return response
+        return with_held_seconds(response, max(held_seconds, local_seconds))
 
     def _sign_raw_bytes(self, request: SignRawBytesRequest) -> None:
         """Sign raw bytes, and respond once the signature is ready. With key shares or a device, that happens later."""

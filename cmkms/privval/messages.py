@@ -427,17 +427,14 @@ def encode_signed_vote_response(
     `vote` is the requested vote, possibly with an earlier timestamp. A node may compare the extension with its own, but
     no release so far needs it.
     """
-
-    def encode(extension: bytes) -> bytes:
-        signed_fields = chunk_field(8, signature) + chunk_field(9, extension) + chunk_field(10, extension_signature)
-        signed = _vote_bytes(vote, _voter_bytes(request) + signed_fields)
-        return message_field(_SIGN_VOTE + 1, message_field(1, signed))  # A response's field follows its request's.
-
-    if 0 < len(vote.extension) < limit:
-        with_extension = encode(vote.extension)
-        if len(with_extension) <= limit:
-            return with_extension
-    return encode(b"")
+    may_fit = vote.extension and len(vote.extension) < limit
+    extension_field = chunk_field(9, vote.extension) if may_fit else b""
+    signed_fields = chunk_field(8, signature) + extension_field + chunk_field(10, extension_signature)
+    signed = _vote_bytes(vote, _voter_bytes(request) + signed_fields)
+    response = message_field(_SIGN_VOTE + 1, message_field(1, signed))  # A response's field follows its request's.
+    if extension_field and len(response) > limit:
+        return encode_signed_vote_response(request, vote, signature, extension_signature, limit=0)
+    return response
 
 
 def encode_signed_proposal_response(proposal: Proposal, signature: bytes) -> bytes:

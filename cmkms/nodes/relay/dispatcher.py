@@ -385,8 +385,11 @@ class Dispatcher:
             self._count_refusal(call, connection, answer)
         else:
             self._accept_answer(call, connection, answer)
-            held_seconds = call.withheld_seconds.get(connection.identity, 0.0) + read_held_seconds(message)
-            self._observer.answered(connection.name, max(0.0, call.wait_seconds - held_seconds))
+            seconds = call.wait_seconds
+            if seconds > HEDGE_SECONDS:  # A prompt response was not held, so it need not be parsed again.
+                held_seconds = call.withheld_seconds.get(connection.identity, 0.0) + read_held_seconds(message)
+                seconds = max(0.0, seconds - held_seconds)
+            self._observer.answered(connection.name, seconds)
 
     def _count_key_report(self, call: _Call, connection: ReplicaConnection, message: bytes) -> bool:
         """Count the key in a replica's response, if any, and return True if more replicas must report it.
