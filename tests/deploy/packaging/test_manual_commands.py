@@ -151,7 +151,7 @@ async def test_one_of_two_chains_moves_to_tmkms_and_back(site):
         await signed(node, vote(1))
 
     await everywhere(f"{CMKMS} chain add testnet-1 --validator-addr tcp://10.0.0.20:9440")
-    assert (await run(f"{CMKMS} cluster activate testnet-1 --confirm testnet-1")).endswith("the key for testnet-1\n")
+    assert "done: reclaimed the key" in await run(f"{CMKMS} cluster activate testnet-1 --confirm testnet-1")
     assert "the guard" in await run(printed("INCIDENTS", "state import"))
 
 
