@@ -9,7 +9,6 @@ import os
 import shlex
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -36,11 +35,10 @@ from cmkms.core.errors import CmkmsError, ConfigError, OperatorError
 from cmkms.core.files import create_durably, make_private_dir
 from cmkms.keys.file import write_key_file
 from cmkms.keys.identity import Identity, create_identity, load_identity, write_identity
-from cmkms.keys.key_stores import KeyStores, Owner
 from cmkms.keys.types import KEY_TYPES, WholeKey
 from cmkms.problems.actions import Action, Platform, user_prefix
-from cmkms.replica.home.bare_keys import load_typed
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
+from cmkms.replica.home.key_loading import public_key_of
 from cmkms.replica.home.stored_members import stored_members
 from cmkms.signing.shares.epoch import Epoch, split_key
 from cmkms.signing.shares.group import ED25519
@@ -354,6 +352,5 @@ def _pub_key_of(config: NodeConfig, key_config: ChainConfig) -> bytes:
         if (marker := read_key_marker(config.home, key_config.id)) is not None:
             return marker.key
         if key_config.key.store == "file":
-            load = partial(KeyStores(config.home.path, {}).load, owner=Owner(config.id, key_config.id))
-            return load_typed(config.home, key_config, load).pub_key
+            return public_key_of(config, key_config) or b""
     return b""

@@ -10,7 +10,6 @@ from urllib3.exceptions import HTTPError, ReadTimeoutError
 
 from cmkms.common import http, http_deadline
 from cmkms.common.tls_errors import causes
-from cmkms.common.tls_trust import client_context
 from cmkms.core.errors import UnavailableError
 from cmkms.replica.control import client
 
@@ -44,10 +43,7 @@ def _request(url: str, deadline: float) -> str:
     failure = f"cannot get the status from {url}"
     seconds = max(deadline - time.monotonic(), 0.001)
     timeout = urllib3.Timeout(connect=min(seconds, _CONNECT_SECONDS), read=seconds)
-    context = client_context() if url.lower().startswith("https:") else None
-    pool = urllib3.PoolManager(
-        headers={"accept": "application/json"}, timeout=timeout, retries=False, ssl_context=context
-    )
+    pool = urllib3.PoolManager(headers={"accept": "application/json"}, timeout=timeout, retries=False)
     try:
         with (
             http_deadline.deadline(seconds),

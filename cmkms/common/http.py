@@ -15,7 +15,7 @@ from urllib3.exceptions import NameResolutionError
 
 from cmkms.common.binary import inert
 from cmkms.common.dns import ResolveError
-from cmkms.common.http_deadline import time_left
+from cmkms.common.http_deadline import check_deadline
 from cmkms.common.tls_errors import causes
 from cmkms.core.errors import UnavailableError
 
@@ -43,7 +43,7 @@ def stream(response: urllib3.BaseHTTPResponse) -> Iterator[bytes]:
     # The size limits decompression too, so a small response cannot exhaust our memory.
     while chunk := response.read1(_CHUNK_BYTES):
         yield chunk
-        time_left()  # This raises at the deadline. A compressed body can go on for long without a read from the socket.
+        check_deadline()  # A compressed body can yield many chunks without another read from the socket.
 
 
 def collect(chunks: Iterable[bytes], max_bytes: int) -> bytearray:

@@ -34,12 +34,17 @@ def deadline(seconds: float) -> Generator[None]:
         yield
 
 
-def time_left() -> float:
+def _time_left() -> float:
     """Return the seconds until the deadline, or raise `TimeoutError` if it has passed."""
     seconds = _expires_at.get() - time.monotonic()
     if seconds <= 0:
         raise TimeoutError
     return seconds
+
+
+def check_deadline() -> None:
+    """Raise `TimeoutError` if the deadline has passed."""
+    _time_left()
 
 
 def look_up(host: str) -> Sequence[str]:
@@ -48,7 +53,7 @@ def look_up(host: str) -> Sequence[str]:
     The clock stops for a name that has never resolved. With one DNS server down, a lookup takes 5 s, and a command
     that makes only one request would always fail.
     """
-    seconds = time_left()
+    seconds = _time_left()
     if dns.last_known(host):
         return dns.look_up(host, seconds)
     addresses = dns.look_up(host)
@@ -64,10 +69,10 @@ def connect(addresses: Sequence[str], port: int, timeout: float, **options: Any)
     *others, last = addresses
     for address in others:
         with suppress(OSError):
-            sock = _open_socket((address, port), min(timeout, time_left() / 2), **options)
+            sock = _open_socket((address, port), min(timeout, _time_left() / 2), **options)
             break
     else:
-        sock = _open_socket((last, port), min(timeout, time_left()), **options)
+        sock = _open_socket((last, port), min(timeout, _time_left()), **options)
     # Python applies this to a TLS handshake as a whole. An exact 0 would make the socket non-blocking.
     sock.settimeout(max(min(timeout, _expires_at.get() - time.monotonic()), 0.001))
     return sock
@@ -92,7 +97,7 @@ class _Reader(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Buffer, /) -> int | None:
-        self._socket.settimeout(min(self._timeout, time_left()))
+        self._socket.settimeout(min(self._timeout, _time_left()))
         return self._source.readinto(buffer)
 
     def close(self) -> None:

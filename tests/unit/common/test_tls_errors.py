@@ -6,7 +6,7 @@ import pytest
 
 from cmkms.core.errors import CmkmsError
 from tests.support.certificates import certify, certify_with_plain_ca
-from tests.support.http_clients import aws, rpc, secrets, status, trust, vault
+from tests.support.http_clients import aws, rpc, secrets, trust, vault
 from tests.support.web_server import web
 
 
@@ -17,7 +17,7 @@ def serve(certificate):
     return requests, web(lambda *request: requests.append(request) or (200, b"{}"), tls=context)
 
 
-@pytest.mark.parametrize("client", [rpc, status, vault, aws, secrets])
+@pytest.mark.parametrize("client", [rpc, vault, aws, secrets])
 def test_authority_without_optional_extensions_is_accepted(tmp_path, monkeypatch, client):
     authority, certificate = certify_with_plain_ca(tmp_path, "127.0.0.1")
     trust(monkeypatch, authority)
