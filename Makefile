@@ -221,7 +221,7 @@ snapshot: $(RUNTIME) ## record the output of `cmkms status` in every state, in t
 # One lock covers every supported platform. `make lock LOCK_ARGS=--upgrade` updates the versions.
 # The development lock is resolved first and constrains the others, so that a release ships the versions that were tested.
 # For packages without a wheel, uv uses the setuptools in $(VENV) instead of fetching another.
-LOCK = UV_CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/uv pip compile --quiet --universal --python-version 3.14 \
+LOCK = UV_CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/uv pip compile --quiet --universal --python-version 3.15 \
 	--python $(BIN)/python --no-build-isolation --generate-hashes --no-emit-index-url --no-emit-find-links $(LOCK_ARGS)
 
 .PHONY: lock

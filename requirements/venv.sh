@@ -1,11 +1,11 @@
 #!/bin/sh
 # Create the virtual environment DIR with the first suitable Python, or explain what is missing and how to install it.
 # An existing, working environment in DIR is left as it is.
-# usage: [PYTHON=/path/to/python3.14] requirements/venv.sh DIR
+# usage: [PYTHON=/path/to/python3.15] requirements/venv.sh DIR
 set -eu
 
 DIR=$1
-NEW_ENOUGH='import sys; sys.exit(sys.version_info < (3, 14))'
+NEW_ENOUGH='import sys; sys.exit(sys.version_info < (3, 15))'
 
 new_enough() { command -v "$1" >/dev/null 2>&1 && "$1" -c "$NEW_ENOUGH" 2>/dev/null; }
 
@@ -16,7 +16,7 @@ fail() {
 
 if [ -e "$DIR/bin/python" ]; then
     new_enough "$DIR/bin/python" || fail \
-        "cmkms: the Python in $DIR is older than 3.14 or does not start." \
+        "cmkms: the Python in $DIR is older than 3.15 or does not start." \
         "  Remove that directory (rm -r $DIR) and run make again."
     "$DIR/bin/python" -m pip --version >/dev/null 2>&1 || fail \
         "cmkms: there is no pip in $DIR." \
@@ -25,7 +25,7 @@ if [ -e "$DIR/bin/python" ]; then
 fi
 
 # Prefer a system-wide Python, as the installer does. Builds in a home directory, such as pyenv's, are usually unoptimized.
-candidates=${PYTHON:-/usr/bin/python3.14 /usr/local/bin/python3.14 python3.14 python3}
+candidates=${PYTHON:-/usr/bin/python3.15 /usr/local/bin/python3.15 python3.15 python3}
 found=
 for candidate in $candidates; do
     if new_enough "$candidate"; then
@@ -34,12 +34,12 @@ for candidate in $candidates; do
     fi
 done
 [ -n "$found" ] || fail \
-    "cmkms: needs Python 3.14 or newer; tried: $candidates." \
-    "  Debian and Ubuntu: apt install python3.14-venv" \
-    "  Another location:  make PYTHON=/path/to/python3.14 ..."
+    "cmkms: needs Python 3.15 or newer; tried: $candidates." \
+    "  Debian and Ubuntu: apt install python3.15-venv" \
+    "  Another location:  make PYTHON=/path/to/python3.15 ..."
 
 "$found" -c 'import venv, ensurepip' 2>/dev/null || fail \
     "cmkms: $(command -v "$found") has no venv module." \
-    "  On Debian and Ubuntu it is a separate package: apt install python3.14-venv"
+    "  On Debian and Ubuntu it is a separate package: apt install python3.15-venv"
 
 "$found" -m venv "$DIR"
