@@ -126,9 +126,7 @@ class _Connection:
             raise BadReplyError(f"reply exceeds max size ({length} > {REPLY_LIMIT_BYTES} bytes)")
         while len(buffer) < length:
             self._feed(await self._receive())
-        message = bytes(buffer[:length])
-        del buffer[:length]
-        return message
+        return buffer.take_bytes(length)
 
     def late_message(self) -> bytes | None:
         """Return a complete message that arrived after the node stopped waiting, if any. Call just before `close`."""

@@ -79,9 +79,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _check(options: argparse.Namespace) -> Verdict:
     recordings = [read_recording(path) for path in options.recording]
-    observations = [observation for recording in recordings for observation in recording.observations]
+    observations = [*recording.observations for recording in recordings]
     oracle = judge(observations, options.chain or None, extensions=not options.no_extensions)
-    clocks = {clock for recording in recordings for clock in recording.clocks}
+    clocks = {*recording.clocks for recording in recordings}
     if options.healed_at and len(clocks) > 1:
         raise ValueError(f"--healed-at requires a single clock, but these recordings have {len(clocks)}")
     for healed_at in options.healed_at:

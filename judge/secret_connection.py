@@ -80,8 +80,7 @@ class SecretConnection:
         if self._receive_key is None:
             if len(self._incoming) < _HELLO_BYTES:
                 return b""
-            response = self._exchange_keys(bytes(self._incoming[:_HELLO_BYTES]))
-            del self._incoming[:_HELLO_BYTES]
+            response = self._exchange_keys(self._incoming.take_bytes(_HELLO_BYTES))
         self._decrypt_frames()
         if self.remote_key is None:
             try:

@@ -19,7 +19,6 @@ import urllib.request
 from collections.abc import Mapping, Sequence
 from http.client import HTTPException
 from pathlib import Path
-from types import MappingProxyType
 from typing import IO, Final, Protocol
 
 from judge.replica_status import ReplicaStatus, parse_status
@@ -38,7 +37,6 @@ __all__ = [
 
 CMKMS: Final = (sys.executable, "-m", "cmkms")
 
-_EMPTY_ENV: Final = MappingProxyType(dict[str, str]())
 _COMMAND_SECONDS: Final = 90.0
 _STOP_SECONDS: Final = 5.0
 _HTTP_SECONDS: Final = 1.0
@@ -115,7 +113,7 @@ def launch(
     arguments: Sequence[str],
     out: IO[bytes],
     errors: IO[bytes],
-    extra_env: Mapping[str, str] = _EMPTY_ENV,
+    extra_env: Mapping[str, str] = frozendict(),
 ) -> RunningProgram:
     """Start a program with `extra_env` added to its environment. Tests substitute a faster launcher."""
     return subprocess.Popen(  # noqa: S603 - trusted programs, and no shell

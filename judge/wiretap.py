@@ -315,8 +315,7 @@ def _pop_messages(buffer: bytearray) -> list[bytes]:
     messages: list[bytes] = []
     while buffer:
         if _has_invalid_prefix(buffer):
-            messages.append(bytes(buffer))
-            buffer.clear()
+            messages.append(buffer.take_bytes())
         elif complete := read_delimited(buffer):
             message, end = complete
             messages.append(message)

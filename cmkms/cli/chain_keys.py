@@ -56,7 +56,7 @@ def load_chains(home: str | None, name: str | None) -> list[LoadedKey]:
     """Load the keys of one chain, or of every chain if `name` is None."""
     config = _load_config(home)
     names = config.chain_ids if name is None else (name,)
-    return [key for chain in names for key in _load(config, select_keys(config, chain))]
+    return [*_load(config, select_keys(config, chain)) for chain in names]
 
 
 def signer_of(state_file: Path, keys: Sequence[LoadedKey]) -> LoadedKey:

@@ -169,7 +169,7 @@ def redundant_share_files(config: NodeConfig, chain: ChainId) -> list[Path]:
     activated = [key_id for key_id in pub_keys if not is_missing(home.activation_marker(key_id))]
     used_by_other_chains = {pub_keys[key_id] for key_id in activated if chain_of(key_id) != chain}
     redundant = [entry.id for entry in config.keys_of(chain) if pub_keys.get(entry.id) in used_by_other_chains]
-    return [path for key_id in redundant for path in share_files(home, key_id)]
+    return [*share_files(home, key_id) for key_id in redundant]
 
 
 def _pub_keys_in_shares(config: NodeConfig) -> dict[KeyId, bytes]:

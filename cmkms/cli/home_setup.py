@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 import typer
-from msgspec import Struct, field
+from msgspec import Struct
 from msgspec.structs import replace
 from nacl.public import PrivateKey
 
@@ -91,13 +91,13 @@ class HomeSet(Struct, frozen=True):
     state: bytes | None = None
     threshold: int = 0
     """The signing threshold with key shares, or 0 if every replica holds the whole key."""
-    shares: Mapping[str, Epoch] = field(default_factory=dict)
+    shares: Mapping[str, Epoch] = frozendict()
     """Existing shares of the key, by replica ID."""
     recovery_key: str = ""
     """The recovery public key to which the shares are also encrypted."""
-    key_stores: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    key_stores: Mapping[str, Mapping[str, str]] = frozendict()
     """The tables of the stores that hold the keys, by store."""
-    http_addrs: Mapping[str, HostPort] = field(default_factory=dict)
+    http_addrs: Mapping[str, HostPort] = frozendict()
     """HTTP addresses carried over from another signer, by replica ID."""
 
     def path(self, replica: Peer) -> Path:

@@ -66,7 +66,7 @@ def _fit(lines: list[_Line], columns: int, max_rows: int, command_for_more: str)
         del kept[index]
         if lines[index].priority > Priority.DETAIL:
             notice = _wrapped(_Line(f"Some lines do not fit; {command_for_more} shows more."), columns)
-    return [row for rows in kept.values() for row in rows] + notice
+    return [*rows for rows in kept.values()] + notice
 
 
 def _wrapped(line: _Line, columns: int) -> list[str]:

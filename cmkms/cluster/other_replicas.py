@@ -102,7 +102,7 @@ class OtherReplicas(Struct):
     clock: Callable[[], float]
     trusts: Callable[[str, KeyId, bytes], bool]
     """Returns True if the guard file with the given ID has never been seen to roll back."""
-    identities: Mapping[str, frozenset[bytes]] = field(default_factory=dict)
+    identities: Mapping[str, frozenset[bytes]] = frozendict()
     """The identities of the members of all current rosters, by ID. Empty until a key is active."""
     status_changes: int = 0
     """How many times a peer has reported a status that differs from its previous one."""

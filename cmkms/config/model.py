@@ -228,7 +228,7 @@ class NodeConfig:
     log_level: LogLevel
     log_format: LogFormat
     allow_unsafe_disk: bool
-    key_stores: Mapping[str, Mapping[str, str]] = field(default_factory=dict, repr=False)
+    key_stores: Mapping[str, Mapping[str, str]] = field(default=frozendict(), repr=False)
     """The key store tables by name, which may contain secrets."""
     renew_seconds: float = 86_400.0
     """The interval between share renewals, or 0 to disable them."""
@@ -238,9 +238,9 @@ class NodeConfig:
     """The source of the shares' passphrase. If empty, the `passphrase` in `[encrypted-file]` is used, if set."""
     peer_setting: tuple[Peer, ...] = ()
     """The configured value of `peer`, before any changes made by operator commands."""
-    faulty: Mapping[KeyId, str] = field(default_factory=dict)
+    faulty: Mapping[KeyId, str] = frozendict()
     """The error for each chain whose settings are invalid."""
-    given: Mapping[str, tuple[str, str]] = field(default_factory=dict)
+    given: Mapping[str, tuple[str, str]] = frozendict()
     """Values that came from flags and variables, so that CLI commands can adopt them (see `given_outside_file`)."""
     removed: frozenset[str] = frozenset()
     """The IDs that operator commands have removed from the peer list."""

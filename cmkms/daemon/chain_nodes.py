@@ -231,7 +231,7 @@ class ChainNodes:
     def _leave(self, links: Sequence[NodeLink]) -> list[asyncio.Task[None]]:
         """Stop using these links, and return the jobs that are no longer needed."""
         self.links = tuple(link for link in self.links if link not in links)
-        return [job for link in links for job in self._services.links.leave(link, self._chain_id)]
+        return [*self._services.links.leave(link, self._chain_id) for link in links]
 
     def connection(self, event: ConnectionEvent) -> None:
         """Implement `ConnectionObserver.connection`."""
@@ -279,7 +279,7 @@ class ChainNodes:
     @property
     def rpc_problems(self) -> list[Problem]:
         """The problems with the `rpc` endpoints, which all keys share."""
-        return list(dict.fromkeys(problem for key in self.served for problem in rpc_problems(key)))
+        return list(dict.fromkeys(*rpc_problems(key) for key in self.served))
 
     # --------------------------------------------------------------------------------------------------- replaced nodes
 

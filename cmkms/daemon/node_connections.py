@@ -31,7 +31,7 @@ class NodeConnections:
         return [connection.kernel_round_trip for connection in self._served_connections() if connection.relay]
 
     def _served_connections(self) -> set[NodeConnection]:
-        links = (link for nodes in self.by_chain.values() for link in nodes.links)
+        links = (*nodes.links for nodes in self.by_chain.values())
         return {link.connection for link in links if link.connection and link.is_served}
 
     def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
@@ -39,7 +39,7 @@ class NodeConnections:
         return () if nodes is None else tuple(link.seen(chain_id) for link in nodes.links)
 
     def node_info(self) -> NodeInfo:
-        nodes = tuple(node for chain_id in self.by_chain for node in self.seen(chain_id))
+        nodes = tuple(*self.seen(chain_id) for chain_id in self.by_chain)
         return NodeInfo(nodes=nodes[:MAX_NODES], page=self._status_page_address, maintenance=self._history.maintenance)
 
     def membership_changed(self, chain_ids: Iterable[ChainId]) -> None:

@@ -149,7 +149,7 @@ class PolledNodes:
 
     @property
     def own_node_versions(self) -> Collection[str]:
-        return {version for node in self._polled for version in node.backends.own_versions}
+        return {*node.backends.own_versions for node in self._polled}
 
     @property
     def identifying(self) -> Sequence[str]:

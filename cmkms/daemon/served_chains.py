@@ -109,7 +109,7 @@ class ServedChains:
 
     async def disconnect(self) -> None:
         """Disconnect from all nodes."""
-        await end_jobs([job for nodes in self._nodes.values() for job in nodes.disconnect()])
+        await end_jobs([*nodes.disconnect() for nodes in self._nodes.values()])
 
     def keys_of(self, chain_id: ChainId) -> tuple[OpenKey, ...]:
         """Return the keys being served for a chain, oldest first."""

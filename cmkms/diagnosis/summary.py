@@ -107,7 +107,7 @@ def _with_all_problems(worst: Summary, ranked: Sequence[ChainStatus]) -> Summary
     """List every chain's problems in the summary, and name the chains to which its advice applies."""
     by_chain = {chain.chain_id: chain.verdict for chain in ranked}
     main_problems = [(chain_id, verdict.why) for chain_id, verdict in by_chain.items() if verdict.why]
-    main_reasons = {reason for verdict in by_chain.values() for reason in verdict.reasons}
+    main_reasons = {*verdict.reasons for verdict in by_chain.values()}
     others: list[tuple[str, str]] = []
     for chain_id, verdict in by_chain.items():
         others += ((chain_id, other) for other in verdict.others if other not in main_reasons)

@@ -23,15 +23,11 @@ _SCALAR_BYTES: Final = 32
 _ORDER: Final = 0xFFFFFFFF_FFFFFFFF_FFFFFFFF_FFFFFFFE_BAAEDCE6_AF48A03B_BFD25E8C_D0364141
 """n, the order of the base point (SEC 2, section 2.4.1)."""
 
-_SIGN: Final = ec.ECDSA(SHA256(), deterministic_signing=True)
-"""Deterministic ECDSA (RFC 6979), so that the same bytes always produce the same signature."""
-_VERIFY: Final = ec.ECDSA(SHA256())
-
 
 class Secp256k1Key(Unpicklable):
     """A secp256k1 private key."""
 
-    __slots__ = ("_key", "_secret", "address", "pub_key", "type_name")
+    __slots__ = ("_algorithm", "_key", "_secret", "address", "pub_key", "type_name")
 
     def __init__(self, secret: bytes) -> None:
         """Load a 32-byte big-endian scalar. Raises `ValueError` if it is not a valid private key."""
@@ -39,13 +35,15 @@ class Secp256k1Key(Unpicklable):
             raise ValueError("is not a valid 32-byte secp256k1 private key; restore the file from your backup")
         self.type_name: Final = "secp256k1"
         self._secret: Final = secret
+        # Deterministic ECDSA (RFC 6979), so that the same bytes always produce the same signature.
+        self._algorithm: Final = ec.ECDSA(SHA256(), deterministic_signing=True)
         self._key: Final = ec.derive_private_key(int.from_bytes(secret), ec.SECP256K1())
         self.pub_key: Final = self._key.public_key().public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
         self.address: Final = address_of(self.pub_key)
 
     def sign(self, sign_bytes: bytes) -> bytes:
         """Return the 64-byte signature (R and S) of `sign_bytes`. This takes about 0.4 ms."""
-        r, s = decode_dss_signature(self._key.sign(sign_bytes, _SIGN))
+        r, s = decode_dss_signature(self._key.sign(sign_bytes, self._algorithm))
         # Both S and -S are valid, but nodes accept only the lower one.
         return r.to_bytes(_SCALAR_BYTES) + min(s, _ORDER - s).to_bytes(_SCALAR_BYTES)
 
@@ -85,7 +83,7 @@ def verify(pub_key: bytes, sign_bytes: bytes, signature: bytes) -> bool:
     if len(signature) != 2 * _SCALAR_BYTES or is_high_s:
         return False
     try:
-        _point(pub_key).verify(encode_dss_signature(r, s), sign_bytes, _VERIFY)
+        _point(pub_key).verify(encode_dss_signature(r, s), sign_bytes, ec.ECDSA(SHA256()))
     except InvalidSignature, ValueError:
         return False
     return True

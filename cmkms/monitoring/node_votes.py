@@ -119,7 +119,7 @@ class NodeVotes:
         reported = (each for each in self._rounds.values() if each.began_at <= now - _REPORTED_SECONDS)
         rounds = [each for each in reported if each.signed_for and node in each.listed]
         rounds.sort(key=lambda each: each.began_at)
-        avoidable = {weakness for each in rounds for weakness in each.avoided}
+        avoidable = {*each.avoided for each in rounds}
         rounds = [each for each in rounds if not each.is_inconclusive(node, avoidable)]
 
         latest = rounds[-_PATTERN_ROUNDS - 1 :]

@@ -66,5 +66,5 @@ def summarize_problems(problems: Iterable[tuple[str, str]], total: int = 0) -> I
 def _one_example(chains_by_message: dict[str, list[str]]) -> str:
     """Return the first chain's message, followed by the names of the other chains."""
     example = next(iter(chains_by_message))
-    first, *others = (chain for chains in chains_by_message.values() for chain in chains)
+    first, *others = (*chains for chains in chains_by_message.values())
     return f"{first}: {example.replace(CHAIN_PLACEHOLDER, first)}. Similar problems on {name_some(others)}"

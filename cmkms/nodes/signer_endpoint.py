@@ -298,7 +298,7 @@ class SignerEndpoint(NodeConnection):
             self.newer_memberships = ping.newer
             for chain_id, keys in served.items():
                 keys.log_if_outdated(chain_id, self._name, ping.newer)
-        return encode_ping_response([membership for keys in served.values() for membership in keys.memberships])
+        return encode_ping_response([*keys.memberships for keys in served.values()])
 
     def _drop_pending(self) -> None:
         pending = self._pending

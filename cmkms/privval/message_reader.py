@@ -41,15 +41,11 @@ class MessageReader:
         length = self._length
         if length is None or len(self._buffer) < length:
             return None
-        message = bytes(self._buffer[:length])
-        del self._buffer[:length]
         self._length = None
-        return message
+        return self._buffer.take_bytes(length)
 
     def take_rest(self) -> bytes:
-        rest = bytes(self._buffer)
-        self._buffer.clear()
-        return rest
+        return self._buffer.take_bytes()
 
     def _read_length(self) -> int | None:
         """Consume the uvarint at the start of the buffer, or return None if it is incomplete."""

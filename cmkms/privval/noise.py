@@ -214,9 +214,7 @@ class NoiseConnection:
         end = _LENGTH.size + length
         if len(incoming) < end:
             return None
-        frame = bytes(incoming[_LENGTH.size : end])
-        del incoming[:end]
-        return frame
+        return incoming.take_bytes(end)[_LENGTH.size :]
 
     def _complete_handshake(self, message: bytes) -> CountingCipher:
         """Process the node's handshake message, and respond if it is the expected node.

@@ -265,8 +265,7 @@ class SecretConnection:
             )
         if len(self._incoming) < _EPHEMERAL_MESSAGE_BYTES:
             return None
-        remote = bytes(self._incoming[len(EPHEMERAL_PREFIX) : _EPHEMERAL_MESSAGE_BYTES])
-        del self._incoming[:_EPHEMERAL_MESSAGE_BYTES]
+        remote = self._incoming.take_bytes(_EPHEMERAL_MESSAGE_BYTES).removeprefix(EPHEMERAL_PREFIX)
         return self._derive_keys(remote)
 
     def _derive_keys(self, remote: bytes) -> FrameOpener:

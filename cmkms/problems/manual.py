@@ -100,7 +100,7 @@ def _general_advice(code: str) -> str | None:
 
 
 def entries() -> Iterator[Entry]:
-    return (entry for section in sections(current_platform()) for entry in section.entries)
+    return (*section.entries for section in sections(current_platform()))
 
 
 def remedy_for(code: str) -> str:
@@ -110,7 +110,7 @@ def remedy_for(code: str) -> str:
 
 @cache
 def _plain_remedies(platform: Platform) -> dict[str, str]:
-    rows = (entry for section in sections(platform) for entry in section.entries)
+    rows = (*section.entries for section in sections(platform))
     return {name: plain(_LINK.sub(r"\g<text>", entry.remedy)) for entry in rows for name in entry.names}
 
 
@@ -152,10 +152,10 @@ def pattern(quote: str) -> str:
     return ".*".join(map(re.escape, quote.strip(ANY_TEXT).split(ANY_TEXT)))
 
 
-@cache
-def _compiled(quote: str) -> re.Pattern[str]:
-    """Compile a quote's pattern once. The manual has more quotes than the `re` module's cache can hold."""
-    return re.compile(pattern(quote), re.IGNORECASE)
+def _quotes(text: str, quote: str) -> bool:
+    """Return whether `text` contains a quoted message. Look for its beginning first, as compiling is slow."""
+    beginning, _, _ = quote.strip(ANY_TEXT).partition(ANY_TEXT)
+    return beginning.lower() in text.lower() and re.search(pattern(quote), text, re.IGNORECASE) is not None
 
 
 def search(text: str) -> list[Entry]:
@@ -177,7 +177,7 @@ def _score(entry: Entry, text: str) -> int:
     kinds = [kind for kind in problem_types() if kind.code == entry.code]
     messages = [outline(template) for kind in kinds for template in (kind.template(), kind.message)]
     distinctive = [message for message in messages if len(message) >= _MIN_PATTERN_LETTERS or message == text]
-    if matching := [quote for quote in entry.quotes + distinctive if _compiled(quote).search(text)]:
+    if matching := [quote for quote in entry.quotes + distinctive if _quotes(text, quote)]:
         return max(map(len, matching))
     # A keyword such as "jailed" may appear in any column, or only in a message. The earlier columns score higher.
     if _has_all_words(text, [entry.symptoms, entry.explanation]):

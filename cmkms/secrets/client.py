@@ -337,7 +337,7 @@ class KMSClient:
         if len(histories) < self._needed_servers:
             raise self._too_few_responses_error(polling)
         _log.warning("the key servers' histories differ; entries that too few of them have are left out")
-        counts = Counter(change for history in histories for change in set(history))
+        counts = Counter(*set(history) for history in histories)
         agreed = (change for change, count in counts.items() if count >= self._needed_servers)
         return tuple(sorted(agreed, key=attrgetter("number"))), access
 
@@ -432,7 +432,7 @@ class KMSClient:
                 reports.append(report)
         except CmkmsError as error:
             return error
-        all_apps = {app: access for report in reports for app, access in report.apps.items()}
+        all_apps = {**report.apps for report in reports}
         return replace(reports[-1], apps=all_apps)
 
     def _find_agreement[Answer: ServerAnswer](

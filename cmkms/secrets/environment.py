@@ -60,7 +60,7 @@ def _has_reference(line: Binding, variables: Mapping[str, str]) -> bool:
 
     Many passwords contain a dollar sign, so `$NAME` without braces counts only if it is in capitals or in the file.
     """
-    if _SINGLE_QUOTED.match(line.original.string):
+    if _SINGLE_QUOTED.prefixmatch(line.original.string):
         return False
     bare_names = [reference["bare"] for reference in _REFERENCE.finditer(line.value or "")]
     return any(name is None or name.isupper() or name in variables for name in bare_names)

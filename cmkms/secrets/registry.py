@@ -82,7 +82,7 @@ async def read_registry(http: httpx.AsyncClient, rpc_urls: str, address: str) ->
 
 def _host(url: str) -> str:
     """Return only a URL's scheme and host, because the rest may contain a provider's API key."""
-    match = re.match(r"(\w+://)(?:[^/?#]*@)?([^/?#]+)", url)
+    match = re.prefixmatch(r"(\w+://)(?:[^/?#]*@)?([^/?#]+)", url)
     return match[1] + match[2] if match else "--rpc-url"
 
 

@@ -7,7 +7,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from types import MappingProxyType
 
 from judge.chain import block_id
 from judge.errors import RemoteSignerError
@@ -20,10 +19,10 @@ from tests.support.timeouts import within
 CHAIN = "acceptance-1"
 
 # A node's listen address for each transport. {} stands for the test's directory.
-TRANSPORTS = MappingProxyType({"tcp": "tcp://127.0.0.1:0", "unix": "unix://{}/node.sock"})
+TRANSPORTS = frozendict({"tcp": "tcp://127.0.0.1:0", "unix": "unix://{}/node.sock"})
 
 # The deployments that must behave identically, as (transport, number of replicas).
-SIGNERS = MappingProxyType({"alone, tcp": ("tcp", 1), "three replicas, unix": ("unix", 3)})
+SIGNERS = frozendict({"alone, tcp": ("tcp", 1), "three replicas, unix": ("unix", 3)})
 
 # Timeout for a signer's first response after startup. It should take one second; the rest allows for a busy host.
 UP_SECONDS = 15.0

@@ -22,7 +22,6 @@ from functools import cache
 from importlib import import_module
 from itertools import count
 from pathlib import Path
-from types import MappingProxyType
 
 from judge.signer_cluster import CmkmsCluster
 from judge.signer_process import CMKMS, CmkmsProcess, environment
@@ -52,7 +51,7 @@ def launch(
     arguments,
     out,
     errors,
-    more=MappingProxyType({}),
+    more=frozendict(),
     **harm,
 ):
     """Like `judge.signer_process.launch`, but fork if the program is plain cmkms with no `PYTHON*` variables."""
@@ -79,7 +78,7 @@ class ForkServer:
         atexit.register(process.wait)
         atexit.register(self._socket.close)
 
-    def start(self, arguments, out, errors, variables, directory, harm=MappingProxyType({})):
+    def start(self, arguments, out, errors, variables, directory, harm=frozendict()):
         """Run `cmkms` and return its process. If `errors` is a terminal, it is also the standard input."""
         request = {"start": arguments, "environment": variables, "directory": str(directory), "harm": dict(harm)}
         return _Child(self, self.ask(request, out.fileno(), errors.fileno()))
@@ -264,6 +263,8 @@ if __name__ == "__main__":
         sys.path[:0] = source
         _skips_teardown[0] = True
     atexit.register(_exit_without_teardown)  # registered first, so it runs after all other handlers
+    with suppress(ModuleNotFoundError):  # the previous release has none
+        import_module("cmkms.unused_imports").defer_unused_imports()
     from cmkms import cli
 
     commands = (module.name for module in pkgutil.walk_packages(cli.__path__, "cmkms.cli."))

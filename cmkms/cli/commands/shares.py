@@ -403,7 +403,7 @@ def combine(
     harden_process()
     configs = [load_config(Flags(home=str(home)), {}) for home in homes]
     key_id, *others = _keys_to_combine(configs, chain)
-    shares = _newest_sufficient_set([share for config in configs for share in _shares_in(config, key_id, recovery)])
+    shares = _newest_sufficient_set([*_shares_in(config, key_id, recovery) for config in configs])
     key = Ed25519ScalarKey.from_scalar(interpolate(ED25519, {share.index: share.secret_share for share in shares}))
     if key.pub_key != shares[0].group_key:
         raise OperatorError("the shares in these homes do not combine into the expected key. Nothing was written")

@@ -66,7 +66,7 @@ def read_key(sources: list[ForeignChain]) -> WholeKey:
 
 
 def key_files(sources: list[ForeignChain]) -> list[Path]:
-    return [path for chain in sources for path in chain.files.keys]
+    return [*chain.files.keys for chain in sources]
 
 
 def with_key_type(sources: list[ForeignChain], rpcs: Sequence[str], type_name: str | None) -> list[ForeignChain]:

@@ -46,7 +46,7 @@ class LocalNode(OldSigner):
             )
         files = locate(settings.home, [settings.key], settings.state)
         directories = {settings.home / settings.databases, *(state.parent for state in files.states)}
-        super().__init__(chain, files, _holders([lock for data in directories for lock in data.glob("*/LOCK")]))
+        super().__init__(chain, files, _holders([*data.glob("*/LOCK") for data in directories]))
         self.settings: Final = settings
 
     @override

@@ -40,7 +40,7 @@ class Files(Struct, frozen=True):
 
 def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
     """Resolve the key and state paths from a configuration in `folder`."""
-    all_keys = [path for key in keys for path in _candidates(key, folder)]
+    all_keys = [*_candidates(key, folder) for key in keys]
     distinct_keys = _distinct(all_keys)
     states = _distinct(_candidates(state, folder))
     # If both locations have the same key, one is a copy of the other, so both states belong to that key.
@@ -52,7 +52,7 @@ def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
 
 
 def locate_keys(folder: Path, keys: Sequence[str]) -> tuple[Path, ...]:
-    return _distinct(path for key in keys for path in _candidates(key, folder))
+    return _distinct(*_candidates(key, folder) for key in keys)
 
 
 def paths_beside(configured: str, folder: Path) -> list[Path]:

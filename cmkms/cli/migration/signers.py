@@ -167,7 +167,7 @@ def _other_providers(providers: Document, chain_id: str) -> Iterator[str]:
     """Name each provider that holds a consensus key for this chain but that cmkms cannot import from."""
     for name in sorted(providers.keys() - {"softsign", "yubihsm"}):
         entries = providers[name] if isinstance(providers[name], list) else [providers[name]]
-        keys = [key for entry in entries for key in _keys_of_provider(entry)]
+        keys = [*_keys_of_provider(entry) for entry in entries]
         if any(_may_sign_for(key, chain_id) for key in keys):
             yield name
 
@@ -238,7 +238,7 @@ def _tmkms_safety_settings(chain: Document, nodes: list[Document]) -> tuple[str,
     is_set = {
         "state_hook": "state_hook" in chain,
         "max_height": any("max_height" in node for node in nodes),
-        "a node ID in addr": any(re.match(r"(?:tcp://)?\w+@", node["addr"]) for node in nodes),  # See `dialable`.
+        "a node ID in addr": any(re.prefixmatch(r"(?:tcp://)?\w+@", node["addr"]) for node in nodes),  # See `dialable`.
     }
     return tuple(name for name in is_set if is_set[name])
 

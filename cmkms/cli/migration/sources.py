@@ -116,19 +116,19 @@ def node_configs_in(directory: Path) -> list[Path]:
 def _chains_in_directory(directory: Path) -> list[ForeignChain]:
     """Return the chains in a directory's configurations or, failing that, in its loose key and state files."""
     # Nothing else in a node's home matters, unless it may be the configuration of the node's remote signer.
-    nodes = [chain for path in node_configs_in(directory) for chain in read_config(path)]
+    nodes = [*read_config(path) for path in node_configs_in(directory)]
     if any(chain.files.keys for chain in nodes):
         return nodes
     # Look for a configuration in this directory first, and then in its subdirectories.
     for homes in ([directory], sorted(entry for entry in directory.iterdir() if entry.is_dir())):
         files = _config_files(homes)
-        if chains := [chain for path in files if path.is_file() for chain in read_config(path)]:
+        if chains := [*read_config(path) for path in files if path.is_file()]:
             return chains
     # A node keeps its P2P key next to the validator key.
     json_files = [path for path in sorted(directory.glob("*.json")) if path.name != "node_key.json"]
-    if chains := [chain for path in json_files for chain in read_config(path)]:
+    if chains := [*read_config(path) for path in json_files]:
         return chains
-    loose = [chain for path in json_files for chain in _chains_in_key_or_state(path)]
+    loose = [*_chains_in_key_or_state(path) for path in json_files]
     keys = [chain.home.name for chain in loose if chain.is_key_file]
     if len(keys) > 1:
         raise OperatorError(
@@ -237,7 +237,7 @@ def _check_size(root: yaml.Node | None) -> None:
     for _ in range(_MAX_YAML_NODES):
         match pending.pop():
             case yaml.MappingNode(value=pairs):
-                pending += [node for pair in pairs for node in pair]
+                pending += [*pair for pair in pairs]
             case yaml.SequenceNode(value=nodes):
                 pending += nodes
         if not pending:

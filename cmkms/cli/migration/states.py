@@ -98,7 +98,7 @@ def ambiguous_states(sources: Sequence[ForeignChain]) -> list[Path]:
     """Return the conflicting candidates for the state file, unless the operator has named one."""
     if any(chain.is_state_file for chain in sources):
         return []
-    return [path for chain in sources for path in chain.files.candidate_states]
+    return [*chain.files.candidate_states for chain in sources]
 
 
 def describe_ambiguity(candidates: Sequence[Path]) -> str:
@@ -112,7 +112,7 @@ def last_signature_of(
     sources: list[ForeignChain], key_id: KeyId, verify: Callable[[bytes, bytes], bool]
 ) -> tuple[SignState, str]:
     """Return the highest state in these homes and its file, raising OperatorError if any state is corrupt."""
-    files = [path for chain in sources for path in chain.files.states]
+    files = [*chain.files.states for chain in sources]
     states = {path: read_state_file(path, key_id, verify) for path in files if not is_missing(path)}
     if not states:
         return SignState(NEVER), "there is no state file"

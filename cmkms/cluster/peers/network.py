@@ -697,7 +697,7 @@ class PeerNetwork:
 
     def _accepting_context(self) -> ssl.SSLContext:
         if self._accept_context is None:
-            trusted = (key for link in self._links.values() for key in link.keys)
+            trusted = (*link.keys for link in self._links.values())
             self._accept_context = self._credentials.accepting(trusted, certified=self._trust_on_first_use is not None)
         return self._accept_context
 

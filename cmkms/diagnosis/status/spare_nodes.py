@@ -91,7 +91,7 @@ def relay_problems(seen: Seen, nodes: Sequence[ValidatorNode]) -> Iterator[Probl
     if len(addresses_by_id) == 1:
         return
     # A replica that serves no node at all counts against the fault tolerance instead.
-    serving = {replica for node in nodes for replica in node.served_by}
+    serving = {*node.served_by for node in nodes}
     views = by_address(seen)
     for node in nodes:
         if node.is_relay and node.served_by:

@@ -14,7 +14,7 @@ from cmkms.diagnosis.checks import obstacles, restart_obstacles
 from cmkms.diagnosis.views.gauges import status_gauges
 from cmkms.diagnosis.views.page import Page
 from cmkms.monitoring.history import History
-from cmkms.monitoring.http.app import serve_pages
+from cmkms.monitoring.http.app import Handler, serve_pages
 from cmkms.monitoring.metrics import Metrics
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.status import NodeStatus, encode_status
@@ -61,4 +61,5 @@ def create_app(
         text = yield from metrics.expose(gauges)
         return Response(text, media_type=CONTENT_TYPE_PLAIN_0_0_4)
 
-    return serve_pages(address, {"/": status_page, "/readyz": readyz, "/status": json_status, "/metrics": scrape})
+    pages: dict[str, Handler] = {"/": status_page, "/readyz": readyz, "/status": json_status, "/metrics": scrape}
+    return serve_pages(FastAPI(openapi_url=None), address, pages)

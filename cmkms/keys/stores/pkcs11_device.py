@@ -203,11 +203,7 @@ def _with_ids_of(key_objects: list[Any], session: Any, kind: ObjectClass) -> lis
     """Return the objects of class `kind` that share an ID, and thus a key pair, with one of `key_objects`."""
     all_ids = [_id_of(key_object) for key_object in key_objects]
     ids = {object_id for object_id in all_ids if object_id}
-    return [
-        key_object
-        for object_id in ids
-        for key_object in session.get_objects({Attribute.CLASS: kind, Attribute.ID: object_id})
-    ]
+    return [*session.get_objects({Attribute.CLASS: kind, Attribute.ID: object_id}) for object_id in ids]
 
 
 def _id_of(key: Any) -> bytes:

@@ -5,13 +5,14 @@ All routes are read-only, and no response contains a secret.
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
-from fastapi import Depends, FastAPI, Request, Response
-from fastapi.responses import JSONResponse, PlainTextResponse
+from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import JSONResponse, PlainTextResponse, Response
 
 from cmkms.common.report_queue import ReportQueue
 from cmkms.common.steps import Steps, as_steps
@@ -28,32 +29,30 @@ Handler = Callable[[Request], Response | Steps[Response]]
 """Renders a response without blocking, and in steps if that can take long."""
 
 
-def serve_pages(address: HostPort, pages: Mapping[str, Handler]) -> FastAPI:
-    """Create an application that serves `/healthz`, `/livez` and `pages`. Pages are rendered one at a time."""
-    app = FastAPI(openapi_url=None, redirect_slashes=False, dependencies=[Depends(_host_check(address))])
-    get = partial(app.api_route, methods=["GET", "HEAD"])
+def serve_pages[App: Starlette](app: App, address: HostPort, pages: Mapping[str, Handler]) -> App:
+    """Have `app` serve `/healthz`, `/livez` and `pages`, and return it. Pages are rendered one at a time."""
     queue = ReportQueue[Response](REST_RATIO)
 
-    @get("/healthz")
-    @get("/livez")
-    async def healthz() -> Response:
+    async def healthz(request: Request) -> Response:
+        _check_host(address, request)
         # A response proves that the event loop, which also signs, is alive. This route bypasses the queue.
         return PlainTextResponse("ok")
 
-    def add(path: str, handler: Handler) -> None:
-        @get(path)
-        async def page(request: Request) -> Response:
-            name = (path, request.scope["query_string"])
-            response = await queue.build(name, _render(handler, request), partial(_has_disconnected, request))
-            return response or Response()
+    async def page(path: str, request: Request) -> Response:
+        _check_host(address, request)
+        name = (path, request.scope["query_string"])
+        response = await queue.build(name, _render(pages[path], request), partial(_has_disconnected, request))
+        return response or Response()
 
-    for path, handler in pages.items():
-        add(path, handler)
-
-    @app.exception_handler(HTTPException)
-    async def refuse(_request: Request, error: HTTPException) -> Response:
+    async def refuse(_request: Request, error: Any) -> Response:
         return JSONResponse({"error": error.detail}, error.status_code, error.headers)
 
+    app.router.redirect_slashes = False
+    app.add_route("/healthz", healthz)
+    app.add_route("/livez", healthz)
+    for path in pages:
+        app.add_route(path, partial(page, path))
+    app.add_exception_handler(HTTPException, refuse)
     return app
 
 
@@ -72,14 +71,10 @@ def _render(handler: Handler, request: Request) -> Steps[Response]:
     return (yield from as_steps(handler(request)))
 
 
-def _host_check(address: HostPort) -> Callable[[Request], Awaitable[None]]:
-    """Return a Host header check that protects a loopback listener from DNS rebinding through a browser."""
-    hosts = {"localhost", "127.0.0.1", "::1", address.host.lower()}
-
-    async def check(request: Request) -> None:
-        host = re.sub(r":\d*$", "", request.headers.get("host", "")).strip("[]").lower()
-        # HTTP/1.0 probes may omit the Host header, but browsers never do.
-        if address.is_loopback and host not in hosts and "host" in request.headers:
-            raise HTTPException(403, "this page is available only on this host; open it as localhost or 127.0.0.1")
-
-    return check
+def _check_host(address: HostPort, request: Request) -> None:
+    """Check the Host header, to protect a loopback listener from DNS rebinding through a browser."""
+    host = re.sub(r":\d*$", "", request.headers.get("host", "")).strip("[]").lower()
+    is_local = host in {"localhost", "127.0.0.1", "::1", address.host.lower()}
+    # HTTP/1.0 probes may omit the Host header, but browsers never do.
+    if address.is_loopback and not is_local and "host" in request.headers:
+        raise HTTPException(403, "this page is available only on this host; open it as localhost or 127.0.0.1")

@@ -65,6 +65,7 @@ class HttpServer:
             proxy_headers=False,
             h11_max_incomplete_event_size=MAX_HEADER_BYTES,
         )
+        self._config.load()  # Otherwise, the first connection would import modules on the event loop.
         self._uvicorn_state = ServerState()
         self._connections = _Connections(max_connections, exchange_seconds or EXCHANGE_SECONDS)
         self._listener: asyncio.Server | None = None

@@ -1,8 +1,9 @@
 """The relay's HTTP server, for health checks, status and Prometheus metrics."""
 
-from fastapi import Request, Response
-from fastapi.responses import PlainTextResponse
 from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
 
 from cmkms.config.model import HostPort
 from cmkms.monitoring.http.app import serve_pages
@@ -18,6 +19,7 @@ def make_server(address: HostPort, monitor: RelayMonitor) -> HttpServer:
 
     return HttpServer(
         serve_pages(
+            Starlette(),
             address,
             {
                 "/readyz": readyz,

@@ -87,7 +87,7 @@ def combine_blocks(by_key: Iterable[Mapping[int, Block]]) -> dict[int, Block]:
         _height, block = entry
         return block.presence
 
-    entries = [entry for blocks in by_key for entry in blocks.items()]
+    entries = [*blocks.items() for blocks in by_key]
     return dict(sorted(entries, key=presence_of))  # At the same height, a later entry overwrites an earlier one.
 
 

@@ -32,7 +32,7 @@ def get_machines(context: Context, _request: GetMachines) -> MachinesReply:
     replica = context.replica
     config = context.process.config
     network = context.process.network
-    peer_guards = (guard for other in replica.others for guard in other.guards.values())
+    peer_guards = (*other.guards.values() for other in replica.others)
     is_connecting = replica.others.cut_off or network.awaits_contacts
     return MachinesReply(
         me=config.id,

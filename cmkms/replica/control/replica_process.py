@@ -21,7 +21,7 @@ _MAX_BYTES: Final = 256
 def find_replica_process(home: Home) -> int | None:
     """Return the ID of the replica's process if it holds the home's lock, and is visible from this container."""
     with suppress(OSError), home.lock_file.open("rb") as lock_file:
-        if holder := _REPLICA.match(lock_file.read(_MAX_BYTES)):
+        if holder := _REPLICA.prefixmatch(lock_file.read(_MAX_BYTES)):
             pid = int(holder[1])
             inode = os.fstat(lock_file.fileno()).st_ino
             # Ignore the device, which Btrfs and overlay file systems report differently in the two places.

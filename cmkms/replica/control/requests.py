@@ -4,7 +4,6 @@ A command may be newer than the running replica, so the tags and JSON field name
 ignored, and fields set to their default are omitted.
 """
 
-from types import MappingProxyType
 from typing import Final, cast, get_args
 
 from msgspec import Struct, field
@@ -269,7 +268,7 @@ class AbortRotation(Request[AbortRotationReply], tag="abort rotation", frozen=Tr
     key_id: KeyId | None = field(name="key", default=None)
 
 
-REQUEST_TYPES: Final = MappingProxyType(
+REQUEST_TYPES: Final = frozendict(
     {str(request.__struct_config__.tag): cast("type[AnyRequest]", request) for request in Request.__subclasses__()}
 )
 """All request types, by tag."""

@@ -19,6 +19,8 @@ from cmkms.core.guard.roster_id import NO_ROSTER, key_hash, roster_hash
 from cmkms.core.votes.names import KeyId
 from cmkms.keys.file import UntypedKeyError
 from cmkms.keys.types import address_of, type_of
+lazy from cmkms.nodes.rpc.endpoint import RpcError
+lazy from cmkms.nodes.rpc.standing import Standing
 
 
 def load_typed[Result](home: Home, settings: ChainConfig, load: Callable[[KeyReference], Result]) -> Result:
@@ -52,9 +54,6 @@ def ask_chain(untyped: UntypedKeyError, rpcs: Iterable[str], remedy: str) -> byt
 
     Raises `UnavailableError` if an endpoint that might know has failed, and otherwise `OperatorError`.
     """
-    from cmkms.nodes.rpc.endpoint import RpcError  # noqa: PLC0415 - it would slow the start of every command
-    from cmkms.nodes.rpc.standing import Standing  # noqa: PLC0415 - as above
-
     error_type: type[OperatorError | UnavailableError] = OperatorError
     reason = "there is no RPC endpoint to ask"
     for url in rpcs:

@@ -24,7 +24,7 @@ class Agreement:
         self._unreported = len(holders) - len(self._reports)
         _, self._needed = count_ready_and_needed(statuses)
         self._has_outliers = bool(find_outliers(statuses))
-        self._apps = sorted({app for report in self._reports for app in report.apps})
+        self._apps = sorted({*report.apps for report in self._reports})
 
     def unserved(self) -> list[str]:
         """Name the applications that get no secrets, although their developer has published."""

@@ -137,8 +137,7 @@ def _release_for(releases: Sequence[Release], digest: Any) -> Release:
 
 def _token_header(token: bytes) -> dict[str, Any]:
     encoded = token.partition(b".")[0]
-    padding = b"=" * (-len(encoded) % 4)
-    header = read_json(base64.urlsafe_b64decode(encoded + padding))
+    header = read_json(base64.urlsafe_b64decode(encoded, padded=False))
     if not isinstance(header, dict):
         raise ValueError("not a JWT")  # noqa: TRY004 - the input is untrusted
     return header

@@ -33,6 +33,8 @@ from cmkms.secrets.server.key_server import Options, Server, entry, run
 _MAX_ENV_BYTES: Final = 1024 * 1024
 _POLL_SECONDS: Final = 0.5
 _HOST: Final = "127.0.0.1"
+_NOTHING_SERVED: Final = sentinel("_NOTHING_SERVED")
+"""Differs from every version of a file, including that of a missing one."""
 
 
 def serve_here(folder: Path, app_id: str, env_file: Path, port: int) -> int:
@@ -80,7 +82,7 @@ class _Publisher:
 
     def follow(self) -> None:
         """Publish the secrets whenever their file changes, and log either how to fetch them or the error."""
-        served_version = object()  # This differs from any version of the file, so the first pass loads it.
+        served_version: object = _NOTHING_SERVED
         last_error = ""
         while True:
             version = file_version(self._env_file)

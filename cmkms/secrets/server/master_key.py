@@ -242,7 +242,7 @@ class MasterKey(Sharing):
     @property
     def others(self) -> set[str]:
         """The servers to connect to: those that are listed, plus any that still hold shares."""
-        holders = {holder for epoch in self._store.epochs for holder in epoch.holders}
+        holders = {*epoch.holders for epoch in self._store.epochs}
         if self._me not in self.peer_list.members and not holders:
             return set()  # This server is not listed, and has no share to pass on.
         return {*self.peer_list.members, *holders} - {self._me}

@@ -29,7 +29,7 @@ def assess_rollout(
         yield Finding("bad", "files", f"the configuration in effect on key server {names} differs from this file")
     online = [status for status in statuses.values() if isinstance(status, ServerStatus)]
     if len(online) == len(statuses):
-        holders = {holder for status in online for holder in status.holders}
+        holders = {*status.holders for status in online}
         if unlisted := ", ".join(sorted(holders - {status.operator for status in online})):
             yield Finding("bad", "shares", f"key server {unlisted} is not in this file, but still counts as a holder")
     for status in online:

@@ -496,7 +496,7 @@ class Sharing(DealingPolicy):
         guards = self._holdings.guards
         holders = [] if source is None else self._holdings.connected_holders(source)
         if source is None or len(holders) < source.threshold:
-            all_holders = {holder for epoch in self._store.epochs for holder in epoch.holders}
+            all_holders = {*epoch.holders for epoch in self._store.epochs}
             offline = self._offline(tuple(sorted(all_holders)))
             return HoldersOffline(offline) if offline else None
         if self._has_shares_for_change(source):

@@ -8,7 +8,7 @@ import json
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import BinaryIO, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -22,11 +22,9 @@ from cmkms.core.json_text import read_json
 from cmkms.core.votes.names import KeyId
 from cmkms.signing.shares.epoch import Epoch, decode_epoch, encode_epoch, share_of_another
 from cmkms.signing.shares.group import ED25519, Group
+lazy from cmkms.keys.encrypted_file import EitherSealer, OwnSealer
 
-if TYPE_CHECKING:  # shares may be stored unencrypted, so avoid the import at runtime
-    from cmkms.keys.encrypted_file import EitherSealer, OwnSealer
-
-    _Sealer = OwnSealer | EitherSealer
+type _Sealer = OwnSealer | EitherSealer
 
 _MAX_FILE_BYTES: Final = 64 * 1024
 _MAX_KEY_BYTES: Final = 4096
@@ -283,7 +281,7 @@ def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
 def share_files(home: Home, key_id: KeyId) -> list[Path]:
     """Return every file that holds a share of this key, including those stored for the recovery key."""
     directory = home.chain_dir(key_id)
-    return sorted(path for pattern in ("share-*", ".share-*", f"{_SEALED}*") for path in directory.glob(pattern))
+    return sorted(*directory.glob(pattern) for pattern in ("share-*", ".share-*", f"{_SEALED}*"))
 
 
 def count_recovery_copies(home: Home, key_id: KeyId, number: int) -> int:

@@ -1,7 +1,6 @@
 """A simulated `KeyHome` for key rotation, which stores rotated keys in memory and loads them as the daemon does."""
 
 from dataclasses import dataclass, field
-from types import MappingProxyType
 
 from msgspec.structs import replace
 
@@ -60,7 +59,7 @@ class LedgerRpc:
     """A fake `RpcNodes` that answers polls from the ledger, if there is one, and never reports votes."""
 
     names = ()
-    reports = standstills = MappingProxyType({})
+    reports = standstills = frozendict()
     are_all_own = False
     identifying = powers = ()
 

@@ -1,6 +1,5 @@
 """The chain, and the endpoint in `rpc` that shows it to the replicas. The endpoint may lag or fail, but never lies."""
 
-from types import MappingProxyType
 from typing import NamedTuple
 
 from cmkms.core.guard.observation import ChainObservation, VoteObservation
@@ -107,7 +106,7 @@ class Chain:
 class ChainRpc:
     """The `RpcNodes` of one process."""
 
-    standstills = blocks = MappingProxyType({})
+    standstills = blocks = frozendict()
     identifying = ()
 
     def __init__(self, chain, process, _key):

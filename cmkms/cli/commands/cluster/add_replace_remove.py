@@ -306,7 +306,7 @@ def _with_current_keys(cluster: MachinesReply, keys: Sequence[ServedKey]) -> Mac
 
 
 def _describe_members(cluster: MachinesReply) -> str:
-    signing = {member for members in cluster.members.values() for member in members}
+    signing = {*members for members in cluster.members.values()}
     return f"the members are {', '.join(sorted(signing))}"
 
 

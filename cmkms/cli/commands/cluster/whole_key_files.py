@@ -33,7 +33,7 @@ class WholeKeyFiles:
         self._pub_keys = [bytes.fromhex(info.pub_key) for info in infos if info.pub_key]
         self._erasable: list[Path] = []
         if self._config is not None:
-            copies = (path for pub_key in self._pub_keys for path in copies_of(pub_key, self._config.home))
+            copies = (*copies_of(pub_key, self._config.home) for pub_key in self._pub_keys)
             self._erasable = [path for path in copies if not is_mounted_read_only(path)]
 
     def has_unused_copies(self) -> bool:
