@@ -3,7 +3,6 @@
 Messages never include any part of a request or response, because either may contain a secret.
 """
 
-import logging
 from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from http.client import BadStatusLine
@@ -20,9 +19,6 @@ from cmkms.common.tls_errors import causes
 from cmkms.core.errors import UnavailableError
 
 _CHUNK_BYTES: Final = 64 * 1024
-
-# urllib3 warns about malformed response headers with the full URL, and about a full pool while many keys are loaded.
-logging.getLogger("urllib3").setLevel(logging.ERROR)
 
 
 class LimitError(UnavailableError):

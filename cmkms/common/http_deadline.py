@@ -9,6 +9,7 @@ requests that botocore makes by itself to obtain credentials. Outside `deadline`
 
 import http.client
 import io
+import logging
 import socket
 import time
 from collections.abc import Buffer, Generator, Sequence
@@ -114,5 +115,8 @@ class _Response(http.client.HTTPResponse):
             self.fp = io.BufferedReader(_Reader(self.fp.detach(), sock))
 
 
+# Every request starts with `deadline`, so these lines have run by then, even where imports are lazy.
 urllib3_sockets.create_connection = cast("Any", _create_connection)
 HTTPConnection.response_class = _Response
+# urllib3 warns about malformed response headers with the full URL, and about a full pool while many keys are loaded.
+logging.getLogger("urllib3").setLevel(logging.ERROR)

@@ -16,6 +16,7 @@ from email.utils import formatdate
 from typing import Final, cast
 
 import uvicorn
+import uvicorn.lifespan.off  # Otherwise, the first connection would import this on the event loop.
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
@@ -65,7 +66,6 @@ class HttpServer:
             proxy_headers=False,
             h11_max_incomplete_event_size=MAX_HEADER_BYTES,
         )
-        self._config.load()  # Otherwise, the first connection would import modules on the event loop.
         self._uvicorn_state = ServerState()
         self._connections = _Connections(max_connections, exchange_seconds or EXCHANGE_SECONDS)
         self._listener: asyncio.Server | None = None

@@ -83,18 +83,21 @@ def query(machine):
 
 
 async def replace_leader(operator, relay):
-    """Kill the leader, and put a new replica in its place."""
+    """Kill the leader, and replace its host."""
     machines = operator.machines
     leader = (await asyncio.to_thread(machines["node-0"].status)).leader
-    survivors = [name for name in FOUNDERS if name != leader]
+    hosts = {name: machines[name] for name in FOUNDERS}
+    survivor = next(name for name in FOUNDERS if name != leader)
     machines[leader].kill()
     await operator.the_chain_goes_on()
 
-    await operator.add(survivors[0], "node-3")
-    running = [*survivors, "node-3"]
-    await operator.run(survivors[0], "remove", leader)
-    await asyncio.to_thread(relay.admit, {name: machines[name].home for name in running})
-    await eventually(lambda: relay.connected() == running, relay.logs, READY)
+    await asyncio.to_thread(machines.make, "new", replica_id=leader)
+    hosts[leader] = new = machines["new"]
+    new.write_peer([new.line, machines[survivor].line.partition("#")[0]])
+    machines.start("new")
+    await operator.run(survivor, "add", new.line)
+    await asyncio.to_thread(relay.admit, {name: host.home for name, host in hosts.items()})
+    await eventually(lambda: relay.connected() == [*FOUNDERS], relay.logs, READY)
 
 
 async def test_nothing_is_imported_to_sign_report_fail_over_or_change_members(operator, relay, imported):
