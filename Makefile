@@ -14,7 +14,8 @@ BIN := $(VENV)/bin
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 # Install only hash-pinned wheels, so that no package code runs at install time. The exception is pysyncobj, which has no
 # wheel. It is built with the setuptools pinned in requirements/build.txt, without fetching anything.
-INSTALL := $(PIP_INSTALL) --require-hashes --only-binary :all:
+# The locks are complete, and pip must not resolve them again, because it does not know the override in pyproject.toml.
+INSTALL := $(PIP_INSTALL) --require-hashes --only-binary :all: --no-deps
 FROM_SOURCE := --no-binary pysyncobj --no-build-isolation --use-pep517
 RUNTIME := $(VENV)/.cmkms-runtime
 DEV := $(VENV)/.cmkms-dev
