@@ -86,9 +86,7 @@ def node_may_stop(status: Json, service: str) -> Iterator[str]:
         if not others:
             continue
         check = cmkms("cluster", "wait", chain["chain_id"], "--without", service, "--timeout", "1")
-        if "No such option" in check.stderr:
-            yield "this release cannot tell whether the other node is healthy, so upgrade the replicas first"
-        elif check.returncode != 0:
+        if check.returncode != 0:
             yield check.stderr.strip()
 
 

@@ -95,10 +95,6 @@ def test_one_of_two_nodes_stops_only_if_the_replica_can_do_without_it(ask):
     assert ask(two_nodes(), "node-may-stop", FIRST, wait_error="the other one is down\n") == "the other one is down"
 
 
-def test_one_of_two_nodes_does_not_stop_until_the_replica_has_that_check(ask):
-    assert "upgrade the replicas" in ask(two_nodes(), "node-may-stop", FIRST, wait_error="No such option: --without")
-
-
 def test_only_node_may_be_restarted(ask):
     assert ask(Cluster(), "node-may-stop", FIRST, wait_error="it is the only node") == "yes"
 
