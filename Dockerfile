@@ -11,7 +11,7 @@
 # Without a container runtime, tests/support/packaging/dockerfile_steps.py runs the steps below in a chroot.
 
 # Pinned by digest for reproducibility, and updated for each release (see CONTRIBUTING.md).
-ARG BASE_IMAGE=python:3.14-slim-bookworm@sha256:48b13b003dda20b16f9442b8475aa05fe21bf6579a8c881db92ffb4d8fd20f83
+ARG BASE_IMAGE=python:3.15-slim-bookworm@sha256:96599df822d0e1c6bb700014a05c7f3c8cabc6e0f7ff3c4f9f69cee033b4b5d9
 
 FROM ${BASE_IMAGE} AS build
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PYTHONHASHSEED=0

@@ -7,7 +7,7 @@ umask 022
 cd "$(dirname "$0")/.."
 
 python=$1 out=$2
-python_version=3.14
+python_version=3.15
 # Narrowing this gives a smaller archive that builds faster, for hosts whose architecture is known.
 processors=${PROCESSORS:-x86_64 aarch64}
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
@@ -26,15 +26,23 @@ pip() { "$python" -m pip --quiet --disable-pip-version-check "$@"; }
 # Print the lock's entry for pysyncobj or, with "!", all of the other entries.
 entries() { awk "/^[^ #]/ { ours = /^pysyncobj==/ } $1 ours" "$work/source/requirements/runtime.txt"; }
 
+# Print the entries to download for an architecture. pip would evaluate their markers for this machine instead.
+entries_for() {
+    entries ! | awk -v excluded="platform_machine != '$1'" '
+        /^[^ #]/ { wanted = !index($0, excluded); sub(/ ; platform_machine != [^ ]+/, "") }
+        wanted'
+}
+
 # Third-party wheels take minutes to download, so they are cached until the lock changes.
 entries ! >"$work/fetched.txt"
 fetched=${CMKMS_TEST_CACHE:-.cache}/wheels-$(echo "$python_version $processors" | cat - "$work/fetched.txt" | sha256sum | cut -c -16)
 if [ ! -d "$fetched" ]; then
     echo "Downloading the locked packages for each architecture (first build only) ..."
     for processor in $processors; do
+        entries_for "$processor" >"$work/$processor.txt"
         pip download --no-deps --require-hashes --only-binary :all: --python-version $python_version \
             --platform "manylinux_2_28_$processor" --platform "manylinux2014_$processor" \
-            --dest "$work/fetched" -r "$work/fetched.txt"
+            --dest "$work/fetched" -r "$work/$processor.txt"
     done
     mkdir -p "$(dirname "$fetched")"
     cp -r "$work/fetched" "$fetched.$$"
@@ -57,6 +65,10 @@ pip wheel --no-cache-dir --no-deps --require-hashes --no-binary pysyncobj --no-b
     $2 != last { printf "%s%s==%s", (last ? "\n" : ""), $2, $3; last = $2 }
     { printf " \\\n    --hash=sha256:%s", $1 }
     END { print "" }' >"$archive/requirements.txt"
+# Carry over the markers with which the lock omits a library on one architecture. Wheels spell "-" in a name as "_".
+sed -nE 's/^([^ ]+)==[^ ]+ (; platform_machine != [^ ]+).*/\1 \2/p' "$work/fetched.txt" | while read -r name marker; do
+    sed -i -E "s/^${name//-/_}==[^ ]+/& $marker/" "$archive/requirements.txt"
+done
 for processor in $processors; do
     "$python" -m uv pip install --quiet --dry-run --no-config --no-index --find-links "$archive/wheels" \
         --require-hashes --target "$work/target" --python-version $python_version \

@@ -36,13 +36,10 @@ fail() {
 
 # Prefer the system's Python, because the service cannot run one from a user's home directory.
 find_python() {
-    for python in ${PYTHON:-/usr/bin/python3.14 /usr/local/bin/python3.14 python3.14 python3}; do
-        "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 14))' 2>/dev/null && return
+    for python in ${PYTHON:-/usr/bin/python3.15 /usr/local/bin/python3.15 python3.15 python3}; do
+        "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 15))' 2>/dev/null && return
     done
-    fail "needs Python 3.14 with its venv module. Install it in /usr or /usr/local, for example with:
-  Debian and Ubuntu             apt install python3.14-venv
-  RHEL and its derivatives      dnf install python3.14
-If this system only has a newer Python, use a newer release of cmkms"
+    fail "needs Python 3.15 with its venv module, so nothing was changed. To install it, see $here/docs/INSTALL.md#python"
 }
 
 # requirements.txt is copied last, so its presence marks a complete installation, unless the system's Python has changed.
@@ -57,7 +54,7 @@ install_program() {
         fail "the program would be installed in $1, where the archive is unpacked; move that directory and try again"
     find_python
     # Keep the directory after a Python upgrade, because a running replica still loads modules from it.
-    [ ! -e "$1/lib/python3.14" ] || rm -rf "$1"
+    [ ! -e "$1/lib/python3.15" ] || rm -rf "$1"
     # venv would keep the links to a Python that has been removed.
     rm -f "$1"/bin/python*
     "$python" -I -m venv "$1"
@@ -66,6 +63,20 @@ install_program() {
     "$1/bin/cmkms" version
     cp "$here/requirements.txt" "$1"
 }
+
+# On arm64, the archive lacks a library that key servers need. The command's own error explains how to build it, and
+# install_program keeps the result. The check runs unprivileged, because root could also read a library that the service cannot.
+require_key_server_support() {
+    runuser -u nobody -- "$program-$version/bin/cmkms" kms-server --help >/dev/null ||
+        fail "a key server would not start with this release, so no service was changed. Fix the error above, and try again"
+}
+
+# All services run the program behind the link, so upgrading a replica or a relay also affects a key server's next start.
+protect_key_server() {
+    if running kms-server || systemctl --quiet is-enabled kms-server 2>/dev/null; then require_key_server_support; fi
+}
+
+running() { systemctl --quiet is-active "$1" 2>/dev/null; }
 
 turn_link() {
     ln -sfn "$1" "$2.new"
@@ -181,6 +192,7 @@ install_to_directory() {
     mkdir -p "$(dirname "$1")"
     program=$(cd "$(dirname "$1")" && pwd)/$(basename "$1")
     install_program "$program-$version"
+    [ "$program" != /opt/cmkms ] || protect_key_server
     turn_link "$program-$version" "$program"
 }
 
@@ -208,6 +220,7 @@ if [ "${1:-}" = --relay ]; then
     shift
     [ $# != 0 ] || [ -e "$relay/config.toml" ] || fail "--relay USER OPTIONS...: pass the options that \`cmkms cluster init\` printed"
     install_program "$program-$version"
+    protect_key_server
     turn_link "$program-$version" "$program"
     if [ $# != 0 ]; then make_relay "$@"; fi
     install_unit cmkms-relay
@@ -220,6 +233,7 @@ if [ "${1:-}" = --relay ]; then
 fi
 if [ "${1:-}" = --kms-server ]; then
     install_program "$program-$version"
+    require_key_server_support
     turn_link "$program-$version" "$program"
     make_key_server "$2" "$3"
     exit
@@ -228,9 +242,9 @@ if [ -e "$unit" ] && ! grep -qF "$program/bin/cmkms" "$unit"; then
     fail "$unit starts a different program; rename that service first, or install only the program: install.sh DIR"
 fi
 install_program "$program-$version"
+protect_key_server
 
 if [ "${1:-}" = --upgrade ]; then
-    running() { systemctl --quiet is-active "$1" 2>/dev/null; }
     # Unless this host runs a key server, expect a replica, and fail below if it is not running.
     if running kms-server; then has_server=yes; else has_server=; fi
     if [ -z "$has_server" ] || running cmkms; then has_replica=yes; else has_replica=; fi
@@ -258,8 +272,6 @@ if [ "${1:-}" = --upgrade ]; then
             fail "not all replicas are healthy. To roll back: ln -sfn $before $program && ${restore_unit}systemctl restart cmkms"
     fi
     if [ -n "$has_server" ]; then
-        # The key exists, so this setting could only let servers that have lost their homes generate another.
-        sed -i '/^KMS_DKG_AT=0$/d' "$settings/environment"
         install_unit kms-server
         { systemctl restart kms-server && key_server wait --timeout 120; } ||
             fail "not all key servers have a share. To roll back: ln -sfn $before $program && systemctl restart kms-server"

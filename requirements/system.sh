@@ -16,8 +16,6 @@ missing=
 for entry in $NEEDED; do
     command -v "${entry%:*}" >/dev/null || missing="$missing ${entry#*:}"
 done
-# The upgrade tests install the previous release on the system's default Python.
-/usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing="$missing python3-venv"
 [ -n "$missing" ] || exit 0
 
 # A package starts its service unless this policy forbids it.

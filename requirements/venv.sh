@@ -35,11 +35,11 @@ for candidate in $candidates; do
 done
 [ -n "$found" ] || fail \
     "cmkms: needs Python 3.15 or newer; tried: $candidates." \
-    "  Debian and Ubuntu: apt install python3.15-venv" \
-    "  Another location:  make PYTHON=/path/to/python3.15 ..."
+    "  To install it, see docs/INSTALL.md#python." \
+    "  If it is in another location, run: make PYTHON=/path/to/python3.15 ..."
 
 "$found" -c 'import venv, ensurepip' 2>/dev/null || fail \
     "cmkms: $(command -v "$found") has no venv module." \
-    "  On Debian and Ubuntu it is a separate package: apt install python3.15-venv"
+    "  Install it from the same source as that Python, or see docs/INSTALL.md#python."
 
 "$found" -m venv "$DIR"

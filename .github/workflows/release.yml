@@ -34,10 +34,13 @@ jobs:
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
         with: {go-version: "1.27", check-latest: true, cache: false}
+      # The upgrade tests install the previous release on its own Python.
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.14"}
       - uses: actions/setup-python@v6
         with: {python-version-file: .python-version}
-      - name: Let the installer find that Python
-        run: sudo ln -s "$(command -v "python$(cat .python-version)")" /usr/local/bin
+      - name: Let the installers find both Pythons
+        run: sudo ln -s "$(command -v python3.14)" "$(command -v "python$(cat .python-version)")" /usr/local/bin
       - name: Free disk space for the Go builds
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: sudo -E env "PATH=$PATH" make test-all

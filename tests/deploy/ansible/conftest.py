@@ -16,8 +16,13 @@ from tests.deploy.ansible.site import Site
 from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
 from tests.support.guard_records import SIGNERS
 from tests.support.packaging.installation import REPOSITORY, run
+from tests.support.releases import PREVIOUS
 
-_SYSTEM_PYTHON = "import sys; print('%d.%d' % sys.version_info[:2])"
+
+def require_python(version):
+    """Skip the test unless the installer would find this Python on the servers."""
+    if not any(Path(prefix, f"bin/python{version}").exists() for prefix in ("/usr", "/usr/local")):
+        pytest.skip(f"the servers need Python {version} in /usr or /usr/local")
 
 
 @pytest.fixture(scope="session")
@@ -25,18 +30,15 @@ def build_archive(tmp_path_factory):
     """Return a function that builds a commit for the servers' platform, or with `newer`, an empty commit after it."""
     if reason := why_unavailable():
         pytest.skip(f"no servers to deploy to: {reason}")
-    if not any(Path(prefix, "bin/python3.14").exists() for prefix in ("/usr", "/usr/local")):
-        pytest.skip("the servers need Python 3.14 in /usr or /usr/local")
     cache = os.environ.get("CMKMS_TEST_CACHE", REPOSITORY / ".cache")
-    # Only the previous release reads PYTHONS. It runs on the servers' default Python.
-    pythons = run("/usr/bin/python3", "-c", _SYSTEM_PYTHON).strip()
-    variables = (f"PYTHONS={pythons}", f"PROCESSORS={platform.machine()}", f"CMKMS_TEST_CACHE={cache}")
+    variables = (f"PROCESSORS={platform.machine()}", f"CMKMS_TEST_CACHE={cache}")
     git = ("git", "-c", "user.name=tester", "-c", "user.email=tester@localhost", "-c", "commit.gpgsign=false")
 
     def build(commit="HEAD", *, newer=False):
         clone = tmp_path_factory.mktemp("clone")
         run("git", "clone", "--quiet", REPOSITORY, clone)
         run("git", "checkout", "--quiet", commit, cwd=clone)
+        require_python((clone / ".python-version").read_text().strip())
         if newer:
             run(*git, "commit", "--quiet", "--allow-empty", "--message", "Next", cwd=clone)
         run("env", *variables, "release/build.sh", sys.executable, clone / "dist", cwd=clone)
@@ -53,6 +55,11 @@ def archive(build_archive):
 @pytest.fixture(scope="session")
 def newer_archive(build_archive):
     return build_archive(newer=True)
+
+
+@pytest.fixture(scope="session")
+def released_archive(build_archive):
+    return build_archive(PREVIOUS)
 
 
 @pytest.fixture

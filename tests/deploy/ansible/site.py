@@ -89,14 +89,10 @@ class Site(Network):
         self.variables["cmkms_rpc"] = self.example_sentries[0]
 
     def use_playbook_of(self, archive):
-        """Run the playbook in a release archive from now on, without the variables that it does not know."""
+        """Run the playbook in a release archive from now on."""
         subprocess.run(["tar", "-xf", archive, "-C", self.controller.parent], check=True)
-        ansible = self.controller.parent / archive.name.removesuffix(".tar.gz") / "configs/ansible"
-        self.playbook = ansible / "cmkms.yaml"
+        self.playbook = self.controller.parent / archive.name.removesuffix(".tar.gz") / "configs/ansible/cmkms.yaml"
         self.variables["cmkms_archive"] = str(archive)
-        known = yaml.safe_load((ansible / "roles/cmkms/defaults/main.yaml").read_text())
-        for name in [name for name in self.variables if name.startswith("cmkms_") and name not in known]:
-            del self.variables[name]
 
     def __enter__(self):
         super().__enter__()
@@ -161,13 +157,6 @@ class Site(Network):
     def host_variables(self, name):
         return next(group["hosts"][name] for group in self.groups.values() if name in group["hosts"])
 
-    def pose_as(self, name, **os_release):
-        """Make a server look like another distribution, whose only Python suits Ansible but not cmkms."""
-        script = "cp /usr/bin/python3 /usr/bin/platform-python; rm -f /usr/bin/python3* /usr/local/bin/python3*"
-        lines = "".join(f'{key}="{value}"\n' for key, value in os_release.items())
-        self[name].run("sh", "-ec", f"{script}; cat >/etc/os-release", stdin=lines)
-        self.host_variables(name)["ansible_python_interpreter"] = "/usr/bin/platform-python"
-
     def config(self, name):
         return tomllib.loads(self[name].path("/var/lib/cmkms/config.toml").read_text())
 
@@ -225,3 +214,16 @@ class Site(Network):
         """Return the process ID of every cmkms service, by host."""
         units = dict.fromkeys(REPLICAS, "cmkms") | {"validator": "cmkms-relay"}
         return {name: self.pid(name, unit) for name, unit in units.items()}
+
+    def assert_running(self, archive):
+        """Check that every replica and the relay run the release in `archive`."""
+        release = archive.name.removesuffix(".tar.gz")
+        for name, pid in self.pids().items():
+            assert self[name].path(f"/proc/{pid}/cmdline").read_text().startswith(f"/opt/{release}/"), name
+
+    def read_homes(self):
+        """Return the files in the replicas' homes that only an operator changes."""
+        names = ("config.toml", "priv/identity_key.json")
+        return {
+            (host, name): self[host].path(f"/var/lib/cmkms/{name}").read_text() for host in REPLICAS for name in names
+        }

@@ -15,20 +15,20 @@ mkdir -p /srv/packages /var/lib/dpkg /var/lib/apt/lists/partial
 touch /srv/packages/Packages /var/lib/dpkg/status
 echo 'deb [trusted=yes] file:/srv/packages ./' >/etc/apt/sources.list
 """
-PUBLISH_PYTHON = """
+PUBLISH_GZIP = """
 cd /srv/packages
-mkdir -p python/DEBIAN python/usr/bin
-ln -s /usr/bin/hidden-python python/usr/bin/python3.14
-printf 'Package: python3.14-venv\\nVersion: 1\\nArchitecture: all\\nDescription: -\\n' >python/DEBIAN/control
-dpkg-deb -Znone --build python
-printf 'Filename: python.deb\\nSize: %s\\nSHA256: %.64s\\n' $(stat -c %s python.deb) "$(sha256sum python.deb)" |
-    cat python/DEBIAN/control - >Packages
+mkdir -p gzip/DEBIAN gzip/usr/bin
+ln -s /usr/bin/hidden-gzip gzip/usr/bin/gzip
+printf 'Package: gzip\\nVersion: 1\\nArchitecture: all\\nDescription: -\\n' >gzip/DEBIAN/control
+dpkg-deb -Znone --build gzip
+printf 'Filename: gzip.deb\\nSize: %s\\nSHA256: %.64s\\n' $(stat -c %s gzip.deb) "$(sha256sum gzip.deb)" |
+    cat gzip/DEBIAN/control - >Packages
 """
 # The installation is left as if it had been made for a Python that the host no longer has.
 REMOVE_PYTHON = "cd /opt/cmkms; mv lib/python3.* lib/python3.0; ln -sf /usr/bin/python3.0 bin/python"
 
 
-def test_each_host_gets_its_own_settings_and_python(site, chain):
+def test_each_host_gets_its_own_settings_and_packages(site, chain):
     if not site["kms-1"].path("/usr/bin/apt-get").exists():
         pytest.skip("the servers have no apt")
     chain.start()
@@ -37,12 +37,11 @@ def test_each_host_gets_its_own_settings_and_python(site, chain):
         site.host_variables(name).update(cmkms_peer_port=9430 + number, cmkms_rpc=f"http://10.0.0.3{number}:26657")
         site[name].path("/etc/hosts").write_text(f"{'127.0.1.1' if name == 'kms-2' else '10.0.0.12'} kms-2\n")
     site.host_variables("kms-2")["cmkms_address"] = "kms-2"
-    site["kms-1"].run("sh", "-ec", "cp -P $(command -v python3.14) /usr/bin/hidden-python")
-    site.pose_as("kms-1", ID="ubuntu", ID_LIKE="debian", VERSION_ID="22.04")
+    site["kms-1"].run("mv", "/usr/bin/gzip", "/usr/bin/hidden-gzip")
     site["kms-1"].run("sh", "-ec", EMPTY_REPOSITORY)
-    assert "kms-1 needs python3.14-venv, but the installation failed" in site.refusal()
+    assert "kms-1 needs gzip, but the installation failed" in site.refusal()
 
-    site["kms-1"].run("sh", "-ec", PUBLISH_PYTHON)
+    site["kms-1"].run("sh", "-ec", PUBLISH_GZIP)
     deployed = site.play()
     assert deployed.warnings == []
     for number, name in enumerate(REPLICAS):

@@ -8,7 +8,6 @@ import pytest
 from tests.deploy.ansible.chain import HOME, deploy_and_sign
 from tests.deploy.ansible.site import REPLICAS, Run
 from tests.support.binaries import MINID
-from tests.support.releases import PREVIOUS
 
 pytestmark = [pytest.mark.realnode, pytest.mark.proof, pytest.mark.timeout(900)]
 PROGRAMS = (MINID,)
@@ -254,18 +253,18 @@ def test_upgrade_leaves_the_second_relay_alone_until_the_first_works(site, sdk_c
 
 
 def test_relays_that_go_first_are_checked_although_the_replicas_run_the_previous_release(
-    site, sdk_chain, archive, build_archive
+    site, sdk_chain, archive, released_archive
 ):
-    released = build_archive(PREVIOUS)
     playbook = site.playbook
-    site.use_playbook_of(released)
+    site.use_playbook_of(released_archive)
     deploy_two_nodes(site, sdk_chain)
     drop_last_entry = "/^replica = /s/, [^,]*]/]/"
     site["validator"].run("sed", "-i", drop_last_entry, "/var/lib/cmkms-relay/config.toml")
 
     site.playbook = playbook
     site.variables["cmkms_archive"] = str(archive)
-    assert "Install the new program beside the replica's" in site.play().output
+    output = site.play().output
+    assert output.index("Wait until the validator can do without validator]") < output.index("Upgrade kms-0]")
     site.wait_for_status("kms-0", "2 nodes are voting")
 
 

@@ -6,7 +6,6 @@ Each drill keeps two cores busy for minutes, so `.ci/extended` runs only the fir
 import base64
 import json
 import re
-import shutil
 import time
 from unittest.mock import ANY
 
@@ -18,7 +17,6 @@ from tests.deploy.ansible.chain import deploy_and_sign
 from tests.deploy.ansible.site import REPLICAS
 from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
-from tests.support.releases import PREVIOUS
 from tests.support.timeouts import wait_until
 
 pytestmark = [pytest.mark.realnode, pytest.mark.timeout(800)]
@@ -27,18 +25,6 @@ HOME = "/var/lib/cmkms"
 IN_KMS = "aws-kms:alias/validator"
 STANDBY = "cmkms-relay-standby"
 PUBLIC_KEY = bytes(SigningKey(bytes(32)).verify_key)
-
-
-def read_homes(site):
-    """Return the files in the replicas' homes that only an operator changes."""
-    names = ("config.toml", "priv/identity_key.json")
-    return {(host, name): site[host].path(f"{HOME}/{name}").read_text() for host in REPLICAS for name in names}
-
-
-def assert_running(site, archive):
-    release = archive.name.removesuffix(".tar.gz")
-    for name, pid in site.pids().items():
-        assert site[name].path(f"/proc/{pid}/cmdline").read_text().startswith(f"/opt/{release}/")
 
 
 def leaks(site, run, secret):
@@ -61,7 +47,7 @@ def test_deploy_and_cut_over_without_leaking_keys(site, chain):
     assert deployed.warnings == []
     assert deployed.commands("error ") == []
     assert len(deployed.commands("Next, cut over")) == 1
-    identities = (json.loads(text) for (_, name), text in read_homes(site).items() if name.startswith("priv"))
+    identities = (json.loads(text) for (_, name), text in site.read_homes().items() if name.startswith("priv"))
     for key in (json.loads(chain.key), *identities):
         assert leaks(site, deployed, key["priv_key"]["value"]) == []
     encoded_tar_header = base64.b64encode(b"./".ljust(30, b"\0")).decode()
@@ -126,7 +112,7 @@ def test_watchdog_restarts_only_the_processes_that_hang(site, chain):
 @pytest.mark.proof
 def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, newer_archive):
     first = deploy_and_sign(site, chain)
-    homes = read_homes(site)
+    homes = site.read_homes()
     pids = site.pids()
 
     (site.controller / site.variables["cmkms_key_file"]).unlink()
@@ -138,9 +124,9 @@ def test_rerun_changes_nothing_and_upgrade_misses_no_vote(site, chain, archive, 
     assert "kms-2: cannot use the sentry" in site.refusal()
     site["other-0"].run("ip", "rule", "del", "blackhole")
     site.play()
-    assert_running(site, newer_archive)
+    site.assert_running(newer_archive)
     assert chain.missed(first, chain.wait_for_vote()) == []
-    assert read_homes(site) == homes
+    assert site.read_homes() == homes
 
     site.variables["cmkms_archive"] = str(archive)
     assert "does not downgrade" in site.play(check=False).output
@@ -160,62 +146,8 @@ def test_upgrade_first_repairs_a_relay_that_accepts_only_one_replica(site, chain
 
     site.variables["cmkms_archive"] = str(newer_archive)
     site.play()
-    assert_running(site, newer_archive)
+    site.assert_running(newer_archive)
     assert chain.missed(first, chain.wait_for_vote()) == []
-
-
-@pytest.mark.proof
-def test_upgrade_from_the_released_playbook_misses_no_block(site, chain, archive, build_archive, figure):
-    released = build_archive(PREVIOUS)
-    playbook = site.playbook
-    site.use_playbook_of(released)
-    first = deploy_and_sign(site, chain)
-    homes = read_homes(site)
-
-    site.playbook = playbook
-    site.variables["cmkms_archive"] = str(archive)
-    assert site.play("--check").changed == {*REPLICAS, "validator"}
-    assert_running(site, released)
-    assert site.play().warnings == []
-    assert_running(site, archive)
-    last = chain.wait_for_vote()
-    assert chain.missed(first, last) == []
-    assert read_homes(site) == homes
-    figure(f"0 of {last - first + 1} blocks missed")
-
-
-@pytest.mark.proof
-def test_upgrade_of_a_released_cluster_that_was_installed_by_hand(site, chain, archive, build_archive):
-    released = build_archive(PREVIOUS)
-    first = site[REPLICAS[0]]
-    installers = {name: site.unpack(name, released) for name in (*REPLICAS, "validator")}
-    for name in REPLICAS:
-        site[name].run(installers[name])
-    first.run("sh", "-ec", "umask 077; cat >/root/key.json", stdin=chain.key)
-    created = first.run(
-        *("cmkms", "cluster", "init", "--chain-id", site.variables["cmkms_chain_id"], "--key", "/root/key.json"),
-        *("--validator-addr", "tcp://10.0.0.20:26659", "--rpc", site.variables["cmkms_rpc"], "--out", "/root/homes"),
-        *(f"--replica={name}={site[name].address}:9430" for name in REPLICAS),
-    )
-    for name in REPLICAS:
-        shutil.copytree(first.path(f"/root/homes/{name}"), site[name].path(HOME), dirs_exist_ok=True)
-        site[name].run(installers[name])
-    site["validator"].run(
-        *(installers["validator"], "--relay", "cometbft", "--node", "unix:///run/cometbft/privval.sock"),
-        *("--listen", "10.0.0.20:26659", "--pub-key", json.loads(chain.key)["pub_key"]["value"]),
-        *(f"--replica={pin}" for pin in set(re.findall("#([0-9a-f]{64})", created))),
-    )
-    chain.start()
-    chain.use_signer('priv_validator_laddr = "unix:///run/cometbft/privval.sock"', ["RuntimeDirectory=cometbft"])
-    site.cmkms("kms-0", "cluster", "activate", "--yes")
-    chain.wait_for_vote()
-
-    homes = read_homes(site)
-    site.play()
-    assert_running(site, archive)
-    assert read_homes(site) == homes
-    chain.wait_for_vote()
-    assert site.play().changed == set()
 
 
 @pytest.mark.proof

@@ -58,22 +58,14 @@ def test_monitoring_address_of_one_replica_is_refused_for_the_others(bare_site):
     }
 
 
-def test_check_names_the_python_package_of_each_distribution(bare_site):
-    bare_site.pose_as("kms-0", ID="ubuntu", ID_LIKE="debian", VERSION_ID="22.04")
-    bare_site.pose_as("kms-1", ID="rhel", ID_LIKE="fedora", VERSION_ID="9.6")
-    bare_site.pose_as("validator", ID="amzn", ID_LIKE="fedora", VERSION_ID="2023")
-    named = re.findall(r'\[(\S+)\] => {\s+"msg": \[\s+"(python3\.\S+) would be', bare_site.play("--check").output)
-    assert dict(named) == {"kms-0": "python3.14-venv", "kms-1": "python3.14", "validator": "python3.14"}
-
-
 @EITHER_MODE
 def test_unsuitable_hosts_are_reported_together(bare_site, mode):
-    bare_site.pose_as("kms-0", NAME="Arch Linux", ID="arch")
+    bare_site["kms-0"].run("rm", "-f", "/usr/bin/python3.15", "/usr/local/bin/python3.15")
     bare_site["kms-1"].run("sh", "-ec", "mkdir /var/lib/cmkms; mount -t tmpfs tmpfs /var/lib/cmkms")
     bare_site["kms-2"].path("/etc/systemd/system/cmkms.service").write_text("[Service]\nExecStart=/bin/cometkms\n")
     bare_site["validator"].run("mount", "-t", "tmpfs", "-o", "size=10M", "tmpfs", "/opt")
     output = bare_site.refusal(*mode)
-    assert "Install Python 3.14 with its venv module in /usr or /usr/local on kms-0" in output
+    assert "Install Python 3.15 with its venv module on kms-0" in output
     assert "/var/lib/cmkms on kms-1 is on tmpfs" in output
     assert "cmkms.service on kms-2 starts a different program" in output
     assert "validator has 10 MiB free" in output

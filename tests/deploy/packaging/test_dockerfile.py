@@ -21,7 +21,7 @@ def last_stage():
 
 
 def test_base_image_is_pinned_by_digest():
-    assert re.fullmatch(r"BASE_IMAGE=python:3\.14-slim-bookworm@sha256:[0-9a-f]{64}", arguments("ARG")[0])
+    assert re.fullmatch(r"BASE_IMAGE=python:3\.15-slim-bookworm@sha256:[0-9a-f]{64}", arguments("ARG")[0])
     assert all(stage.startswith("${BASE_IMAGE}") for stage in arguments("FROM"))
 
 

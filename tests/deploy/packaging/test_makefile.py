@@ -59,13 +59,13 @@ def test_old_python_is_rejected_with_install_advice(tmp_path):
     old = program(tmp_path / "python3", "exit 1")
     done = run(VENV_SCRIPT, tmp_path / "venv", PYTHON=str(old))
     assert done.returncode == 1
-    assert "needs Python 3.14 or newer" in done.stderr
-    assert "apt install" in done.stderr
+    assert "needs Python 3.15 or newer" in done.stderr
+    assert "docs/INSTALL.md#python" in done.stderr
 
 
 def test_newer_python_is_found_when_python3_is_too_old(tmp_path):
     program(tmp_path / "bin" / "python3", "exit 1")
-    program(tmp_path / "bin" / "python3.14", 'test "$2" != venv || mkdir "$3"')
+    program(tmp_path / "bin" / "python3.15", 'test "$2" != venv || mkdir "$3"')
     done = run(VENV_SCRIPT, tmp_path / "venv", path=tmp_path / "bin")
     assert done.returncode == 0, done.stderr
     assert (tmp_path / "venv").exists()

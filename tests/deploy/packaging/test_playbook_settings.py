@@ -181,16 +181,14 @@ def test_equivalent_and_unmanaged_settings_are_not_reported():
 
 def system(family="debian", **changes):
     usual = {"name": "kms0", "architecture": "x86_64", "glibc": "glibc 2.34", "free_mib": 9000, "missing_tools": ""}
-    return usual | {"os_name": family, "os_family": family, "has_python": False} | changes
+    return usual | {"os_name": family, "os_family": family, "has_python": True} | changes
 
 
 @pytest.mark.parametrize(
     ("host", "manager", "packages"),
     [
-        (system(), "apt-get", "python3.14-venv"),
-        (system("ubuntu debian", has_python=True, missing_tools="gzip "), "apt-get", "gzip"),
-        (system("rocky rhel centos fedora", missing_tools="tar "), "dnf", "tar python3.14"),
-        (system("amzn fedora"), "dnf", "python3.14"),
+        (system("ubuntu debian", missing_tools="gzip "), "apt-get", "gzip"),
+        (system("rocky rhel centos fedora", missing_tools="tar gzip "), "dnf", "tar gzip"),
     ],
 )
 def test_distribution_gets_its_packages(host, manager, packages):
@@ -205,10 +203,10 @@ def test_distribution_gets_its_packages(host, manager, packages):
 @pytest.mark.parametrize(
     ("host", "problem"),
     [
-        (system("arch"), "Install Python 3.14"),
-        (system("arch", has_python=True, missing_tools="tar"), "Install tar"),
-        (system(has_python=True, architecture="armv7l"), "only on x86-64 and arm64"),
-        (system(has_python=True, glibc=""), "needs glibc 2.28"),
+        (system(has_python=False), "Install Python 3.15"),
+        (system("arch", missing_tools="tar"), "Install tar"),
+        (system(architecture="armv7l"), "only on x86-64 and arm64"),
+        (system(glibc=""), "needs glibc 2.28"),
     ],
 )
 def test_unsupported_system_is_refused(host, problem):

@@ -31,7 +31,8 @@ def test_doctor_knows_the_pinned_python():
     "name",
     [
         *("pyproject.toml", "Dockerfile", "Makefile", "requirements/venv.sh"),
-        *("release/build.sh", "release/install.sh", "release/debian/control", "release/debian/triggers"),
+        *("release/build.sh", "release/install.sh"),
+        *(f"release/debian/{name}" for name in ("control", "preinst", "triggers")),
         *(f"configs/ansible/roles/cmkms/{name}" for name in ("files/inspect.sh", "filter_plugins/prerequisites.py")),
         *("README.md", "CONTRIBUTING.md", "docs/INSTALL.md", "docs/secrets/DEVELOPERS.md"),
     ],
@@ -41,12 +42,14 @@ def test_file_names_only_the_supported_python(name):
     assert {(int(major), int(minor)) for major, minor in named} == {host.NEWEST_PYTHON}
 
 
-@pytest.mark.parametrize("script", ["release/install.sh", "configs/ansible/roles/cmkms/files/inspect.sh"])
+@pytest.mark.parametrize(
+    "script", ["release/install.sh", "release/debian/preinst", "configs/ansible/roles/cmkms/files/inspect.sh"]
+)
 def test_script_accepts_only_the_supported_python(script):
     assert f"sys.version_info[:2] != {host.NEWEST_PYTHON}" in (REPOSITORY / script).read_text()
 
 
-@pytest.mark.parametrize(("candidate", "warned"), [("3.11.2-1+b1", False), ("3.14.4-1", False), ("3.15.1-2", True)])
+@pytest.mark.parametrize(("candidate", "warned"), [("3.11.2-1+b1", False), ("3.15.1-2", False), ("3.16.0-1", True)])
 def test_doctor_warns_about_pending_upgrade_to_unsupported_python(tmp_path, monkeypatch, candidate, warned):
     apt = tmp_path / "apt-cache"
     apt.write_text(f"#!/bin/sh\necho 'python3:'\necho '  Installed: 3.11.2-1+b1'\necho '  Candidate: {candidate}'\n")

@@ -18,6 +18,11 @@ VERSION = "9.8.7"
 BUILD_LIMIT_SECONDS = 900
 PUB_KEY = "11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="
 PIN = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
+WITHOUT_PAIRING_LIBRARY = """
+import platform, sys
+platform.machine = lambda: "aarch64"
+sys.modules["py_arkworks_bls12381"] = None
+"""
 
 slow = [pytest.mark.slow, pytest.mark.timeout(BUILD_LIMIT_SECONDS)]
 on_a_machine = pytest.mark.skipif(bool(why_not_here()), reason=f"no machine to install on: {why_not_here()}")
@@ -149,6 +154,12 @@ class TestReleaseArtifacts:
         listed = json.loads((released.dist / f"cmkms-{VERSION}.cdx.json").read_text())["components"]
         assert {"cmkms", "cryptography", "pysyncobj"} <= {component["name"] for component in listed}
         assert (released.dist / "NOTES.md").read_text().startswith("\nAll of it.\n")
+
+    def test_only_arm64_goes_without_the_pairing_library(self, archive):
+        [wheel] = archive.glob("wheels/py_arkworks_bls12381-*")
+        assert wheel.name.endswith("x86_64.whl")
+        conditional = re.findall(r"(?m)^(\S+)==\S+ ; (.*) \\$", (archive / "requirements.txt").read_text())
+        assert conditional == [("py_arkworks_bls12381", "platform_machine != 'aarch64'")]
 
     def test_archive_contains_every_page_that_messages_refer_to(self, archive):
         named = set(
@@ -316,11 +327,43 @@ def test_installer_sets_up_and_upgrades_a_key_server(script, tmp_path):
         refusal = host.run("sh", "-c", f"! {script} --upgrade 2>&1")
         assert ("cmkms kms-client migrate" in refusal, host.run("cat", "/run/kms-server.pid")) == (True, first)
         host.write("/etc/kms-server/kms.toml", config)
-        host.write("/etc/kms-server/environment", "KMS_NODE_ID=1\nKMS_DKG_AT=0\n")
         assert host.run(script, "--upgrade").endswith("All key servers have a share.\n")
-        assert host.run("cat", "/etc/kms-server/environment") == "KMS_NODE_ID=1\n"
         assert host.run("cat", "/run/kms-server.pid") != first
         host.run("systemctl", "stop", "kms-server")
+
+
+def install_this_without_pairing_library(host):
+    """Make this checkout appear to be installed on arm64, beside an older release that is in use."""
+    install_this(host)
+    program = host.run("cat", "/opt/cmkms-1/bin/cmkms")
+    host.write("/opt/cmkms-1/bin/cmkms", program.replace("PYTHONPATH=", "PYTHONPATH=/opt/arm64:"))
+    host.run("mkdir", "/opt/arm64", "/opt/cmkms-0")
+    host.write("/opt/arm64/sitecustomize.py", WITHOUT_PAIRING_LIBRARY)
+    host.run("ln", "-s", "/opt/cmkms-0", "/opt/cmkms")
+
+
+@on_a_machine
+@pytest.mark.parametrize(
+    "arguments",
+    [(), ("--upgrade",), ("--relay", "root"), ("--kms-server", "1", "http://127.0.0.1:8000"), ("/opt/cmkms",)],
+    ids=["plain", "upgrade", "relay", "kms-server", "directory"],
+)
+def test_installer_keeps_the_link_if_a_key_server_would_not_start(script, tmp_path, arguments):
+    with machine(tmp_path) as host:
+        install_this_without_pairing_library(host)
+        host.run("systemctl", "enable", "kms-server")
+        refusal = host.run("sh", "-c", '! "$@"', "-", script, *arguments)
+        assert "pip install -r /dev/stdin" in refusal
+        assert "a key server would not start" in refusal
+        assert host.run("readlink", "/opt/cmkms") == "/opt/cmkms-0\n"
+
+
+@on_a_machine
+def test_installer_needs_no_pairing_library_on_a_host_without_a_key_server(script, tmp_path):
+    with machine(tmp_path) as host:
+        install_this_without_pairing_library(host)
+        host.run(script)
+        assert host.run("readlink", "/opt/cmkms") == "/opt/cmkms-1\n"
 
 
 @on_a_machine

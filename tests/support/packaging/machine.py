@@ -31,9 +31,12 @@ pid=/run/$name.pid
 grep -qs '^State:.[^Z]' "/proc/$(cat "$pid" 2>/dev/null || echo none)/status" || rm -f "$pid"
 case "$*" in
 *is-active*) exec test -e "$pid" ;;
+*is-enabled*) exec test -e "/run/$name.enabled" ;;
 show*) cat "$pid" 2>/dev/null || echo 0; exit ;;
 cat*) exec cat /usr/local/lib/systemd/system/$name.service /etc/systemd/system/$name.service.d/*.conf ;;
-start* | stop* | restart* | enable* | disable* | *daemon-reload) ;;
+enable*) touch "/run/$name.enabled" ;;
+disable*) rm -f "/run/$name.enabled" ;;
+start* | stop* | restart* | *daemon-reload) ;;
 *) refuse "$@" ;;
 esac
 case "$*" in

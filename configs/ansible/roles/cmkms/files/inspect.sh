@@ -57,8 +57,8 @@ relay_state() {
 
 # Try the same Pythons as install.sh.
 has_python() {
-    for python in /usr/bin/python3.14 /usr/local/bin/python3.14 python3.14 python3; do
-        "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 14))' 2>/dev/null && return
+    for python in /usr/bin/python3.15 /usr/local/bin/python3.15 python3.15 python3; do
+        "$python" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 15))' 2>/dev/null && return
     done
 }
 

@@ -25,7 +25,6 @@ _APT = (
     "apt-get update; DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get -o DPkg::Lock::Timeout=120 install -y"
 )
 _DNF = "dnf install -y"
-_PYTHON_PACKAGES = {_APT: "python3.14-venv", _DNF: "python3.14"}
 
 
 def prerequisites(host: Facts) -> dict[str, object]:
@@ -37,10 +36,7 @@ def prerequisites(host: Facts) -> dict[str, object]:
     if packages and not manager:
         problems.append(f"Install {' and '.join(packages)} on {host['name']}.")
     if not host["has_python"]:
-        if manager:
-            packages.append(_PYTHON_PACKAGES[manager])
-        else:
-            problems.append(f"Install Python 3.14 with its venv module in /usr or /usr/local on {host['name']}.")
+        problems.append(f"Install Python 3.15 with its venv module on {host['name']} (see docs/INSTALL.md#python).")
     return {"packages": packages, "command": " ".join([manager, *packages]), "problems": problems}
 
 

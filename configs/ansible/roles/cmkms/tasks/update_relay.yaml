@@ -6,6 +6,9 @@
 # If an earlier update has cut a node off, the run must end while this one still votes. With only one voting node, there is
 # nothing to wait for, and its relay hands over its connections.
 - name: Wait until the validator can do without {{ _cmkms_node }}
+  ansible.builtin.command: >-
+    {{ _cmkms_command }} cluster wait {{ cmkms_chain_id | quote }} --home {{ _cmkms_home }} --without {{ _cmkms_own[0].address | quote }}
+  changed_when: false
   when:
     - inventory_hostname == _cmkms_replicas[0]
     - hostvars[_cmkms_node]._cmkms_updates_relay
@@ -14,20 +17,6 @@
   vars:
     _cmkms_voting: "{{ _cmkms_chain.nodes | default([]) | selectattr('is_voting') | list }}"
     _cmkms_own: "{{ _cmkms_voting | selectattr('id', 'eq', hostvars[_cmkms_node]._cmkms_host.relay_id) | list }}"
-    _cmkms_is_replica_outdated: "{{ inventory_hostname in _cmkms_outdated_replicas and (_cmkms_updates_relays_first or _cmkms_postpones_upgrade) }}"
-    _cmkms_spare_program: "{{ _cmkms_release }}/program"
-  block:
-    - name: Install the new program beside the replica's, which may lack this check
-      ansible.builtin.command:
-        argv: ["{{ _cmkms_release }}/install.sh", "{{ _cmkms_spare_program }}"]
-        creates: "{{ _cmkms_spare_program }}"
-      when: _cmkms_is_replica_outdated
-
-    - name: Wait for another node that is voting and healthy
-      ansible.builtin.command: >-
-        runuser -u cmkms -- {{ _cmkms_spare_program ~ '/bin/cmkms' if _cmkms_is_replica_outdated else _cmkms_program }}
-        cluster wait {{ cmkms_chain_id | quote }} --home {{ _cmkms_home }} --without {{ _cmkms_own[0].address | quote }}
-      changed_when: false
 
 - name: Update the relay on {{ _cmkms_node }}
   ansible.builtin.command:
