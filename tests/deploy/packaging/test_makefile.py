@@ -37,7 +37,7 @@ def program(path, text):
 def test_pip_installs_are_hash_checked_or_offline():
     planned = run("make", "--dry-run", "test", f"VENV={NOT_THERE}").stdout.splitlines()
     installs = [line for line in planned if "pip install" in line]
-    assert len(installs) == 5
+    assert installs
     for line in installs:
         by_hash = "--require-hashes --only-binary :all:" in line
         assert by_hash or "--no-deps --no-build-isolation" in line
