@@ -194,7 +194,9 @@ class Chain:
 
     def _ask(self, method, server=None, **parameters):
         socket = (server or self._sentry).path(RPC_SOCKET)
-        with httpx.Client(transport=httpx.HTTPTransport(uds=str(socket))) as client:
+        # There is no TLS, and loading the CA certificates would take far longer than the request.
+        transport = httpx.HTTPTransport(uds=str(socket), verify=False)
+        with httpx.Client(transport=transport) as client:
             return client.get(f"http://sentry/{method}", params=parameters).json()["result"]
 
     def height(self, server=None):
