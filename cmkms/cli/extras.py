@@ -17,6 +17,14 @@ _PAIRING_SOURCE: Final = (
     "py-arkworks-bls12381==0.5.0 --hash=sha256:dbb69715cd86cbf9c76f484610453d2b0f2b6593ece686a3851bb813343fd3d6"
 )
 """The source distribution in requirements/runtime.txt. There is no arm64 wheel, so the extra omits it there."""
+_MODULES: Final = ("certifi", "dotenv", "httpx", "jwt", _PAIRING_MODULE)
+
+
+def require_secrets_extra() -> None:
+    """Raise `OperatorError` if a library is missing. A command that imports lazily might notice too late, or never."""
+    for name in _MODULES:
+        if find_spec(name) is None:
+            raise missing_dependency(name)
 
 
 def missing_dependency(name: str) -> OperatorError:

@@ -285,7 +285,7 @@ class ClockUnsynchronized(Problem, frozen=True):
 class PythonUnoptimized(Problem, frozen=True):
     code = "python"
     message = (
-        "built without optimizations, which makes signing about 6% slower. Use your distribution's Python, or build "
+        "built without optimizations, which makes signing about 6% slower. Use a packaged Python, or build "
         "it with --enable-optimizations"
     )
 

@@ -30,7 +30,7 @@ _TIMEX_BYTES: Final = 512
 _TIME_ERROR: Final = 5
 """`TIME_ERROR` from <sys/timex.h>, which means that the clock is not synchronized."""
 
-NEWEST_PYTHON: Final = (3, 14)
+NEWEST_PYTHON: Final = (3, 15)
 """The newest Python version for which releases include packages; see `release/build.sh`."""
 _APT_SECONDS: Final = 5.0
 

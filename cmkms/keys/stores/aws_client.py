@@ -8,6 +8,7 @@ The client and its connections survive every error. Only the credentials are rep
 import logging
 import os
 import re
+import sys
 import threading
 import time
 from http import HTTPStatus
@@ -32,7 +33,9 @@ try:
 
     from cmkms.keys.stores.aws_credentials import AccessKey, ThreadAccessKey, fetch, new_session
 except ImportError:
-    raise OperatorError("a key in AWS KMS requires an optional dependency: pip install 'cmkms[aws]'") from None
+    raise OperatorError(
+        f"a key in AWS KMS requires an optional dependency: {sys.executable} -m pip install 'cmkms[aws]'"
+    ) from None
 
 # It logs a traceback whenever it fails to renew credentials, including the output of a `credential_process`.
 logging.getLogger("botocore").setLevel(logging.CRITICAL)

@@ -3,6 +3,7 @@
 Requires the `cmkms[pkcs11]` extra.
 """
 
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -33,7 +34,7 @@ try:
     from cmkms.keys.stores.pkcs11_token import DEADLINE_SECONDS, Token
 except ImportError:
     raise OperatorError(
-        "a key in a PKCS#11 device requires an optional dependency: pip install 'cmkms[pkcs11]'"
+        f"a key in a PKCS#11 device requires an optional dependency: {sys.executable} -m pip install 'cmkms[pkcs11]'"
     ) from None
 
 

@@ -62,12 +62,10 @@ def test_json_flag_is_equivalent_to_output_json(ready, command):
 
 @pytest.mark.parametrize("command", ["kms-server", "kms-client"])
 def test_missing_extra_is_reported_with_install_command(operator, monkeypatch, command):
-    for name in [name for name in sys.modules if name.startswith(("cmkms.secrets", "cmkms.cli.commands.secrets"))]:
-        monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "httpx", None)
     root = sys.modules["cmkms.cli.app"]
     monkeypatch.setattr(root, "_load", root._load.__wrapped__)  # Other tests have cached the real command.
-    missing = "httpx is not installed; run pip install 'cmkms[secrets]'"
+    missing = f"httpx is not installed; run {sys.executable} -m pip install 'cmkms[secrets]'"
     ran = operator.run(command, "run", "--", "program", "--json")
     assert (ran.code, missing in ran.err) == (2, True)
 
