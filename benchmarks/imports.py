@@ -24,6 +24,7 @@ GROUPS = {
     "prometheus_client": "prometheus_client",
     "cmkms": "cmkms.cli.commands.start, cmkms.daemon.process, cmkms.diagnosis.views.routes",
 }
+_PREPARE = "import os, cmkms.unused_imports; cmkms.unused_imports.defer_unused_imports()"
 _PRINT_MEGABYTES = "print(int(open('/proc/self/statm').read().split()[1]) * os.sysconf('SC_PAGE_SIZE') / 1e6)"
 
 
@@ -31,7 +32,7 @@ def main() -> None:
     """Print the resident memory that each group adds, and the running total."""
     argparse.ArgumentParser(description=__doc__).parse_args()
     compile_package()
-    script = "\n".join(f"import os, {modules}; {_PRINT_MEGABYTES}" for modules in GROUPS.values())
+    script = "\n".join([_PREPARE, *(f"import {modules}; {_PRINT_MEGABYTES}" for modules in GROUPS.values())])
     output = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
     before = 0.0
     for name, total in zip(GROUPS, map(float, output.split()), strict=True):
