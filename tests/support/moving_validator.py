@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from judge.errors import NodeSideError, RemoteSignerError
 from judge.node import SimulatedNode
 from tests.support.fake_rpc import serve
-from tests.support.old_signers import CHAIN, Chain, NodeHome, TmkmsHome
+from tests.support.old_signers import Chain, NodeHome, TmkmsHome
 from tests.support.operator import Operator
 from tests.support.ports import free_port
 from tests.support.service import PATIENCE, Service
@@ -53,7 +53,7 @@ class VotingNode:
         wait_until(lambda: len(self.signed) > count, what="the signer signs another precommit")
 
     async def _start(self):
-        self._node = SimulatedNode(self.address, CHAIN)
+        self._node = SimulatedNode(self.address, self._chain.id)
         await self._node.start()
         self._voting = asyncio.create_task(self._vote())
 
