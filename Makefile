@@ -231,7 +231,6 @@ lock: ## regenerate requirements/*.txt from pyproject.toml
 	$(LOCK) pyproject.toml --all-extras --group dev -o requirements/dev.txt >/dev/null
 	$(LOCK) pyproject.toml --all-extras -c requirements/dev.txt -o requirements/runtime.txt >/dev/null
 	$(LOCK) --group build -c requirements/dev.txt -o requirements/build.txt >/dev/null
-	$(LOCK) --group previous --no-deps -o requirements/previous.txt >/dev/null
 
 .PHONY: clean
 clean: ## remove caches and build artifacts, but keep the virtual environment
@@ -259,8 +258,7 @@ $(RUNTIME): requirements/runtime.txt requirements/build.txt pyproject.toml requi
 	@touch $@
 
 # Most of the tools' modules are never imported, so let Python compile them on demand.
-$(DEV): $(RUNTIME) requirements/dev.txt requirements/previous.txt
+$(DEV): $(RUNTIME) requirements/dev.txt
 	@echo "Installing the development tools from requirements/dev.txt into $(VENV) ..."
 	@$(INSTALL) $(FROM_SOURCE) --no-compile -r requirements/dev.txt
-	@$(INSTALL) --no-deps --upgrade --target $(VENV)/previous -r requirements/previous.txt
 	@touch $@

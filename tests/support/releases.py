@@ -1,7 +1,6 @@
 """The previous release, the only other commit that the tests run, and how to extract it from the git history."""
 
 import os
-import shutil
 import subprocess
 import sys
 from functools import cache
@@ -15,10 +14,8 @@ from tests.support.fork_server import ForkServer, launch
 _REPOSITORY = Path(__file__).resolve().parents[2]
 NOW = (sys.executable, "-m", "cmkms")
 """The command that runs this checkout."""
-PREVIOUS = "b24d06f3"
+PREVIOUS = "6989cb5f"
 """The release from which every test of an upgrade or a mixed cluster starts."""
-_PREVIOUS_LIBRARIES = Path(sys.prefix) / "previous"
-"""Where `make venv` installs requirements/previous.txt."""
 _server_for = cache(ForkServer)
 
 
@@ -36,9 +33,8 @@ def extract(commit, folder, *paths):
 
 
 def unpack(commit, folder):
-    """Extract a commit's package into `folder`, with the docs that it links to and the libraries that it needs."""
+    """Extract a commit's package into `folder`, with the docs that it links to."""
     extract(commit, folder, "cmkms", "docs")
-    shutil.copytree(_PREVIOUS_LIBRARIES, folder, dirs_exist_ok=True)
 
 
 def command_of(commit, source):
