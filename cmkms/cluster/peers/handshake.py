@@ -4,43 +4,13 @@ We compare protocol versions and IDs and, until the guards are activated, peer l
 single chain does not prevent a session. The operators of both replicas see the reason, so it names both.
 """
 
-from typing import Final
-
-from cmkms.cluster.peers.messages import Hello, Message, NodeList, Status
+from cmkms.cluster.peers.messages import Hello
 from cmkms.core.errors import PeerError
 from cmkms.core.guard.status import GuardPhase
-
-_MAX_GREETING_BYTES: Final = 4 * 1024 * 1024
-"""Upper bound on the messages that are held, so that a peer that never completes its greeting cannot fill memory."""
 
 
 class SessionDeclinedError(PeerError):
     """This replica declines a session. The error message is sent to the peer."""
-
-
-class Greeting:
-    """The first messages of a peer that speaks only protocol version 1, which are held until we know that it is usable.
-
-    That version does not say which optional messages a peer understands, and some of them carry decisions, such as an
-    export. A peer that understands all that we rely on sends a `NodeList` before its first `Status`.
-    """
-
-    def __init__(self, hello: Hello) -> None:
-        self.hello: Final = hello
-        self.frames: Final[list[bytes]] = []
-        self.is_complete = False
-        self._size = 0
-
-    def add(self, frame: bytes, message: Message | None) -> None:
-        """Hold a frame, or raise `SessionDeclinedError` if its message shows that the peer is not usable."""
-        self._size += len(frame)
-        if isinstance(message, Status) or self._size > _MAX_GREETING_BYTES:
-            raise SessionDeclinedError(
-                f"{self.hello.member_id} runs an unsupported version of cmkms, which cannot be upgraded one replica at "
-                "a time; stop every replica that runs it, and then upgrade them"
-            )
-        self.frames.append(frame)
-        self.is_complete = isinstance(message, NodeList)
 
 
 def check_versions(ours: Hello, versions: tuple[int, int], member: str) -> None:
@@ -49,8 +19,8 @@ def check_versions(ours: Hello, versions: tuple[int, int], member: str) -> None:
     if max(oldest, ours.oldest_version) > min(newest, ours.newest_version):
         raise SessionDeclinedError(
             f"no protocol version in common: {member} supports {_range(oldest, newest)}, but {ours.member_id} "
-            f"supports {_range(ours.oldest_version, ours.newest_version)}; upgrade one release at a time, one replica "
-            "after another"
+            f"supports {_range(ours.oldest_version, ours.newest_version)}. These releases cannot run in one "
+            "cluster; stop every replica that runs the older one, and then upgrade them"
         )
 
 

@@ -3,7 +3,7 @@
 Each frame holds one message. A receiver must understand all types below 128 and skips unknown types from 128 up (the
 optional messages), so a message can be added without a new protocol version. Existing messages must never change.
 To add a message, define a Struct with a form for each field, and add a row to `MESSAGES` and an example to
-`tests/data/protocol-1.txt`. The guard and signer messages are defined in `core/guard/messages.py` and
+`tests/data/peer-protocol.txt`. The guard and signer messages are defined in `core/guard/messages.py` and
 `signing/messages.py`.
 """
 
@@ -82,9 +82,8 @@ from cmkms.signing.shares.cosigner import DEALT
 from cmkms.signing.shares.cosigning import Cosign, Cosigned, CosignRawBytes, SignedPrecommit
 from cmkms.signing.shares.frost import Commitment, Signatory
 
-PROTOCOL_VERSIONS: Final = (1, 2)
-"""The oldest and newest version that we speak. Both have the same messages, but version 1 does not promise the optional
-ones up to `ForwardFromNode`, so a peer that speaks only that must show them (see `Greeting` in `handshake.py`)."""
+PROTOCOL_VERSIONS: Final = (2, 2)
+"""The oldest and newest version that we speak. Version 2 includes the optional messages up to `ForwardFromNode`."""
 MAX_FRAME_BYTES: Final = MAX_REQUEST_BYTES + 4096
 """Upper bound on a frame. The largest message is a forwarded request with a 1 MiB vote extension."""
 MAX_HELLO_BYTES: Final = 256 * 1024
@@ -505,7 +504,7 @@ class NodeInfo(OwnMessage, frozen=True):
 class NodeList(OwnMessage, frozen=True):
     """The nodes that the sender dials (`monitoring/node_directory.py`). Optional.
 
-    It is sent whenever the list changes, and at the start of a session, before the first `Status`.
+    It is sent whenever the list changes, and at the start of a session.
     """
 
     nodes: Annotated[tuple[ListedNode, ...], Many("H", MAX_NODES, LISTED_NODE)] = ()
@@ -555,7 +554,6 @@ class KeyTable(OwnMessage, frozen=True):
     """The sender's live keys and newest key for a chain that has had a key rotation. Optional; sent on every change.
 
     `problem` is the reason it cannot store or use a new key. `retired_at` is the last height that a retired key signed.
-    A session starts with a table without a chain, which peers of protocol version 1 wait for.
     """
 
     chain_id: ChainName = ChainId("")

@@ -14,7 +14,7 @@ from statistics import median_low
 from typing import Final, Protocol, cast
 
 from cmkms.cluster.peers.frames import FrameReader, with_length
-from cmkms.cluster.peers.handshake import Greeting, SessionDeclinedError, check_hello, check_versions
+from cmkms.cluster.peers.handshake import SessionDeclinedError, check_hello, check_versions
 from cmkms.cluster.peers.journal import LinkState, PeerJournal
 from cmkms.cluster.peers.messages import (
     FIRST_OPTIONAL,
@@ -124,7 +124,6 @@ class Session(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._frames = FrameReader(MAX_HELLO_BYTES)
         self._own_hello: Hello | None = None
-        self._greeting: Greeting | None = None
         self._silent_ticks = 0
         self._is_connection_lost = False
         self._connection_error: Exception | None = None
@@ -311,9 +310,7 @@ class Session(asyncio.Protocol):
 
     def _handle_handshake(self, frame: bytes) -> None:
         try:
-            if self._greeting is not None:
-                self._handle_greeting(self._greeting, frame)
-            elif (versions := versions_of(frame)) is not None:
+            if (versions := versions_of(frame)) is not None:
                 self._handle_hello(self._checked_hello(frame, versions))
             else:
                 self._handle_message_before_hello(decode(frame))
@@ -323,23 +320,7 @@ class Session(asyncio.Protocol):
     def _handle_hello(self, hello: Hello) -> None:
         self._send_hello()
         self._frames.limit = MAX_FRAME_BYTES
-        if hello.newest_version == 1:
-            self._greeting = Greeting(hello)
-        else:
-            self._establish(hello)
-
-    def _handle_greeting(self, greeting: Greeting, frame: bytes) -> None:
-        message = decode(frame)
-        if isinstance(message, Declined):
-            self._handle_declined(message.reason)
-            return
-        greeting.add(frame, message)
-        if greeting.is_complete:
-            self._owner.admit(self, greeting.hello)  # The peer's other sessions may have changed since its hello.
-            self._establish(greeting.hello)
-            for held in greeting.frames:
-                self._call_handler(self._handle_message, held)
-            self._greeting = None
+        self._establish(hello)
 
     def _checked_hello(self, frame: bytes, versions: tuple[int, int]) -> Hello:
         """Decode the peer's hello, and raise `PeerError` unless that peer may open this session."""

@@ -1,4 +1,4 @@
-"""Compatibility with membership changes made by releases that predate rosters, in messages and on disk.
+"""Read a membership change that was stored by a release that predates rosters.
 
 In those releases, each guard adopted a change once, independently of the others. We treat that as a vote in
 `LEGACY_BALLOT` (`rules.py`).

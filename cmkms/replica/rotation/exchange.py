@@ -276,8 +276,8 @@ class KeyExchange:
     # --------------------------------------------------------------------------------------------------------- messages
 
     def peer_up(self, member: str) -> None:
-        for message in (KeyTable(), *self._sent_tables.values()):
-            self._send(member, message)
+        for table in self._sent_tables.values():
+            self._send(member, table)
 
     @staticmethod
     def store_table(other: OtherReplica, table: KeyTable) -> None:

@@ -119,7 +119,7 @@ class KeyRotation:
         """Return the chains that have had more than one key here, or for which a peer has sent a key table."""
         chains = {chain_of(key_id) for key_id in (*self._keys, *self.home.stored) if number_of(key_id) > 1}
         for other in self._others:
-            # A table without a chain ID only announces that the peer's release can exchange keys.
+            # The previous release starts every session with a table that has no chain ID.
             chains.update(chain for chain in other.key_tables if chain)
         return chains
 

@@ -5,8 +5,7 @@ from statistics import mode
 
 import pytest
 
-from cmkms.cluster.peers.messages import Echo, SigningTime
-from cmkms.cluster.peers.session import Session
+from cmkms.cluster.peers.messages import SigningTime
 from cmkms.replica.peers.speed_comparison import HOLD_DOWN_SECONDS
 from tests.sim.cluster.control import operate
 from tests.sim.cluster.operators import change, renew_guard
@@ -215,31 +214,3 @@ def test_liar_cannot_make_the_leader_give_way_twice_in_one_hold_down(tmp_path, m
     cluster.process(liar).replica.leadership.hand_over(honest)
     assert not node.missed(HOLD_DOWN_SECONDS - 2)
     assert (cluster.leader, term(cluster)) == (honest, before + 2)
-
-
-def downgrade(cluster, monkeypatch, name):
-    """Make a replica behave like a release that ignores echoes, and neither publishes nor compares times."""
-    process = cluster.process(name)
-    send = Session.send
-
-    def without_echoes(session, message):
-        return (isinstance(message, Echo) and session._owner is process.network) or send(session, message)
-
-    monkeypatch.setattr(Session, "send", without_echoes)
-    rewrite_times(cluster, monkeypatch, name, lambda _time: None)
-    process.replica.placement._speed.faster_replica = lambda: None
-    for peer in cluster.others_than(name):
-        cluster.links.end(frozenset((name, peer)))
-        cluster.run(1)
-
-
-@pytest.mark.parametrize(("slowdown", "severity"), HARMFUL, ids=name_of)
-def test_one_upgraded_peer_is_enough(tmp_path, monkeypatch, slowdown, severity):
-    cluster, node = relayed(tmp_path, 0.5, has_stores=slowdown in {store, erratic_store})
-    leader = cluster.leader
-    (earlier, upgraded) = cluster.others
-    downgrade(cluster, monkeypatch, earlier)
-    assert cluster.leader == leader
-    slowdown(cluster, leader, severity)
-    assert node.missed(8) * 0.5 <= BUDGET_SECONDS
-    assert cluster.leader == upgraded

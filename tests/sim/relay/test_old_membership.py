@@ -204,7 +204,7 @@ async def test_replica_that_catches_up_signs_the_open_request(world):
     [
         pytest.param((of_three(2**64 - 1), of_three(2)), id="one lies high"),
         pytest.param((of_three(1), of_three(2)), id="one lies low"),
-        pytest.param((of_three(9), None), id="one is an earlier release"),
+        pytest.param((of_three(9), None), id="one has not reported"),
         pytest.param((of_three(9, chain_id="fork-1"),) * 2, id="another chain"),
         pytest.param((of_three(9, address=bytes.fromhex(OTHER_KEY.address)),) * 2, id="another key"),
     ],

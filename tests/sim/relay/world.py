@@ -361,7 +361,7 @@ class World:
         self._task = on("relay", relay.run())
 
     def hand_over(self):
-        """Start a second relay and stop the first, like an earlier release that cannot pass on its connections."""
+        """Start a second relay and stop the first, without passing on its connections."""
         self._predecessor = self._task
         self.start_relay()
         self._predecessor.cancel()

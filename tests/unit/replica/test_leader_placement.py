@@ -50,7 +50,7 @@ def test_much_lower_means_under_half_and_20_ms_less(seconds, than, is_lower):
 def test_successors_are_ranked_by_fitness_then_by_the_operators_choice_then_by_time():
     ranked = [
         other("fast", "a", seconds=0.01),
-        other("earlier release", "a"),
+        other("not timed", "a"),
         other("slow", "a", seconds=0.5),
         other("left", "a", seconds=0.001, declines_to_lead=True),
     ]

@@ -1,4 +1,4 @@
-"""The wire format of peer protocol 1, which released replicas use, and its size limits."""
+"""The wire format of the peer protocol, as released replicas use it, and its size limits."""
 
 from math import inf
 

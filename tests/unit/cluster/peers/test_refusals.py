@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.journal import LinkState
-from cmkms.cluster.peers.messages import Declined, NodeList, ProofReport, Status
+from cmkms.cluster.peers.messages import Declined
 from cmkms.common.binary import quoted
 from tests.support.peer_replica import cluster, meshed, running
 from tests.support.ports import free_port
@@ -19,8 +19,8 @@ DIFFERENCES = {
     ),
     "versions": (
         lambda _: (3, 4),
-        "no protocol version in common: node-1 supports 3 to 4, but node-0 supports 1 to 2",
-        "no protocol version in common: node-0 supports 1 to 2, but node-1 supports 3 to 4",
+        "no protocol version in common: node-1 supports 3 to 4, but node-0 supports 2",
+        "no protocol version in common: node-0 supports 2, but node-1 supports 3 to 4",
     ),
 }
 """For each field of node-1: how to change it, and the messages that node-0 and node-1 should report."""
@@ -41,37 +41,22 @@ async def test_both_replicas_report_the_mismatch(field):
     assert ("up", "node-0") not in two.events
 
 
-class TestProtocolVersion1:
-    """Such a peer is usable only if its greeting has a `NodeList`. Either side may be the one that dials."""
+@pytest.mark.parametrize("order", [1, -1], ids=["we dial", "it dials"])
+async def test_nothing_from_a_peer_with_protocol_version_1_reaches_the_replica(order):
+    ours, theirs = cluster()[::order]
+    theirs.versions = (1, 1)
+    async with running(ours, theirs):
+        for replica in (ours, theirs):
+            await eventually(lambda replica=replica: replica.has_reported("stop every replica that runs the older one"))
+    assert (ours.hellos, ours.messages) == ([], [])
 
-    STATUS = Status(0, "", (), 0, (), ())
-    REPORT = ProofReport(0, ())
 
-    @pytest.fixture(params=[1, -1], ids=["we dial", "it dials"])
-    def replicas(self, request):
-        ours, theirs = cluster()[:: request.param]
-        theirs.versions = (1, 1)
-        return ours, theirs
-
-    @staticmethod
-    def greet_with(replica, *messages):
-        replica.peer_up = lambda member, *_: [replica.net.send(member, message) for message in messages]
-
-    async def test_complete_greeting_is_delivered_in_order(self, replicas):
-        ours, theirs = replicas
-        greeting = self.REPORT, NodeList(), self.STATUS
-        self.greet_with(theirs, *greeting)
-        async with running(ours, theirs):
-            await eventually(lambda: len(ours.messages) >= len(greeting))
-            assert (ours.events[-1], ours.messages) == (("up", theirs.me), [(theirs.me, sent) for sent in greeting])
-
-    async def test_nothing_from_an_unsupported_peer_reaches_the_replica(self, replicas):
-        ours, theirs = replicas
-        self.greet_with(theirs, self.REPORT, self.STATUS, NodeList())
-        async with running(ours, theirs):
-            for replica in replicas:
-                await eventually(lambda replica=replica: replica.has_reported("runs an unsupported version of cmkms"))
-        assert (ours.hellos, ours.messages) == ([], [])
+@pytest.mark.parametrize("order", [1, -1], ids=["we dial", "it dials"])
+async def test_peer_that_also_offers_protocol_version_1_is_accepted(order):
+    ours, theirs = cluster()[::order]
+    theirs.versions = (1, 2)
+    async with meshed(ours, theirs):
+        assert ours.events == [("up", theirs.me)]
 
 
 async def declined(hello, one, two):

@@ -100,7 +100,7 @@ async def test_known_replicas_connect_without_the_consensus_key():
 
 
 async def test_replica_with_fingerprints_accepts_certified_peer():
-    """This matches the previous release, regardless of which side dials."""
+    """This holds regardless of which side dials."""
     for newer in (0, 1):
         replicas = cluster()
         replicas[newer].keys = (new_key(),)

@@ -26,7 +26,7 @@ def reports_of(numbers):
         pytest.param([1, 2, 2], 2, id="restored to standalone"),
         pytest.param([1, 2, 9], 2, id="the highest report is not believed alone"),
         pytest.param([1, 1, 2], None, id="two of three are restored"),
-        pytest.param([1, 2, None], None, id="an earlier release is unknown"),
+        pytest.param([1, 2, None], None, id="one has not reported"),
         pytest.param([2, 2, 2], None, id="up to date"),
         pytest.param([1, 1, 2, 2], None, id="two of four are no majority"),
         pytest.param([1, 1, 2, 3, 3], 2, id="two of five are restored"),
