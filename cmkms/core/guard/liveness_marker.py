@@ -22,7 +22,7 @@ FOLDER: Final = Path("/dev/shm")  # noqa: S108 - always in memory, and outlives 
 LIFETIME_SECONDS: Final = 60.0
 """Long enough for a restart or an upgrade, and too short to move a home, sign there and move a backup of it back."""
 _LAYOUT: Final = struct.Struct(">Qd32s")
-"""The record's sequence number, which is all that identifies it in the first format, the time and the digest."""
+"""The record's sequence number, which nothing reads, the time and the digest."""
 
 
 def state_digest(record: GuardRecord) -> bytes:
@@ -51,7 +51,7 @@ class LivenessMarker:
 
     def __init__(self, file_id: bytes, folder: Path = FOLDER) -> None:
         """Lock the marker, read it into `found` and clear it. If it cannot be opened, every method does nothing."""
-        self._file = open_locked(marker_path(file_id, folder))
+        self._file = _open_locked(marker_path(file_id, folder))
         self.found = None if self._file is None else _read(self._file)
         """What the previous process on this host left behind."""
         # The marker stays empty until this process knows that the guard has lost no votes.
@@ -91,7 +91,7 @@ def marker_path(file_id: bytes, folder: Path = FOLDER) -> Path:
     return folder / f"cmkms-{file_id.hex()}"
 
 
-def open_locked(path: Path) -> int | None:
+def _open_locked(path: Path) -> int | None:
     """Open and lock the marker. Return None if that fails or another user owns it."""
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)

@@ -8,7 +8,7 @@ file ID 16, roster 8+32, sequence 8, height 8, round 4, step 1, custody 8, allow
 (Unix time), sign-bytes 2+232, zero padding, CRC-32 4.
 
 The custody field is twice the custody counter, plus one if another signer has taken the key. A record has version 1 as
-long as that field is zero, so that earlier releases can still read it, and version 2 otherwise.
+long as that field is zero, and version 2 otherwise.
 """
 
 import struct
@@ -170,7 +170,7 @@ def _pack(record: GuardRecord, raw_allowed_height: int) -> bytes:
     raw_custody = 2 * record.custody.counter
     if record.custody.holder is Holder.TAKEN:
         raw_custody += 1
-    version = 2 if raw_custody else 1  # Earlier releases can read only version 1.
+    version = 2 if raw_custody else 1  # Version 1 has no custody field.
     flags = _ARMED if record.armed else 0
     if record.sign_bytes is None:
         flags |= _BLOCKED

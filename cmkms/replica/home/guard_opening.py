@@ -72,7 +72,6 @@ from cmkms.problems.guards import (
 )
 from cmkms.problems.membership import GuardAwaitsMembers, GuardNotActivated, Inactive
 from cmkms.replica.home.guard_index import GuardIndex
-from cmkms.replica.home.marker_migration import upgrade_marker
 
 SYSTEM_CLOCKS: Final = GuardClocks(wall=time.time, monotonic=lambda: time.clock_gettime(time.CLOCK_BOOTTIME))
 SIGNED_ELSEWHERE: Final = "another signer has signed with this key; nothing at or below that point will be signed"
@@ -108,7 +107,6 @@ def open_guard(
         return VotingGuard(files, None, disabled_state, clocks, host)  # A disabled guard's file is never opened.
     marker = read_expected_guard(files.marker_file)
     proofs = _read_proofs(files)
-    upgrade_marker(files.path)
     try:
         file = GuardFile.open(disk, files.path)
     except FileNotFoundError:

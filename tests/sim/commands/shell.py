@@ -25,7 +25,6 @@ from cmkms.nodes.rpc.endpoint import Endpoint, RpcError
 from cmkms.problems import Verbatim
 from cmkms.replica.control import client
 from cmkms.replica.control.codec import encode_request
-from cmkms.replica.home import marker_migration
 from cmkms.replica.home.guard_opening import SYSTEM_CLOCKS
 from tests.sim.cluster.hosts import WALL_BEGINS
 
@@ -69,8 +68,7 @@ class Shell:
             # No step loses unsynced data, so syncing would only cost time.
             for name in ("fsync", "fdatasync"):
                 patch.setattr(os, name, lambda _descriptor: None)
-            for module in (liveness_marker, marker_migration):
-                patch.setattr(module, "marker_path", lambda file_id, _folder=None: self.host.memory / file_id.hex())
+            patch.setattr(liveness_marker, "marker_path", lambda file_id, _folder: self.host.memory / file_id.hex())
             for module in (chain_keys, cluster):
                 patch.setattr(module, "harden_process", lambda: None)
             for name in [name for name in os.environ if name.startswith("CMKMS_")]:

@@ -31,13 +31,9 @@ def fail_to_start(files):
         pass
 
 
-def mark_now(record, at):
+def mark(record, at):
     with closing(LivenessMarker(record.file_id)) as marker:
         marker.write(record, at)
-
-
-def mark_as_the_previous_release(record, at):
-    marker_path(record.file_id).write_bytes(struct.pack(">Qd", record.sequence, at))
 
 
 def starts_intact(files):
@@ -47,7 +43,6 @@ def starts_intact(files):
 
 
 OPENERS = pytest.mark.parametrize("open_file", [import_the_same_vote, fail_to_start])
-MARKERS = pytest.mark.parametrize("mark", [mark_now, mark_as_the_previous_release])
 
 
 @pytest.fixture
@@ -60,19 +55,17 @@ def files(tmp_path):
     marker_path(readable_record(files.path).file_id).unlink(missing_ok=True)
 
 
-@MARKERS
 @OPENERS
-def test_valid_marker_survives(files, mark, open_file):
+def test_valid_marker_survives(files, open_file):
     mark(readable_record(files.path), SYSTEM_CLOCKS.monotonic())
     open_file(files)
     open_file(files)
     assert starts_intact(files)
 
 
-@MARKERS
 @OPENERS
 @pytest.mark.parametrize("times", [1, 2, 3])
-def test_marker_of_a_reverted_guard_never_matches_again(files, mark, open_file, times):
+def test_marker_of_a_reverted_guard_never_matches_again(files, open_file, times):
     snapshot = files.path.read_bytes()
     with opened(files) as guard:
         guard.raise_to(hrs(51, 0, 2), prevote(51))
@@ -83,8 +76,7 @@ def test_marker_of_a_reverted_guard_never_matches_again(files, mark, open_file, 
     assert not starts_intact(files)
 
 
-@MARKERS
-def test_command_does_not_extend_the_lifetime_of_a_marker(files, mark):
+def test_command_does_not_extend_the_lifetime_of_a_marker(files):
     record = readable_record(files.path)
     stopped_at = SYSTEM_CLOCKS.monotonic() - 5
     mark(record, stopped_at)
@@ -93,15 +85,23 @@ def test_command_does_not_extend_the_lifetime_of_a_marker(files, mark):
         assert marker.found.at == stopped_at
 
 
+def test_marker_without_a_digest_counts_as_a_reboot(files):
+    record = readable_record(files.path)
+    marker_path(record.file_id).write_bytes(struct.pack(">Qd", record.sequence, SYSTEM_CLOCKS.monotonic()))
+    with opened(files) as guard:
+        guard.load_liveness(LivenessMarker)
+        assert (guard.verifier.trust.has_doubt, readable_record(files.path).hrs) == (True, record.hrs)
+
+
 def test_import_that_raises_the_guard_leaves_a_doubt(files):
-    mark_now(readable_record(files.path), SYSTEM_CLOCKS.monotonic())
+    mark(readable_record(files.path), SYSTEM_CLOCKS.monotonic())
     import_state(files, DISK, state_file(files, SignState(hrs(60, 0, 3))))
     assert not starts_intact(files)
 
 
 def test_process_that_is_killed_during_a_sync_restarts_intact(files, monkeypatch):
     record = readable_record(files.path)
-    mark_now(record, SYSTEM_CLOCKS.monotonic())
+    mark(record, SYSTEM_CLOCKS.monotonic())
     paths = (files.path, marker_path(record.file_id))
     left_behind = {}
     with opened(files) as guard, monkeypatch.context() as patch:

@@ -1,13 +1,12 @@
 """The liveness marker, kept in the host's memory, which vouches for an unchanged guard file at a prompt restart."""
 
-import struct
 from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Custody, Holder
-from cmkms.core.guard.liveness_marker import LivenessMarker, Mark, marker_path, state_digest
+from cmkms.core.guard.liveness_marker import LivenessMarker, Mark, state_digest
 from cmkms.core.guard.roster_id import RosterId
 from tests.support.guard_records import FILE_ID, hrs, prevote, record
 
@@ -63,9 +62,3 @@ def test_marker_in_use_does_not_vouch_for_a_copy(tmp_path):
     with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
         marker.write(RECORD, 100.0)
         assert found(tmp_path) is None
-
-
-def test_previous_release_can_read_the_marker_after_a_downgrade(tmp_path):
-    with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
-        marker.write(RECORD, 100.0)
-    assert marker_path(FILE_ID, tmp_path).read_bytes().startswith(struct.pack(">Qd", 7, 100.0))
