@@ -33,7 +33,6 @@ class Access(Struct, frozen=True):
         listed: The key in the server's file. It differs from `developer` while a change awaits the operator's approval.
         pinned: The key that the server remembers, even after the application has left its file.
         issuer: A digest of the token issuer and audience, or empty if tokens are not accepted.
-        in_file: The releases that a server which has yet to be upgraded has in its file.
         revoked: The numbers of the publications whose revocation the server has recorded.
     """
 
@@ -41,7 +40,6 @@ class Access(Struct, frozen=True):
     listed: bytes = b""
     pinned: bytes = b""
     issuer: str = ""
-    in_file: tuple[ReleaseSummary, ...] = ()
     published: Published | None = None
     revoked: tuple[int, ...] = ()
 
@@ -65,7 +63,7 @@ class Access(Struct, frozen=True):
 
     def _credentials(self, release: ReleaseSummary) -> Iterator[str]:
         yield from (f"key {key}..." for key in release.keys)
-        if self.issuer and release.admits_tokens is not False:
+        if self.issuer and release.admits_tokens:
             claims = f"claims {release.claims[:12]}" if release.claims else "any claims"
             yield f"a token (issuer {self.issuer[:12]}, {claims})"
 
@@ -84,7 +82,6 @@ class Access(Struct, frozen=True):
             listed=service.developers.get(app_id, b""),
             pinned=developer or self.pinned,
             issuer=digest_of([service.tokens.issuer, service.tokens.audience]) if service.tokens else "",
-            in_file=(),
             published=published,
         )
 
@@ -124,12 +121,12 @@ class AccessReport(Struct, frozen=True):
     apps: dict[str, Access]
     configured: int
     revoked: int
-    settings: dict[str, str] = {}
+    settings: dict[str, str]
 
     @property
     def other_configured(self) -> int:
         """The number of configured applications that the request did not name."""
-        requested = [access for access in self.apps.values() if access.developer or access.in_file]
+        requested = [access for access in self.apps.values() if access.developer]
         return self.configured - len(requested)
 
     @property

@@ -113,7 +113,7 @@ class ServerStatus(Struct, frozen=True):
         refuses_tokens: Whether the server lacks the keys of the configured token issuer.
         is_suspended: Whether the server withholds every publication, because its file has no `[developers]` table.
         chain: The server's chain ID, which determines the defaults in its configuration file.
-        backup: A value of `Backup`, or empty if the server does not report one.
+        backup: A value of `Backup`, or empty if the server runs the previous release.
     """
 
     operator: str

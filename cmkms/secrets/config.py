@@ -205,7 +205,7 @@ class Service(Struct, frozen=True, dict=True):
         operators = [(server.id, server.url, server.public_key.hex()) for server in self.operators.values()]
         issuer = self.tokens.policy if self.tokens else []
         recovery = NO_RECOVERY if self.declines_recovery else self.recovery_key.hex()
-        # The empty list is part of the format. A server that has yet to be upgraded puts its file's releases there.
+        # The empty list keeps the digest equal to the previous release's, so that a mixed service agrees on it.
         text = json.dumps([sorted(operators), [], issuer, self.interval, recovery])
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 

@@ -74,7 +74,7 @@ class Inventory(Struct, frozen=True):
         pinned: Each application's pinned developer key, if the request names no application.
         revoked_numbers: The numbers of each application's revoked publications, if the request names no application.
         owner_claims: The claims of which a release must require one in order to admit tokens.
-        backup: A value of `Backup`, or empty if the server does not report one.
+        backup: A value of `Backup`, or empty if the server runs the previous release.
     """
 
     digests: dict[str, str] = {}

@@ -1,8 +1,8 @@
 """Publish the releases that a configuration file still holds, inline or in a signed file, reusing their ciphertexts.
 
-The same steps work whether or not the key servers have been upgraded. A server accepts an application's publication
-only once its file lists the developer, and that file no longer has the releases. We therefore offer the publication
-several times a second while the operators install the new file, so that each server has it a moment later.
+A key server does not start with such a file, and accepts an application's publication only once its file lists the
+developer. We therefore offer the publication several times a second while the operators install the new file, so that
+each server has it a moment later.
 
 A release in a file may be older than a publication, or left over from a lock-out. Neither must ever be published.
 """
@@ -84,7 +84,7 @@ class Migration:
             if developer and not verify(developer, _signed_part(release), decoded(from_base64, release.signature)):
                 raise ConfigError(f"{self._path}: {where} is not signed by its developer")
             if self._service.tokens and not self._service.admits_tokens(release):
-                self._say(f"warning: after the upgrade, {where} {explain_no_owner(self._service.owner_claims)}")
+                self._say(f"warning: {where} {explain_no_owner(self._service.owner_claims)}")
             elif self._service.tokens and not release.claims:  # No signature covers the difference from absent claims.
                 self._say(f"warning: {where} has claims = {{}}, so anyone who runs that image gets its secrets")
             self._pending[release.app_id].append(release)

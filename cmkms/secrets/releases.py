@@ -32,16 +32,17 @@ class ReleaseSummary(Struct, frozen=True):
         claims: A digest of the required claims, or empty if there are none.
         secrets: A digest of the environment.
         image: The image itself, which appears in the public history anyway.
-        admits_tokens: Whether the claims admit any token, or None if the key server does not report that.
-        claim_names: The claims for which the release requires a value, without those values.
+        admits_tokens: Whether the claims admit any token.
+        claim_names: The claims for which the release requires a value, without those values. The previous release
+            omits them.
     """
 
     image_id: str
     keys: tuple[str, ...]
     claims: str
     secrets: str
-    image: str = ""
-    admits_tokens: bool | None = None
+    image: str
+    admits_tokens: bool
     claim_names: tuple[str, ...] = ()
 
     def under(self, owner_claims: AbstractSet[str]) -> Self:
@@ -66,7 +67,7 @@ class Release(Table):
 
     def admits_tokens(self, owner_claims: AbstractSet[str]) -> bool:
         """Return True if one of the `owner_claims` says whose tokens to accept, or `claims = {}` says anyone's."""
-        return bool(self.summary.under(owner_claims).admits_tokens)
+        return self.summary.under(owner_claims).admits_tokens
 
     @cached_property
     def summary(self) -> ReleaseSummary:

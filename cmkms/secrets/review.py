@@ -122,15 +122,12 @@ def refuse_losses(
 
 def _lost_secrets(releases: Sequence[Release], kept: frozenset[str], current: Inventory, key: bytes) -> frozenset[str]:
     """Return the names of the current secrets that neither `releases` nor the names in `kept` account for."""
-    unknown = frozenset({ANY_SECRET})
     log = current.stored
-    if log is None:  # A key server that has yet to be upgraded may be serving releases from its file.
-        return unknown if any(outline.has_secrets for outline in current.served) else frozenset()
-    if _ciphertexts(log.newest.parsed) <= _ciphertexts(releases):
+    if log is None or _ciphertexts(log.newest.parsed) <= _ciphertexts(releases):
         return frozenset()
     names = _secret_names(log.newest.releases, key)
     if names is None:
-        return unknown
+        return frozenset({ANY_SECRET})
     # A secret that has become a public variable in every release is not lost.
     return frozenset(name for name in names - kept if not all(release.public_env.get(name) for release in releases))
 

@@ -64,11 +64,6 @@ def _name_new_trust(old: Service, new: Service) -> Iterator[Finding]:
 
 def _predict_for_app(app: str, before: Access, new: Service) -> Iterator[Finding]:
     after = before.once_installed(app, new)
-    published = before.published
-    is_served_from_file = published is None or (published.is_revoked and published.signer != before.developer)
-    if before.in_file and is_served_from_file:
-        text = "its releases in the installed file have not been published; first run `cmkms kms-client migrate`"
-        yield Finding("doubt", app, text)
     if after.is_revoked and not before.is_revoked:
         text = "this file permanently revokes the publication, because [developers] no longer lists the application"
         yield Finding("doubt", app, text)
@@ -89,9 +84,7 @@ def _predict_for_app(app: str, before: Access, new: Service) -> Iterator[Finding
 
 def _name_releases_without_claims(app: str, access: Access, service: Service) -> Iterator[Finding]:
     for release in access.releases if access.issuer else ():
-        # A key server that has yet to be upgraded reports only whether there are any claims.
-        admits_tokens = bool(release.claims) if release.admits_tokens is None else release.admits_tokens
-        if not admits_tokens:
+        if not release.admits_tokens:
             is_meant_for_keys = bool(release.keys) and not release.claims
             text = f"the release for {release.image} {explain_no_owner(service.owner_claims)}"
             yield Finding("good" if is_meant_for_keys else "doubt", app, text)

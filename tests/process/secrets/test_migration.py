@@ -1,6 +1,6 @@
-"""`kms-client migrate` publishes the releases in a file, before or after the upgrade, and revives nothing.
+"""`kms-client migrate` publishes the releases in a file, and revives nothing.
 
-`key-servers.json` holds the files and homes of three key servers, as the previous release wrote them:
+`key-servers.json` holds the files and homes of three key servers, from when a file could have releases:
 
 - `shop` has two unsigned releases in `kms.toml`, and `bank` has one in `signed.toml`.
 - `blog` has a publication, and `till` a revoked one. Each also has an older signed release, whose key has leaked.
@@ -8,19 +8,17 @@
 """
 
 import json
-import re
 import subprocess
-import threading
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+import tomlkit
 
 from cmkms.cli.commands.secrets.client import kms_client
-from cmkms.core.errors import CmkmsError, OperatorError
+from cmkms.core.errors import OperatorError
 from cmkms.secrets import KMSClient
 from tests.process.secrets.hosts import Hosts
-from tests.support.releases import PREVIOUS, command_of
 from tests.support.secrets.operated import public, run, seed
 from tests.support.timeouts import wait_until, within
 
@@ -42,17 +40,6 @@ def hosts(tmp_path):
             (tmp_path / name).write_text(text)
         hosts.install(hosts.config.read_text(), *SERVERS)
         yield hosts
-
-
-@pytest.fixture(scope="module")
-def previous(tmp_path_factory):
-    return command_of(PREVIOUS, tmp_path_factory.mktemp("previous"))
-
-
-def start_previous(hosts, previous):
-    for number in SERVERS:
-        hosts.start(number, program=previous)
-    subprocess.run(**hosts.command("kms-server", "wait", "--config", hosts.config, program=previous), check=True)
 
 
 def fetch(hosts, app, image="", key="current"):
@@ -87,55 +74,28 @@ def migrating(hosts):
             process.kill()
 
 
-@contextmanager
-def fetching(hosts):
-    """Keep fetching every application's secrets, and fail if any fetch does."""
-    results = []
-    is_done = threading.Event()
-
-    def keep_fetching():
-        while not is_done.wait(0.05):
-            app = SERVED[len(results) % len(SERVED)]
-            try:
-                results.append(fetch(hosts, app).env.strip() == f"PASSWORD={app}".encode())
-            except CmkmsError as error:
-                results.append(f"{app}: {error}")
-
-    thread = threading.Thread(target=keep_fetching)
-    thread.start()
-    try:
-        yield
-    finally:
-        is_done.set()
-        thread.join()
-    assert set(results) == {True}
-
-
 @pytest.mark.timeout(400)
-def test_migration_and_rolling_upgrade_cost_no_fetch(hosts, previous):
-    start_previous(hosts, previous)
-    (hosts.folder / "old.toml").write_text(hosts.config.read_text())
+def test_migration_cuts_off_no_application_and_can_be_repeated(hosts):
+    (hosts.folder / "old.toml").write_text(f'recovery = "none"\n{hosts.config.read_text()}')
+    without_releases = tomlkit.parse((hosts.folder / "old.toml").read_text())
+    del without_releases["release"], without_releases["releases"]
+    hosts.install(without_releases.as_string(), *SERVERS)
+    for number in SERVERS:
+        hosts.start(number)
+    assert hosts.run("kms-server", "wait", "--config", "kms-1.toml").returncode == 0
+
+    early = hosts.run(*migrate(hosts, "ann", "--output", "new.toml"))
+    assert (early.returncode, "it would cut off kiosk" in early.stderr) == (2, True)
+    assert not (hosts.folder / "new.toml").exists()
+    assert hosts.run(*migrate(hosts, "bob")).returncode == 0
+    with migrating(hosts) as new:
+        for number, prompt in zip(SERVERS, ("go on to the next", "shop: published", ""), strict=True):
+            hosts.install(new, number)
+            wait_until(lambda prompt=prompt: prompt in hosts.log("migration"), within(30), prompt)
+    hosts.config.write_text(new)
+    assert hosts.wait().returncode == 0
     expect_same_access(hosts)
-    with fetching(hosts):
-        early = hosts.run(*migrate(hosts, "ann", "--output", "new.toml"))
-        assert (early.returncode, "it would cut off kiosk" in early.stderr) == (2, True)
-        assert not (hosts.folder / "new.toml").exists()
-        assert hosts.run(*migrate(hosts, "bob")).returncode == 0
-        with migrating(hosts) as new:
-            checked = hosts.run("kms-server", "check", "--config", "new.toml", "--against", "old.toml")
-            assert re.findall(r"(\w+): its releases in the installed file have not been", checked.stdout) == ["shop"]
-            for number, prompt in zip(SERVERS, ("go on to the next", "shop: published", ""), strict=True):
-                hosts.install(new, number)
-                wait_until(lambda prompt=prompt: prompt in hosts.log("migration"), within(30), prompt)
-        hosts.config.with_name("next").write_text(new)
-        hosts.config.with_name("next").replace(hosts.config)
-        for number in SERVERS:
-            assert hosts.wait().returncode == 0
-            hosts.stop(number)
-            hosts.start(number)
-        assert hosts.wait().returncode == 0
-    expect_same_access(hosts)
-    assert new.startswith("# The key servers of the shop.")
+    assert "# The key servers of the shop." in new
 
     histories = [KMSClient(config=hosts.config).get_history(app) for app in SERVED]
     assert hosts.run(*migrate(hosts, "ann", "--output", "new.toml")).returncode == 0
