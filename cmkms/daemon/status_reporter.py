@@ -27,6 +27,7 @@ from cmkms.diagnosis.verdict import conclude_chain, with_host_problems
 from cmkms.monitoring.chain_status import ChainStatus, OwnGuardStatus, PubKey
 from cmkms.monitoring.history import History
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerStatus
+from cmkms.monitoring.verdict import NO_VERDICT
 from cmkms.problems import Problem, problem_of, text_of
 from cmkms.problems.host import ChainUnlisted, SettingsNotApplied, Unreachable
 from cmkms.problems.membership import Starting
@@ -188,7 +189,8 @@ class StatusReporter:
     def _only_error(self, key_id: KeyId, error: CmkmsError) -> Findings:
         """Return a placeholder that shows only the error, with an empty address and public key."""
         guard = OwnGuardStatus("refused", str(self._config.at_start.home.guard_file(key_id)))
-        return Findings(ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard), obstacle=problem_of(error))
+        status = ChainStatus(self._shown_name(key_id), "", PubKey("", ""), guard, NO_VERDICT)
+        return Findings(status, obstacle=problem_of(error))
 
     def _shown_name(self, key_id: KeyId) -> ChainId:
         """Return the display name of an unserved key. A key from `config.toml` keeps its name, including any suffix."""

@@ -17,7 +17,7 @@ from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.times import short_duration
-from cmkms.monitoring.verdict import NO_VERDICT, Verdict
+from cmkms.monitoring.verdict import Verdict
 from cmkms.problems import Problem, Remedy, text_of
 from cmkms.problems.inclusion import AwaitsRefusedVote, AwaitsVote, VoteUndelivered
 from cmkms.problems.keys import RelayListsFormerMembers
@@ -294,7 +294,7 @@ class ChainStatus(Struct, frozen=True):
     address: str
     pub_key: PubKey
     guard: OwnGuardStatus
-    verdict: Verdict = NO_VERDICT
+    verdict: Verdict
     can_sign: bool = False
     since: str = ""
     steady_since: str = ""

@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from msgspec import Struct, field
 
-from cmkms.problems import Remedy, Verbatim
+from cmkms.problems import Remedy
 
 Tone = Literal["good", "doubt", "bad"]
 """A severity. "doubt" warns of lost redundancy or a suspicious setting, and "bad" means something is broken."""
@@ -94,10 +94,5 @@ class Verdict(Struct, frozen=True):
         return f"{self.why}. {self.advice.removesuffix('.')}"
 
 
-NO_VERDICT: Final = Verdict(
-    Outcome.CANNOT_SIGN,
-    Verbatim.code,
-    ("unknown, because the replica runs another release of cmkms than this command",),
-    "Restart the replica, or query it with the release that it runs.",
-)
+NO_VERDICT: Final = Verdict(Outcome.CANNOT_SIGN)
 """Stands in for the verdict until the replica has reached one, which is before any status leaves it."""

@@ -31,6 +31,7 @@ from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus
 from cmkms.monitoring.times import rfc3339, unix
+from cmkms.monitoring.verdict import NO_VERDICT
 from cmkms.nodes.connection_errors import from_os_error
 from cmkms.nodes.rpc.endpoint import CHECK_ADDRESS
 from cmkms.problems import Hinted, Verbatim, guards, host, inclusion, membership, network, restart, signing
@@ -306,6 +307,7 @@ class Cluster:
             ADDRESS,
             PubKey("ed25519", ""),
             OwnGuardStatus(state, "", height=height, **self._own_guard),
+            NO_VERDICT,
             connections=tuple(self._connection(*node) for node in self._nodes.items()),
             nodes=with_faults(nodes, [one for one in self._warnings if isinstance(one, inclusion.SpareNodeFails)]),
             last_signed=LastSigned(HEIGHT, 0, 3, "", ""),

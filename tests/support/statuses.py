@@ -21,6 +21,7 @@ from cmkms.monitoring.miss_causes import MissCause
 from cmkms.monitoring.missed_blocks import Missing, MissRun
 from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.status import LeaseStatus, NodeStatus, PeerGuardStatus, PeerStatus
+from cmkms.monitoring.verdict import NO_VERDICT
 from tests.support.reports import conclude
 
 _MEMBERS = tuple(map(Participant, "abc"))
@@ -29,6 +30,7 @@ _FACTS = ChainStatus(
     address="AB" * 20,
     pub_key=PubKey("ed25519", ""),
     guard=OwnGuardStatus("armed", "data/testnet-1/guard", 1, "c0ffee", 61, 20, 0, 3, members=("a", "b", "c")),
+    verdict=NO_VERDICT,
     connections=(
         ConnectionStatus("tcp://10.0.0.20:26659", "connected", "", requests=61),
         ConnectionStatus("unix:///run/n.sock", "dialling", "", detail="no such socket"),

@@ -33,6 +33,7 @@ from cmkms.monitoring.on_chain import OnChain
 from cmkms.monitoring.recent_activity import RecentActivity
 from cmkms.monitoring.timeline import LATE_SECONDS, CompletedRequest, describe_stages
 from cmkms.monitoring.times import rfc3339, short_duration
+from cmkms.monitoring.verdict import NO_VERDICT
 from cmkms.nodes.rpc.schedule import Pace
 from cmkms.nodes.rpc.validator import MAX_LAG_BLOCKS
 from cmkms.problems import Problem, text_of
@@ -116,6 +117,7 @@ class ChainStatuses:
             address=key.address,
             pub_key=PubKey(key.consensus_key.type_name, b64encode(key.pub_key).decode()),
             guard=replace(guard_status(key.guard, key.filters), reason=text_of(key.guards.note)),
+            verdict=NO_VERDICT,
             last_signed=_last_signed(key),
             signed_at="" if signed is None else rfc3339(signed.unix_time),
             heights_missed=missed,

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.cli.replica_client import read_status
+from cmkms.core.errors import UnavailableError
 from cmkms.diagnosis.summary import summary
 from cmkms.diagnosis.views.tables import replica_rows
 from cmkms.monitoring.chain_status import ConnectionStatus, DisabledStatus
@@ -147,12 +148,11 @@ class TestOutput:
         assert "\\x1b[2J[bold]x[/bold]" in out
 
 
-def test_status_without_a_verdict_is_never_called_healthy():
-    """The previous release's control socket reports none."""
+def test_status_without_a_verdict_is_rejected_as_another_releases():
     body = json.loads(status_json(STATUS))
     del body["chains"][0]["verdict"]
-    verdict = summary(read_status(json.dumps(body), "here"))
-    assert (verdict.passes_check, "runs another release" in verdict.why) == (False, True)
+    with pytest.raises(UnavailableError, match="not from this release of cmkms"):
+        read_status(json.dumps(body), "here")
 
 
 class TestCheck:

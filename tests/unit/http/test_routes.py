@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from cmkms.common.reports import SignEvent
 from cmkms.monitoring.chain_status import ChainStatus, DisabledStatus, LastSigned, OwnGuardStatus, PubKey
 from cmkms.monitoring.status import PeerGuardStatus
+from cmkms.monitoring.verdict import NO_VERDICT
 from cmkms.problems import Verbatim
 from tests.support.statuses import found, judged, peer
 
@@ -219,6 +220,7 @@ async def test_private_key_appears_in_no_response(served, path):
         address="AB" * 20,
         pub_key=PubKey("ed25519", base64.b64encode(public).decode()),
         guard=OwnGuardStatus("armed", "data/testnet-1/guard"),
+        verdict=NO_VERDICT,
         last_signed=LastSigned(20, 0, 3, key.sign(sign_bytes).signature.hex(), sign_bytes.hex()),
         can_sign=True,
     )
