@@ -1,6 +1,7 @@
 """Rolling upgrade of the replicas and the relay, in either order, with a whole key and with key shares.
 
 One of four validators upgrades and then restarts its replicas twice more, waiting only as long as the manual requires.
+The new relay takes over the old one's connections, as it does under `install.sh --relay`.
 """
 
 import signal
@@ -23,8 +24,6 @@ CHAIN = "upgraded-1"
 REPLICAS = ("node-0", "node-1", "node-2")
 SECONDS = 90.0
 WAITING = "waiting to take over"
-BLOCKS_AFTER_THE_RELAY = 2
-"""The blocks that may be missed once the relay is back: the one in progress, and one that a guard skips."""
 
 
 def create_homes(program, directory, node, options):
@@ -44,7 +43,7 @@ def create_homes(program, directory, node, options):
         pytest.param((*REPLICAS, "relay"), True, True, id="key shares"),
     ],
 )
-def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, figure, order, has_sentry, has_shares):
+def test_rolling_upgrade_misses_no_block(make_node, ended, tmp_path, figure, order, has_sentry, has_shares):
     own, other, *_ = nodes = four_validators(make_node, CHAIN)
     released = command_of(PREVIOUS, tmp_path)
     homes = {name: tmp_path / "homes" / name for name in REPLICAS}
@@ -84,21 +83,17 @@ def test_only_stopping_the_old_relay_may_cost_votes(make_node, ended, tmp_path, 
 
     for name in (*order, *REPLICAS, *REPLICAS):
         assert_nothing_was_refused()
-        stopped_at = other.height()
-        running[name].stop()
-        start(name, NOW)
+        if name == "relay":
+            hand_over()
+        else:
+            running[name].stop()
+            start(name, NOW)
         subprocess.run([*NOW, "cluster", "wait", "--all", "--home", homes.get(name, homes["node-0"])], check=True)
-        if name == "relay":  # The guards refuse any height that was committed while they had no node.
-            relay_restart = range(stopped_at, other.height() + BLOCKS_AFTER_THE_RELAY + 1)
-            other.wait_for_height(relay_restart[-1], SECONDS)
-            wait_until(other.everybody_voted, SECONDS, "the validator votes", logs)
-            logged = len(running["relay"].log.read_text())
-            hand_over()  # From here on, a restart is free, even with replicas of the old release.
     other.wait_for_height(other.height() + 4, SECONDS)
     wait_until(own.everybody_voted, SECONDS, "the validator votes", logs)
 
     commits = other.check_commits(first, other.height() - 1)
     missed = [commit.height for commit in commits if commit.flags[own.validator_address()] is not Flag.COMMIT]
-    figure(f"{len(commits)} blocks, missed: {missed}, relay restarted in {relay_restart}")
-    assert set(missed) <= set(relay_restart), logs()
+    figure(f"{len(commits)} blocks, missed: {missed}")
+    assert missed == [], logs()
     assert_nothing_was_refused()

@@ -1,4 +1,4 @@
-"""Rolling upgrades from the previous release: existing homes keep signing, after any step in the changelog."""
+"""Rolling upgrades from the previous release: existing homes keep signing, and the releases work together."""
 
 import asyncio
 import signal
@@ -9,7 +9,6 @@ import pytest
 
 from cmkms.cli.replica_client import ask_status
 from cmkms.core.guard.custody import Holder
-from cmkms.core.guard.decide import MAX_HEIGHT_JUMP
 from cmkms.core.guard.record_file import readable_record
 from cmkms.replica.replica import HEARTBEAT_SECONDS
 from judge.chain import block_id
@@ -28,9 +27,8 @@ from tests.support.timeouts import within
 CHAIN = "testnet-1"
 STOP_SECONDS = within(5.0)
 WITHOUT_PROOF = "--sign-without-proof"
-"""Makes this checkout treat a home without `rpc` as the previous release does."""
+"""Lets the guards of a home without `rpc` resume after a reclaim."""
 READY_SECONDS = str(within(15.0))
-SENTRIES = ("http://127.0.0.1:2", "http://127.0.0.1:3")
 
 
 @pytest.fixture(scope="module")
@@ -139,29 +137,6 @@ async def test_earlier_release_signs_through_current_relay(earlier, node, oracle
     assert oracle.violations == []
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("former", "encoding", "current"),
-    [
-        pytest.param("max_block_rate = 10\n", "utf-8", "", id="max_block_rate"),
-        pytest.param("", "utf-16", "", id="UTF-16"),
-        pytest.param(f'rpc = "{" ".join(SENTRIES)}"\n', "utf-8", f'rpc = "{",".join(SENTRIES)}"\n', id="spaces"),
-        pytest.param(f'rpc = "{";".join(SENTRIES)}"\n', "utf-8", f'rpc = "{",".join(SENTRIES)}"\n', id="semicolons"),
-    ],
-)
-def test_config_check_fails_until_a_former_syntax_is_replaced(earlier, tmp_path, former, encoding, current):
-    [home] = make_homes(earlier, tmp_path, "tcp://127.0.0.1:1", 1)
-    config = home / "config.toml"
-    rest = config.read_text()
-    check = ("config", "check", "--home", str(home))
-    config.write_text(former + rest, encoding=encoding)
-    run(earlier, *check)
-    with pytest.raises(AssertionError, match=r"config\.toml"):
-        run(NOW, *check)
-    config.write_text(current + rest)
-    run(NOW, *check)
-
-
 @pytest.fixture
 async def standalone(earlier, node, start, tmp_path):
     """The home of a stopped replica without `rpc`, which has signed height 10 with the earlier release."""
@@ -175,32 +150,18 @@ async def standalone(earlier, node, start, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step", ["confirmation", "sign_without_proof"])
-async def test_reboot_without_rpc_takes_a_confirmation_or_the_setting(standalone, node, oracle, start, step):
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["older replica", "older command"])
+async def test_command_of_either_release_confirms_a_height(earlier, standalone, node, oracle, start, is_upgraded):
+    replica, command = (NOW, earlier) if is_upgraded else (earlier, NOW)
     home = ("--home", str(standalone))
     marker_path(read_watermark((standalone / "data" / CHAIN / "guard").read_bytes())).unlink()
-    if step == "sign_without_proof":
-        config = standalone / "config.toml"
-        config.write_text(f"sign_without_proof = true\n{config.read_text()}")
-    start(NOW, standalone)
-    if step == "confirmation":
-        with pytest.raises(AssertionError, match="allow-height"):
-            await asyncio.to_thread(run, NOW, "cluster", "wait", "--timeout", READY_SECONDS, *home)
-        await asyncio.to_thread(run, NOW, "chain", "allow-height", CHAIN, "11", "--confirm", CHAIN, *home)
-    await asyncio.to_thread(run, NOW, "cluster", "wait", "--timeout", READY_SECONDS, *home)
+    start(replica, standalone)
+    with pytest.raises(AssertionError, match="allow-height"):
+        await asyncio.to_thread(run, command, "cluster", "wait", "--timeout", READY_SECONDS, *home)
+    await asyncio.to_thread(run, command, "chain", "allow-height", CHAIN, "11", "--confirm", CHAIN, *home)
+    await asyncio.to_thread(run, command, "cluster", "wait", "--timeout", READY_SECONDS, *home)
     await signs(node, 11)
     assert oracle.violations == []
-
-
-@pytest.mark.slow
-async def test_height_limit_that_the_earlier_release_has_raised_still_holds(earlier, standalone, node, start):
-    height = 3 * MAX_HEIGHT_JUMP
-    await asyncio.to_thread(run, earlier, "chain", "allow-height", CHAIN, str(height), "--home", str(standalone))
-    start(NOW, standalone, WITHOUT_PROOF)
-    await asyncio.to_thread(run, NOW, "cluster", "wait", "--timeout", READY_SECONDS, "--home", str(standalone))
-    with suppress(RemoteSignerError):  # The filters skip one height after a gap.
-        await signs(node, height - 1)
-    await signs(node, height)
 
 
 class MixedCluster:
@@ -216,8 +177,7 @@ class MixedCluster:
 
     def start(self, number, program, *words):
         self._programs[number] = program
-        words += (WITHOUT_PROOF,) if program == NOW else ()
-        self._processes[number] = self._start(program, self._homes[number], *words)
+        self._processes[number] = self._start(program, self._homes[number], WITHOUT_PROOF, *words)
 
     async def stop(self, number):
         await stop(self._processes.pop(number))
@@ -239,8 +199,7 @@ class MixedCluster:
         await self.run(number, "state", "export")
         await self.become(Holder.EXPORTED)
         for running in self._processes:
-            if self._programs[running] == NOW:
-                await self._sees_all_stopped(running)
+            await self._sees_all_stopped(running)
 
     async def _sees_all_stopped(self, number):
         """Wait until a replica has seen every peer stop, without which it would not follow a single peer's reclaim."""
@@ -325,34 +284,9 @@ async def test_replica_that_missed_a_reclaim_follows_it_with_either_release(mixe
 
 
 @pytest.mark.slow
-async def test_replica_can_be_downgraded_while_its_key_has_never_changed_hands(mixed, earlier):
+async def test_replica_can_be_downgraded_after_an_export_and_a_reclaim(mixed, earlier):
+    await mixed.export(0)
+    await mixed.reclaim(0)
     await mixed.stop(0)
     mixed.start(0, earlier)
-    await mixed.run(0, "cluster", "wait", "--all", "--timeout", READY_SECONDS)
-
-
-@pytest.mark.slow
-async def test_repeating_a_split_erases_the_key_files_that_the_earlier_release_has_left(
-    earlier, node, oracle, start, tmp_path
-):
-    homes = await asyncio.to_thread(make_homes, earlier, tmp_path, node.address, 3)
-    running = {home: start(earlier, home, "--never-signed", CHAIN) for home in homes}
-    key_files = [home / "priv" / "priv_validator_key.json" for home in homes]
-
-    async def split(program, *options):
-        words = ("cluster", "change", "--shares", "--yes", *options)
-        await asyncio.gather(*(asyncio.to_thread(run, program, *words, "--home", str(home)) for home in homes))
-
-    await node.endpoint.wait_served(within(10.0))
-    node.knows(await node.boot())
-    await signs(node, 10)
-    await split(earlier)
-    for home in homes:
-        await upgrade(running[home], home, start)
-    await signs(node, 11)
-    assert all(file.exists() for file in key_files)
-
-    await split(NOW, "--backed-up")
-    await signs(node, 12)
-    await eventually(lambda: not any(file.exists() for file in key_files), lambda: "a key file is left")
-    assert oracle.violations == []
+    await mixed.resume()

@@ -98,8 +98,7 @@ class _Drill:
         site = Site(self._directory, layout, self._first, self._target)
         try:
             await set_up(site)
-            if not plan.first_release:
-                await checks.settle(site)
+            await checks.settle(site)
             _take_snapshots(site, site.machines)
             for text in plan.steps:
                 self.steps_begun += 1

@@ -154,8 +154,7 @@ async def move_key(site, machines, place, chain_argument=None):
             machine.install_secret("priv/passphrase", PASSPHRASE)
             machine.configure("encrypted-file", "passphrase", "file:priv/passphrase")
         option = site.chain_argument if chain_argument is None else chain_argument
-        consent = {"--backed-up"} & site.program.options("key move")
-        await site.terminal.run(machine, "key", "move", "--to", place, *option, *consent)
+        await site.terminal.run(machine, "key", "move", "--to", place, *option, "--backed-up")
 
 
 async def shown_keys(site, machine):

@@ -16,9 +16,8 @@ _NOTICE_SECONDS = DEADLINE_SECONDS / 2
 _POLL_SECONDS = 0.25
 
 
-def _reporting(site):
-    """Return the running replicas whose release reports missed blocks."""
-    return [machine for machine in site.machines if machine.is_started and machine.program is site.target]
+def _running(site):
+    return [machine for machine in site.machines if machine.is_started]
 
 
 async def _is_green(machine, network):
@@ -37,7 +36,7 @@ async def never_green(site):
         while True:
             await asyncio.sleep(_POLL_SECONDS)
             missing = [network for network in site.networks if network.chain.missed >= _STREAK]
-            green = [(one, network) for network in missing for one in _reporting(site) if await _is_green(one, network)]
+            green = [(one, network) for network in missing for one in _running(site) if await _is_green(one, network)]
             green_since = {pair: green_since.get(pair, loop.time()) for pair in green}
             violations.extend(
                 f"{machine.name} is green although {network.id} has missed {network.chain.missed} blocks"
@@ -136,7 +135,7 @@ async def inject(site, network, cause):
     site.note(f"injecting {cause} on {network.id}")
 
     async def is_reported(expected):
-        for machine in _reporting(site):
+        for machine in _running(site):
             status = await machine.chain_status(network.id) or {}
             shown = (status.get("missing") or {}).get("cause") or (status.get("inclusion") or {}).get("code")
             if (shown or None) != expected:

@@ -31,8 +31,7 @@ def _all_in_shares(layout):
 async def split(site):
     """Split the whole key into shares, and remove the key files."""
     places = [await place_of(site, machine, site.main.key) for machine in site.machines]
-    consent = {"--backed-up"} & site.program.options("cluster change")
-    words = ("cluster", "change", *site.chain_argument, "--shares", "--yes", *consent)
+    words = ("cluster", "change", *site.chain_argument, "--shares", "--yes", "--backed-up")
     await site.terminal.run_on(site.machines, *words, done="already split into shares|has shares already")
     for place in places:
         if custody_of(place) is not Custody.VAULT:

@@ -13,14 +13,16 @@ from judge.chain import block_id
 from judge.node import SimulatedNode
 from judge.values import MessageType, Time, Vote
 from tests.process.drills.checks import check_signing
-from tests.process.drills.homes import prepare_joining, set_up
+from tests.process.drills.homes import prepare_joining, restart_in_turn, set_up
 from tests.process.drills.keys import Key, generate_key
 from tests.process.drills.layout import STARTS
 from tests.process.drills.outcomes import until
 from tests.process.drills.restores import restore_on_halted_chain
 from tests.process.drills.secrets.site import Key as PemKey
+from tests.process.drills.validator import Validator
+from tests.support.fake_rpc import serve
 from tests.support.guard_records import SIGNERS
-from tests.support.markdown import repository
+from tests.support.old_signers import Chain, NodeHome
 from tests.support.ports import free_port
 from tests.support.recovery_key import RECOVERY_KEY
 
@@ -74,6 +76,10 @@ async def setting_up(sh, site):
     await sh.run(f"import signers/horcrux-2of3 --shares --replica {a} --replica {b} --replica {c} --out from-horcrux")
     await sh.run("import signers/gnoland --chain-id testnet-1")
     await sh.run(f"import {key.offline_copy} --chain-id testnet-1 --validator-addr {node} --out from-file")
+
+    with serve(Chain().node_state) as old_rpc:
+        old_node = NodeHome(site.directory / "gaia", old_rpc)
+        await sh.run(f"init --from {old_node.path} --home from-node")
 
     await sh.run("relay --show-id --home relay")
     await sh.run("relay --show-id --identity relay-identity.json")
@@ -134,6 +140,22 @@ async def routine_work(sh, site):
     await sh.run_on("chain remove testnet-2 --yes", (a, b, c))
 
 
+async def two_nodes(sh, site):
+    a, *_ = await _start(site, "whole")
+    first = site.main.node.address
+    second = Validator(site.main.chain, site.new_host(), site.note)
+
+    async def list_both(machine):
+        machine.edit_config(r"^validator_addr = .*", f'validator_addr = ["{first}", "{second.address}"]')
+
+    await second.start()
+    try:
+        await restart_in_turn(site, list_both)
+        await sh.run(f"cluster wait --without {first.removeprefix('tcp://')}", a)
+    finally:
+        await second.stop()
+
+
 async def membership(sh, site):
     a, b, c = await _start(site, "whole")
     await restore_on_halted_chain(site, c, c.restore_backup)
@@ -175,16 +197,12 @@ async def rotation(sh, site):
 
 async def key_shares(sh, site):
     a, b, c = await _start(site, "whole")
-    await sh.run_on("cluster change --shares --yes --backed-up", (a, b, c))  # Without it, the key's seed was lost.
+    await sh.run_on("cluster change --shares --yes --backed-up", (a, b, c))
     await sh.run("cluster wait --all", a)
     await sh.run("shares show", a)
     await sh.run("shares renew", a)
     await sh.run_on('shares threshold 3 --why "tolerate a compromised host"', (a, b, c))
     await sh.run_on("shares delete-old", (a, b, c))
-    if site.program.source != repository():
-        # After a change of threshold, the previous release may send its recovery copies only when its peers reconnect.
-        await site.stop_all()
-        await site.start_all()
 
     async def problem():
         share = max(a.home.glob("data/testnet-1/share-*"))
@@ -217,7 +235,7 @@ async def standalone(sh, site):
     site.vault.admit(a)
     await sh.run("key move --to vault:secret/validator", a)
     await sh.run("key move --to priv/priv_validator_key.json", a)
-    await sh.run("key move --to vault-transit:validator", a)
+    await sh.run("key move --to vault-transit:validator --backed-up", a)
 
 
 async def activation(sh, site):
@@ -266,6 +284,19 @@ async def application_secrets(sh, site):
         (site.directory / ".env").write_text(env)
         await sh.run("kms-client release releases.toml --env .env --key-file developer.pem --config kms.toml")
 
+    async def migrate():
+        table = f'[[release]]\napp_id = "blog"\nimage_digest = "sha256:one"\nkeys = ["{app.public}"]\n'
+        (site.directory / "old.toml").write_text(config + table)
+        new = site.directory / "new.toml"
+
+        async def problem():
+            return not new.exists() and "the new file has not been written"
+
+        command = asyncio.create_task(sh.run("kms-client migrate old.toml --key-file developer.pem --output new.toml"))
+        await until(problem)
+        new.replace(site.directory / "kms.toml")
+        await command
+
     async with (
         sh.serve(f"kms-server --config kms.toml --home server-1 --node-id 1 --host {one} --dkg-at 0"),
         sh.serve(f"kms-server --config kms.toml --home server-2 --node-id 2 --host {two} --dkg-at 0"),
@@ -284,6 +315,7 @@ async def application_secrets(sh, site):
             await sh.run("kms-client history --config kms.toml --app-id shop")
         data = await sh.run('kms-client encrypt --config kms.toml --app-id shop --data "PASSWORD=swordfish"')
         await sh.run(f"kms-client decrypt --config kms.toml --app-id shop --key-file app.pem --encrypted-data {data}")
+        await migrate()
         await sh.run(f"kms-client hand-over --app-id shop --key-file developer.pem --to {successor.public}")
         await sh.run("kms-server accept-developer shop --config kms.toml --home server-1")
 
@@ -292,9 +324,18 @@ async def application_secrets(sh, site):
 
         await until(problem)
     await sh.run("kms-server recover server-1 --node-id 1 --recovery recovery.key --out homes")
-    (site.directory / ".cmkms-kms").mkdir(0o700)  # The release failed to create it.
     async with sh.serve(f"kms-server dev .env --app-id shop --port {free_port()}", until="PROGRAM"):
         await sh.run("kms-client run --config .cmkms-kms/dev/kms.toml --app-id shop -- printenv PASSWORD")
 
 
-SCRIPTS = setting_up, routine_work, membership, rotation, key_shares, standalone, activation, application_secrets
+SCRIPTS = (
+    setting_up,
+    routine_work,
+    two_nodes,
+    membership,
+    rotation,
+    key_shares,
+    standalone,
+    activation,
+    application_secrets,
+)

@@ -26,7 +26,7 @@ class Shell:
             found = await asyncio.wait_for(exit_status(process), 2 * DEADLINE_SECONDS)
             said = output()
         if found and "--discard" not in line and (option := discard_option(said)):
-            return await self.run(f"{line} {' '.join(option)}", machine)  # The changelog lists this upgrade step.
+            return await self.run(f"{line} {' '.join(option)}", machine)  # The manual has the operator do this.
         assert found == 0, f"`cmkms {line}` exited with {found}: {said}"
         return said
 

@@ -35,19 +35,11 @@ async def test_released_script_still_runs(script, has_terminal, tmp_path):
     await run(script, repository(), tmp_path, has_terminal=has_terminal)
 
 
-WITH_UPGRADE_STEPS = (scripts.activation, scripts.key_shares)
-"""These include a step from the changelog, which that release cannot run."""
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("script", [script for script in scripts.SCRIPTS if script not in WITH_UPGRADE_STEPS])
+@pytest.mark.parametrize("script", scripts.SCRIPTS)
 async def test_script_runs_on_the_release_that_it_was_written_for(script, tmp_path, tmp_path_factory):
     releases.unpack(releases.PREVIOUS, source := tmp_path_factory.mktemp("release"))
     await run(script, source, tmp_path, has_terminal=True)
-
-
-REMOVED = "--chain-waits"
-"""The changelog has the upgrade step for this option."""
 
 
 def parse(line):
@@ -65,8 +57,8 @@ def scripted():
 
 def documented(commit, folder):
     releases.unpack(commit, folder)
-    (folder / "docs/DEVELOPMENT_BUILDS.md").unlink()  # It describes other versions.
-    texts = [path.read_text() for path in (*folder.glob("docs/*.md"), *folder.glob("docs/secrets/*.md"))]
+    pages = (*folder.glob("docs/*.md"), *folder.glob("docs/reference/*.md"), *folder.glob("docs/secrets/*.md"))
+    texts = [page.read_text() for page in pages]
     texts += [subprocess.check_output(["git", "show", f"{commit}:README.md"], cwd=repository(), text=True)]
     texts += [(folder / "cmkms/cli/help.py").read_text()]
     joined = re.sub(r"\\+\n\s*", " ", "\n".join(texts))
@@ -75,9 +67,7 @@ def documented(commit, folder):
 
 def test_scripts_cover_every_documented_combination_of_options(tmp_path):
     covered = [*filter(None, map(parse, scripted()))]
-    wanted = {
-        line: parse(line) for line in documented(releases.PREVIOUS, tmp_path) if parse(line) and REMOVED not in line
-    }
+    wanted = {line: parse(line) for line in documented(releases.PREVIOUS, tmp_path) if parse(line)}
     missing = [
         line
         for line, (name, options) in wanted.items()

@@ -16,8 +16,7 @@ async def check_applications(site):
         result = await site.terminal.run(None, "kms-client", "run", *options, "printenv", "PASSWORD")
         require(result.out == f"{site.passwords[app]}\n", f"{app} got {result.out!r}, not {site.passwords[app]}")
 
-    if not site.awaits_upgrade:  # The previous release has known faults here.
-        await check_revoked(site)
+    await check_revoked(site)
     await together(map(start, site.passwords))
 
 
@@ -60,7 +59,7 @@ async def _wait_for_doctor(site):
         doctor = "kms-server", "doctor", "--json", "--config", site.servers[0].config
         findings = (await site.terminal.attempt(None, *doctor)).json()
         doubts = [one["text"] for one in findings if one["kind"] != "good" and "no fault tolerance" not in one["text"]]
-        # A key server that joined under an earlier release may not know of a revocation, so the warning is optional.
+        # The warning about an application that is still revoked is expected.
         revoked = {app for app, _ in site.revoked} - {*site.passwords}
         for one in findings:
             if one["about"].split()[0] in revoked and "has been revoked" in one["text"]:

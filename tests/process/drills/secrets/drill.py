@@ -60,8 +60,6 @@ class SecretsDrill:
         site.terminal.ran.clear()
         await step.perform(site)
         assert set(step.commands) <= site.terminal.ran, f"{step.name} did not run all the commands that it declares"
-        if site.awaits_upgrade:
-            return  # The previous release has known faults here, which the upgrade must repair.
         self._enter(f"checks after {step.name}")
         # A restart clears a server's memory, which could hide a fault from the next step.
         may_restart = plan.thorough or self.steps_begun == len(plan.steps)

@@ -7,7 +7,7 @@ import tomllib
 from functools import partial
 
 from tests.process.drills import steps
-from tests.process.drills.outcomes import NotApplicableError, require, until
+from tests.process.drills.outcomes import require, until
 from tests.process.drills.secrets.checks import check_applications
 from tests.process.drills.secrets.revoked import check_revoked
 from tests.process.drills.secrets.site import BUSY_APP, PUBLISHED_APPS, QUIET_APP
@@ -44,8 +44,6 @@ async def publish_in_outage(site):
 @step("kms-client encrypt", "kms-client migrate")
 async def migrate(site):
     """Publish another application's release from a configuration file, and install the file without it."""
-    if site.awaits_upgrade:
-        raise NotApplicableError("the previous release lacks the command; see tests/process/secrets/test_migration.py")
     app = f"blog-{len(site.publications)}"
     developer = site.new_key()
     encrypted = await site.run("kms-client", "encrypt", "--app-id", app, "--data", site.new_secrets(app))
@@ -87,16 +85,14 @@ async def delist(site):
         await _reload(site)
 
     del site.developers[app]
-    if not site.awaits_upgrade:
-        await _preview_revocation(site, app)
+    await _preview_revocation(site, app)
     async with site.any_server().offline():
         site.revoke(app)
         await _reload(site)
         await relist()
-    if not site.awaits_upgrade:
-        await site.wait()
-        history = await site.run("kms-client", "history", "--app-id", app)
-        require("[revoked" in history.out, f"the history of {app} shows no revocation")
+    await site.wait()
+    history = await site.run("kms-client", "history", "--app-id", app)
+    require("[revoked" in history.out, f"the history of {app} shows no revocation")
 
 
 @step("kms-server entry")
@@ -142,8 +138,6 @@ async def _preview_revocation(site, app):
 @step("kms-client release")
 async def stale_start(site):
     """Restore all key servers but one from before a publication, and ask for the revoked release as they start."""
-    if site.awaits_upgrade:
-        raise NotApplicableError("the previous release has a known fault here")
     await _ensure_spare(site)
     current, *stale = site.random.sample(site.servers, len(site.servers))
     snapshots = {server: site.new_path("snapshot") for server in stale}

@@ -116,12 +116,8 @@ class Site(Workspace):
         self.publications = Counter()
         """Each application's latest secret, and how often it has been published."""
         self._publishers = {}
-        """The key and the program that last published each application. Only they know the names of its secrets."""
+        """The key that last published each application. Only its holder knows the names of its secrets."""
         self._numbers = count(1)
-
-    @property
-    def awaits_upgrade(self):
-        return self.program is not self.target
 
     @property
     def needed(self):
@@ -217,10 +213,10 @@ class Site(Workspace):
         env.write_text(self.new_secrets(app))
         releases = self.releases_file(app, images)
         key = (developer or self.developer).path
-        is_taking_over = self._publishers.get(app, (key, self.program)) != (key, self.program)
-        options = ("--remove", "*") if is_taking_over and self.program is self.target else ()
+        is_taking_over = self._publishers.get(app, key) != key
+        options = ("--remove", "*") if is_taking_over else ()
         await self.run("kms-client", "release", releases, "--env", env, "--key-file", key, *options)
-        self._publishers[app] = key, self.program
+        self._publishers[app] = key
 
     async def close(self):
         with self._reservation:

@@ -114,7 +114,7 @@ async def test_successor_that_has_exited_is_passed_over_and_a_crash_is_survived(
 
 
 @pytest.mark.slow
-async def test_releases_with_and_without_membership_reports_work_together(unborn, node):
+async def test_relay_hands_over_to_and_from_the_previous_release(unborn, node):
     earlier = command_of(PREVIOUS, unborn.directory)
     unborn.replica("node-2").program = earlier
     heights = count(1)
