@@ -12,30 +12,8 @@ import cmkms.secrets
 from tests.repo.compat.interface import COMPUTED_EVENTS, extract, load_released, log_events
 from tests.support.markdown import repository
 from tests.support.packaging.playbook import INVENTORY, hosts
-from tests.support.sources import texts
 
 RELEASED = load_released()
-
-
-OBSOLETE_EVENTS = (
-    "%s no longer exists in DNS",
-    "accepted an enclave image",
-    "cannot listen where",
-    "listening on %s, the new address",
-    "using the last known address",
-)
-"""Prefixes of events whose mechanism has been removed. They can no longer occur."""
-
-REMOVED = {
-    "command cmkms cluster activate: --chain-waits",
-    "command cmkms kms-client sign-releases",
-    "command cmkms kms-server wait: --against",
-    "log GUARD ROLLED BACK: it has lost votes that it accepted, and no longer counts toward the quorum: told",
-    "log the configuration file has changed: operators",
-    "log the registry lists key servers: operators",
-    "settings node: CMKMS_ALLOW_UNSAFE",
-}
-"""Released names that are gone. The changelog has an upgrade step for each."""
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +38,7 @@ def losses(expected, actual):
 
 @pytest.mark.parametrize("kind", ["command", "metric", "python", "routes", "settings"])
 def test_released_names_still_exist(current, kind):
-    assert [loss for loss in losses(released(kind), current) if loss not in REMOVED] == []
+    assert losses(released(kind), current) == []
 
 
 @pytest.mark.parametrize(
@@ -84,11 +62,7 @@ def test_documented_imports_still_work(current):
 
 
 def test_log_events_keep_their_fields(current):
-    expected = {}
-    for subject, fields in released("log").items():
-        if not subject.removeprefix("log ").startswith(OBSOLETE_EVENTS):
-            expected.setdefault(subject, set()).update(fields)
-    assert [loss for loss in losses(expected, current) if loss not in REMOVED] == []
+    assert losses(released("log"), current) == []
 
 
 def test_events_in_the_manuals_json_examples_are_logged(current):
@@ -99,19 +73,8 @@ def test_events_in_the_manuals_json_examples_are_logged(current):
     assert shown - current.keys() == set()
 
 
-def test_changelog_maps_each_reworded_event_to_its_current_wording(current):
-    table = (repository() / "CHANGELOG.md").read_text().partition("#### Reworded log events")[2].partition("\n#")[0]
-    reworded = dict(re.findall(r"^\| `(.+)` \| `(.+)` \|$", table, re.MULTILINE))
-    assert reworded
-    assert set(reworded.values()) - set(texts()) == set()
-    assert [event for event in reworded if f"log {event}" in current] == []
-
-
 def test_log_events_with_computed_text_keep_their_fields(current):
     calls = [set(fields.split()) for fields in current[COMPUTED_EVENTS]]
-    # This one has literal text in the current code, and the one for an unstable enclave image is obsolete.
-    calls += [{"app"}]
-    calls += [fields for subject, fields in current.items() if subject.startswith("log GUARD DISABLED")]
     assert [fields for fields in RELEASED[COMPUTED_EVENTS] if not any(set(fields.split()) <= c for c in calls)] == []
 
 

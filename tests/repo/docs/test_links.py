@@ -42,20 +42,14 @@ def test_checker_detects_missing_heading(tmp_path):
 
 
 def released_links():
-    """Return each link that a release prints, with its present location."""
+    """Return the links that a release prints."""
     lines = (repository() / "tests/repo/compat/released_links.txt").read_text().splitlines()
-    rows = (line.split() for line in lines if not line.startswith("#"))
-    return {row[0]: row[-1] for row in rows}
+    return [line for line in lines if not line.startswith("#")]
 
 
-@pytest.mark.parametrize("link", released_links().values())
+@pytest.mark.parametrize("link", released_links())
 def test_link_that_a_release_prints_still_resolves(link):
     assert leads_somewhere(repository() / "README.md", link)
-
-
-def test_changelog_links_to_the_new_page_of_each_released_link_that_moved():
-    new_pages = {new.partition("#")[0] for old, new in released_links().items() if old != new}
-    assert new_pages <= set(links((repository() / "CHANGELOG.md").read_text()))
 
 
 @pytest.mark.parametrize("document", documents(), ids=lambda document: str(document.relative_to(repository())))
