@@ -25,6 +25,7 @@ from cmkms.replica.rotation.files import store_key
 from tests.support.aws_kms import ACCESS_KEY_ID, REGION, SECRET_ACCESS_KEY, SIGNING_ONLY, forget_aliases
 from tests.support.operator import CHAIN, Operator
 from tests.support.timeouts import eventually, wait_until, within
+from tests.unit.cli.processes import process
 
 pytestmark = pytest.mark.usefixtures("kms")
 
@@ -163,11 +164,10 @@ def test_plaintext_endpoint_on_another_host_is_refused(user, kms):
     assert not kms.calls
 
 
-def test_missing_botocore_names_the_extra(user, monkeypatch):
-    for name in ("aws_kms", "aws_client"):
-        monkeypatch.delitem(sys.modules, f"cmkms.keys.stores.{name}", raising=False)
-    monkeypatch.setitem(sys.modules, "botocore", None)
-    assert "pip install 'cmkms[aws]'" in check(user).refused
+def test_missing_botocore_names_the_extra(user, tmp_path):
+    (tmp_path / "botocore.py").write_text("raise ImportError")
+    ran = process("key", "check", "--home", str(user.home), PYTHONPATH=str(tmp_path))
+    assert (ran.returncode, "pip install 'cmkms[aws]'" in ran.stderr) == (2, True)
 
 
 @pytest.mark.slow
