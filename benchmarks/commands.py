@@ -20,7 +20,7 @@ AT_REPLICA = (
     *("status", "doctor", "history", "chain list", "cluster history", "cluster wait", "config check", "config show"),
     *("guard show", "guard verify", "identity show", "key check", "key show", "shares show", "state show"),
 )
-AT_KEY_SERVERS = ("kms-client get-pubkey", "kms-server check", "kms-server status", "kms-server wait")
+AT_KEY_SERVERS = ("kms-client get-pubkey", "kms-server status", "kms-server wait")
 RUN_APPLICATION = ("--app-id=shop", "--image-digest=sha256:shop-image", "true")
 
 

@@ -4,6 +4,7 @@ Such a command spends most of its time importing code that it never calls, so it
 and commands that change something do not, because they must not stop halfway to look for a module.
 """
 
+import atexit
 import gc
 import sys
 
@@ -17,7 +18,7 @@ READ_ONLY_COMMANDS = frozenset({
 
 _LAZY_PACKAGES = sys.stdlib_module_names | {"cmkms", "typer"}
 """The packages whose own imports become lazy. Other libraries may rely on the side effects of theirs."""
-_YOUNG_OBJECTS = 100_000
+_YOUNG_OBJECTS = 250_000
 """The garbage collector's threshold. Imports create many objects but no garbage, unlike a long wait."""
 
 
@@ -28,11 +29,12 @@ def only_reads(words: list[str]) -> bool:
     return first in {"--help", "--version", *READ_ONLY_COMMANDS} or " ".join(command) in READ_ONLY_COMMANDS
 
 
-def import_lazily() -> None:
-    """Defer the imports that this process runs from now on until their names are used."""
+def start_quickly() -> None:
+    """Defer each import from now on until its name is used, and collect garbage rarely."""
     sys.set_lazy_imports_filter(_may_defer)
     sys.set_lazy_imports("all")
     gc.set_threshold(_YOUNG_OBJECTS)
+    atexit.register(gc.freeze)  # Collecting garbage just before the exit would take a sixth of the time.
 
 
 def _may_defer(importer: str | None, _imported: str, _names: tuple[str, ...] | None) -> bool:

@@ -23,6 +23,16 @@ _UNUSED = frozendict(
         "fastapi.security.oauth2",
         "fastapi.sse",
     },
+    # The output of its own command line.
+    httpx={
+        "pygments.lexers",
+        "pygments.util",
+        "rich.console",
+        "rich.markup",
+        "rich.progress",
+        "rich.syntax",
+        "rich.table",
+    },
     # Worker threads, streaming and forms.
     starlette={"anyio", "anyio.abc", "anyio.to_thread", "starlette.formparsers"},
     # The command line and the process supervisors.

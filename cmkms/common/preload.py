@@ -4,7 +4,6 @@ A running replica or relay must import nothing. That would delay a vote, and aft
 another release's file.
 """
 
-import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -20,4 +19,3 @@ def preload() -> None:
     ThreadPoolExecutor().shutdown()  # `asyncio.to_thread`
     Path().glob("*")  # listing key shares
     parse_toml("number = 1")  # reloading config.toml
-    traceback.format_exception(RuntimeError())  # logging an error
