@@ -26,7 +26,8 @@ def only_reads(words: list[str]) -> bool:
     """Return whether a command line, without the program's name, runs a read-only command or asks for the help."""
     command = words[2:4] if words[:1] == ["--home"] else words[:2]
     first = command[0] if command else "--help"
-    return first in {"--help", "--version", *READ_ONLY_COMMANDS} or " ".join(command) in READ_ONLY_COMMANDS
+    is_about_program = first in {"-h", "--help", "-V", "--version"}
+    return is_about_program or first in READ_ONLY_COMMANDS or " ".join(command) in READ_ONLY_COMMANDS
 
 
 def start_quickly() -> None:

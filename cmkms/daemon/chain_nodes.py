@@ -279,7 +279,7 @@ class ChainNodes:
     @property
     def rpc_problems(self) -> list[Problem]:
         """The problems with the `rpc` endpoints, which all keys share."""
-        return list(dict.fromkeys(*rpc_problems(key) for key in self.served))
+        return list(dict.fromkeys(problem for key in self.served for problem in rpc_problems(key)))
 
     # --------------------------------------------------------------------------------------------------- replaced nodes
 

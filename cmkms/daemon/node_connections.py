@@ -39,7 +39,7 @@ class NodeConnections:
         return () if nodes is None else tuple(link.seen(chain_id) for link in nodes.links)
 
     def node_info(self) -> NodeInfo:
-        nodes = tuple(*self.seen(chain_id) for chain_id in self.by_chain)
+        nodes = tuple(node for chain_id in self.by_chain for node in self.seen(chain_id))
         return NodeInfo(nodes=nodes[:MAX_NODES], page=self._status_page_address, maintenance=self._history.maintenance)
 
     def membership_changed(self, chain_ids: Iterable[ChainId]) -> None:

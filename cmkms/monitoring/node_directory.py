@@ -38,7 +38,7 @@ class NodeDirectory:
 
     @property
     def own(self) -> tuple[ListedNode, ...]:
-        return tuple(*nodes for nodes in self._own.values())
+        return tuple(node for nodes in self._own.values() for node in nodes)
 
     def set_own(self, chain_id: ChainId, nodes: Sequence[ListedNode]) -> bool:
         """Replace the local list for a chain, and return True if it has changed."""

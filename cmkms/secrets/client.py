@@ -337,7 +337,7 @@ class KMSClient:
         if len(histories) < self._needed_servers:
             raise self._too_few_responses_error(polling)
         _log.warning("the key servers' histories differ; entries that too few of them have are left out")
-        counts = Counter(*set(history) for history in histories)
+        counts = Counter(change for history in histories for change in set(history))
         agreed = (change for change, count in counts.items() if count >= self._needed_servers)
         return tuple(sorted(agreed, key=attrgetter("number"))), access
 

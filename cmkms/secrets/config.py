@@ -273,7 +273,7 @@ def read_service(path: Path | None, chain_id: int) -> Service:
     if path and tokens and not is_url(tokens.jwks):  # It is a path, relative to the configuration file.
         tokens = tokens.model_copy(update={"jwks": str(path.parent / tokens.jwks)})
     default_interval = _INTERVALS.get(chain_id, _INTERVALS[_MAINNET])
-    proxies = tuple(*_address_forms(network) for network in content.trusted_proxies)
+    proxies = tuple(address for network in content.trusted_proxies for address in _address_forms(network))
     present = content.model_fields_set
     return Service(
         operators=_operators(content, path, chain_id),

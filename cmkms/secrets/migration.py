@@ -118,7 +118,7 @@ class Migration:
         # The new file may replace the only copy of the ciphertexts before they are published, so keep another.
         backup = output.with_name(f"{output.name}.unpublished")
         if self._pending:
-            tables = _as_toml(*releases for releases in self._pending.values())
+            tables = _as_toml([*releases for releases in self._pending.values()])
             write_durably(backup, f"{self._document.as_string()}\n{tables}".encode())
         developers = self._document.setdefault("developers", {})
         developers.update(dict.fromkeys(sorted(self._unowned), to_base64(self._public_key)))

@@ -114,7 +114,7 @@ def _diagnose(config: NodeConfig, rpc: str | None) -> Iterator[Finding]:
         if chain_id not in on_standby and key.config == stored_key_in_use(config, chain_id):
             yield from diagnose_witnesses(key)
     if rpc is None:
-        for url in dict.fromkeys(*chain.rpc for chain in config.chains):
+        for url in dict.fromkeys(url for chain in config.chains for url in chain.rpc):
             yield from diagnose_validators(url, loaded_keys)
     elif url := parse_given("--rpc", rpc, parse_rpc):  # An empty --rpc skips this check.
         yield from diagnose_validators(url, loaded_keys)

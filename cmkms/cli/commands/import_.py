@@ -169,7 +169,7 @@ def _reject_ambiguous_key_file(sources: list[ForeignChain]) -> None:
 
 def _find_key(sources: list[ForeignChain]) -> WholeKey | ForeignDevice:
     """Return the key in these homes, raising OperatorError unless there is exactly one."""
-    devices = dict.fromkeys(*chain.devices for chain in sources)
+    devices = dict.fromkeys(device for chain in sources for device in chain.devices)
     files = key_files(sources)
     if not devices:
         return read_key(sources)
@@ -202,7 +202,7 @@ def _read_chain(chain_id: str | None, sources: list[ForeignChain]) -> _ImportedC
 
     nodes: list[str] = []
     left_out = [*chain.left_out for chain in sources]
-    for addr in dict.fromkeys(*chain.nodes for chain in sources):
+    for addr in dict.fromkeys(addr for chain in sources for addr in chain.nodes):
         try:
             nodes.append(dialable(addr))
         except ValueError as error:

@@ -52,7 +52,7 @@ def locate(folder: Path, keys: Sequence[str], state: str) -> Files:
 
 
 def locate_keys(folder: Path, keys: Sequence[str]) -> tuple[Path, ...]:
-    return _distinct(*_candidates(key, folder) for key in keys)
+    return _distinct(path for key in keys for path in _candidates(key, folder))
 
 
 def paths_beside(configured: str, folder: Path) -> list[Path]:

@@ -28,7 +28,7 @@ _FIRST_BYTES_SECONDS: Final = 1.0
 async def diagnose_network(config: NodeConfig) -> list[Finding]:
     """Run all network checks concurrently. The replica must be stopped."""
     others = [peer for peer in stored_members(config).values() if peer is not None and peer.id != config.id]
-    nodes = dict.fromkeys(*key.validator_addrs for key in config.chains)
+    nodes = dict.fromkeys(address for key in config.chains for address in key.validator_addrs)
     return await asyncio.gather(
         _check_port("http_addr", config.http_addr),
         *([_check_port("raft_addr", config.raft_addr, others)] if others else []),

@@ -281,7 +281,7 @@ def open_kept(store: ShareStore, key_file: Path) -> list[Epoch]:
 def share_files(home: Home, key_id: KeyId) -> list[Path]:
     """Return every file that holds a share of this key, including those stored for the recovery key."""
     directory = home.chain_dir(key_id)
-    return sorted(*directory.glob(pattern) for pattern in ("share-*", ".share-*", f"{_SEALED}*"))
+    return sorted(path for pattern in ("share-*", ".share-*", f"{_SEALED}*") for path in directory.glob(pattern))
 
 
 def count_recovery_copies(home: Home, key_id: KeyId, number: int) -> int:
