@@ -4,6 +4,7 @@ A running replica or relay must import nothing. That would delay a vote, and aft
 another release's file.
 """
 
+from array import array
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -17,5 +18,6 @@ def preload() -> None:
     "localhost".encode("idna")  # looking up a host name
     X25519PrivateKey.generate()  # a handshake with a node
     ThreadPoolExecutor().shutdown()  # `asyncio.to_thread`
+    array("i")  # handing connections to another relay, with `socket.send_fds`
     Path().glob("*")  # listing key shares
     parse_toml("number = 1")  # reloading config.toml
