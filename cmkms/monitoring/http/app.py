@@ -51,7 +51,7 @@ def serve_pages[App: Starlette](app: App, address: HostPort, pages: Mapping[str,
     app.add_route("/healthz", healthz)
     app.add_route("/livez", healthz)
     for path in pages:
-        app.add_route(path, partial(page, path))
+        app.add_route(path, partial(page, path), name=path)
     app.add_exception_handler(HTTPException, refuse)
     return app
 
