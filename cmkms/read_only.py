@@ -19,7 +19,7 @@ READ_ONLY_COMMANDS = frozenset({
 _LAZY_PACKAGES = sys.stdlib_module_names | {"cmkms", "typer"}
 """The packages whose own imports become lazy. Other libraries may rely on the side effects of theirs."""
 _YOUNG_OBJECTS = 250_000
-"""The garbage collector's threshold. Imports create many objects but no garbage, unlike a long wait."""
+"""A garbage collection threshold that imports do not reach. The collector stays on for commands that wait."""
 
 
 def only_reads(words: list[str]) -> bool:
