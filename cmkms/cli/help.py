@@ -18,7 +18,7 @@ SECTIONS: Final = {
     "cluster": {
         "Setup": ("init", "activate"),
         "Operations": ("handover", "wait"),
-        "Membership": ("add", "remove", "change", "history"),
+        "Membership": ("invite", "add", "remove", "change", "history"),
         "Recovery": ("renew-guard", "retry-activation", "reset-watermark"),
     },
 }
@@ -40,6 +40,11 @@ EXAMPLES: Final = {
         cmkms cluster activate testnet-1 --from /run/priv_validator_state.json
         # For a new validator:
         cmkms cluster activate testnet-1 --never-signed
+    """,
+    "cluster invite": """
+        cmkms cluster invite
+        # On a standalone replica:
+        cmkms cluster invite --address 10.0.0.20
     """,
     "cluster add": "cmkms cluster add kms-3=10.0.0.13:9430#FINGERPRINT",
     "cluster remove": "cmkms cluster remove kms-2",

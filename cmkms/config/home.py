@@ -77,6 +77,8 @@ class Home(Struct, frozen=True):
     """The cluster's event history. It is safe to delete at any time."""
     contacts_file = _HomePath("data/@contacts")
     """The addresses that members have announced. It is safe to delete at any time."""
+    markers_dir = _HomePath("priv/born")
+    """What must outlast `data/`: each key's activation marker, shares marker and Noise identity."""
     contacts_backup_file = _HomePath("priv/born/@contacts")
     """A copy of `contacts_file` that is included in backups, in case the peer list names no current member."""
     public_keys_file = _HomePath("data/@keys")
@@ -91,6 +93,10 @@ class Home(Struct, frozen=True):
     """The keys created by rotations (see `rotated_keys.py`)."""
     saved_peers_file = _HomePath("priv/members.json")
     """The peer list, if an operator command has changed it."""
+    pending_join_file = _HomePath("priv/join.json")
+    """The invitation of a host that is waiting for its settings (see `invitation.py`)."""
+    finished_join_file = _HomePath("priv/joined.json")
+    """The name that `pending_join_file` gets once the settings have arrived."""
     cutover_dir = _HomePath("priv/cutover")
     """What the home remembers about the signers that it has taken over from (see `cutover_record.py`)."""
 
@@ -124,19 +130,19 @@ class Home(Struct, frozen=True):
 
         Without it, a lost guard would be indistinguishable from a first start.
         """
-        return self.priv_dir / "born" / f"{_file_name(key_id)}.json"
+        return self.markers_dir / f"{_file_name(key_id)}.json"
 
     def shares_marker(self, key_id: KeyId) -> Path:
         """Return the file that marks a key as shared and holds its public key."""
-        return self.priv_dir / "born" / f"{_file_name(key_id)}.shares"
+        return self.markers_dir / f"{_file_name(key_id)}.shares"
 
     def noise_key_file(self, key_id: KeyId) -> Path:
         """Return the cluster-wide identity key for `noise://` nodes, in the format of CometBFT's `node_key.json`."""
-        return self.priv_dir / "born" / f"{_file_name(chain_of(key_id))}.noise"
+        return self.markers_dir / f"{_file_name(chain_of(key_id))}.noise"
 
     def provisional_noise_key_file(self, key_id: KeyId) -> Path:
         """Return the identity key that this replica derived for `noise://` nodes, which the members' may replace."""
-        return self.priv_dir / "born" / f"{_file_name(chain_of(key_id))}.noise-derived"
+        return self.markers_dir / f"{_file_name(chain_of(key_id))}.noise-derived"
 
     def old_signer_file(self, key_id: KeyId) -> Path:
         """Return the file that names the signer from which a chain's cutover is pending."""

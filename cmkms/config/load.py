@@ -26,6 +26,7 @@ from cmkms.config.chain_conflicts import (
     without_own_addresses,
 )
 from cmkms.config.home import Home, is_private
+from cmkms.config.invitation import pending_join
 from cmkms.config.key_reference import KeyReference, parse_key_reference
 from cmkms.config.model import MAX_CLUSTER_KEYS, ChainConfig, HostPort, LogFormat, NodeConfig, OnOutage, Peer
 from cmkms.config.rotated_keys import with_rotated_keys
@@ -53,7 +54,7 @@ MAX_REPLICAS: Final = 9
 MAX_CHAINS: Final = 2048
 """Upper bound on the chains in one file, which take about a second to examine. A cluster's key limit is lower."""
 
-_STANDALONE_ADDR: Final = HostPort("127.0.0.1", 9430)
+_STANDALONE_ADDR: Final = HostPort("127.0.0.1", settings.PEER_PORT)
 """A standalone replica's peer address. It has no peers, so the address only needs to be valid and local."""
 
 
@@ -77,8 +78,11 @@ def resolve_config(
 
     With `skip_faulty`, a chain with invalid settings is moved to `NodeConfig.faulty` instead of raising ConfigError.
     """
-    # Parse each value by itself.
     home, home_source = find_home(flags, environ)
+    if content is None and (joining := pending_join(home)):
+        raise ConfigError(joining.problem)
+
+    # Parse each value by itself.
     table = read_config_file(home, content)
     reader = Reader(home.config_file, table, flags, environ)
     reader.faulty = {} if skip_faulty else None
@@ -211,16 +215,19 @@ def _read_key_stores(reader: Reader) -> dict[str, Mapping[str, str]]:
     """Read the key store tables. Missing values are reported by the store when it is first used."""
     stores: dict[str, Mapping[str, str]] = {}
     for store, allowed in settings.KEY_STORES.items():
-        # The table may be named after the store or after one of its aliases.
-        aliases = [alias for alias, name in settings.KEY_STORE_ALIASES.items() if name == store]
-        table_name = next((name for name in (store, *aliases) if name in reader.table), store)
-        table_reader = _open_table(reader, table_name, allowed)
+        table_reader = _open_table(reader, table_name_of(store, reader.table), allowed)
         given = [setting for setting in allowed if table_reader.given(setting) is not None]
         if given:
             # Joining with commas is safe because none of these values can contain one.
             stores[store] = {setting.key: ",".join(map(str, table_reader.many(setting, str))) for setting in given}
         _check_inline_secrets(table_reader, allowed)
     return stores
+
+
+def table_name_of(store: str, file: Container[str]) -> str:
+    """Return the name of a store's table in a file, which may be one of the store's aliases."""
+    aliases = [alias for alias, name in settings.KEY_STORE_ALIASES.items() if name == store]
+    return next((name for name in (store, *aliases) if name in file), store)
 
 
 def _check_inline_secrets(reader: Reader, table_settings: tuple[Setting, ...]) -> None:

@@ -73,6 +73,8 @@ HOME: Final = Setting(
     hint="Home directory. Default: ~/.cmkms if it exists, otherwise /var/lib/cmkms.",
 )
 ID: Final = Setting("id", "This replica's ID, as listed in `peer`.", "kms-0", metavar="NAME", hint="This replica's ID.")
+PEER_PORT: Final = 9430
+"""The port on which a replica listens for its peers, unless its operator chooses another."""
 RAFT_ADDR: Final = Setting(
     "raft_addr",
     "The address on which this replica listens for its peers. `:9430` means all interfaces.",

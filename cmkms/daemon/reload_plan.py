@@ -101,7 +101,13 @@ def plan_reload(old: Running, new: NodeConfig, *, is_settled: bool = False) -> R
     load = tuple(key for key in config.chains if served.get(key.id) != key or key.id in retry)
 
     # Any difference other than in the chains and key stores needs a restart.
-    needs_restart = with_chains(new, old.config) != old.config
+    # The exception is a standalone replica's own address, which nobody dials until it gains peers and moves there.
+    rest = with_chains(new, old.config)
+    if len(rest.peers) == len(old.config.peers) == 1:
+        rest = replace(
+            rest, peers=old.config.peers, peer_setting=old.config.peer_setting, raft_addr=old.config.raft_addr
+        )
+    needs_restart = rest != old.config
     return ReloadPlan(old, config, load, drop, unlisted, needs_restart)
 
 

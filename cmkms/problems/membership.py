@@ -42,6 +42,32 @@ class CutoverPending(NotActivated, frozen=True):
     first = ""
 
 
+class NotActivatedOrJoining(NotActivated, frozen=True):
+    """Nothing tells a replica that was set up by hand whether its peers are new too."""
+
+    message = "this replica has not been activated"
+    advice = (
+        "If it is joining a cluster that already signs, run `cmkms cluster add LINE` on a member. Otherwise, {first}, "
+        "then run {run} on one replica"
+    )
+
+
+class AwaitsAdmission(Problem, frozen=True):
+    code = "waiting-to-join"
+    message = "this replica has its settings, but is not a member yet"
+    advice = "Unless it is still running, repeat {run} on {inviter}"
+    command = "cmkms cluster add {line}"
+    run_on = "{inviter}"
+
+    line: str
+    inviter: str
+
+
+class AwaitsSettings(AwaitsAdmission, frozen=True):
+    message = "this replica is waiting to join, and has no settings or keys yet"
+    advice = "While it is running, run {run} on {inviter}"
+
+
 class GuardNotActivated(NotActivated, frozen=True):
     message = "not activated yet"
     advice = "{first}, then run {run} on one replica while all of them are running"

@@ -162,7 +162,7 @@ class NotListed(Problem, frozen=True):
 class Removed(Problem, frozen=True):
     code = "removed"
     message = "{replica} was removed from {chains} and no longer signs for it"
-    advice = "stop this replica and delete its key"
+    advice = "erase its key with `cmkms cluster remove {replica}`, and stop it"
 
     replica: str
     chains: str

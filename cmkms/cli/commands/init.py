@@ -15,6 +15,7 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.init_from import init_from
+from cmkms.cli.commands.init_join import init_join
 from cmkms.cli.home_setup import DISPLACEMENT_WARNING, FROM_STATE, command_for_home, cutover_step, make_home
 from cmkms.cli.options import flag, parse_given, takes_settings
 from cmkms.cli.replica_client import ReplicaClient
@@ -42,6 +43,9 @@ def init(
     source: Annotated[
         Path | None, flag("--from PATH", "Take over from the running node with this home, or from this tmkms.toml.")
     ] = None,
+    invitation: Annotated[
+        str | None, flag("--join INVITATION", "Join the cluster on which `cmkms cluster invite` printed this.")
+    ] = None,
     standalone: Annotated[
         bool, flag("--standalone", "Run this replica as the only signer for its key, with no peers.")
     ] = False,
@@ -55,6 +59,9 @@ def init(
     With --from, creates a standalone replica with the key and settings of a signer that is running on this machine, and
     checks the key against the chain. That signer keeps signing until you run `cmkms cluster activate`.
 
+    With --join, creates a replica that gets its settings and keys from a member. Start it, and run the command that
+    this prints on that member. The ID defaults to the host name, and the address to the one that reaches the member.
+
     Otherwise, writes config.toml from the given options, and creates the directories and the replica's identity key. It
     does not generate a consensus key or overwrite anything. If the home already has a config.toml, for example from the
     Go CometKMS, only the missing files are added.
@@ -63,9 +70,15 @@ def init(
     set up a whole cluster at once, use `cmkms cluster init`.
     """
     home, _ = find_home(flags, os.environ)
-    if source is not None:
+    if invitation is not None:
+        init_join(flags, home, invitation, has_other_mode=bool(source or standalone or shares or public_key))
+    elif source is not None:
         init_from(flags, home, source.expanduser(), wants_shares=shares or bool(public_key))
-        return
+    else:
+        _init_by_hand(flags, home, public_key, standalone=standalone, shares=shares)
+
+
+def _init_by_hand(flags: Flags, home: Home, public_key: str, *, standalone: bool, shares: bool) -> None:
     key = parse_given("--public-key", public_key, _parse_public_key) if public_key else b""
     if key and not shares:
         raise OperatorError("--public-key requires --shares")

@@ -3,7 +3,6 @@
 The old signer is only read. Whatever could make the cutover fail is checked here, while that signer is still signing.
 """
 
-import asyncio
 import shlex
 import socket
 from collections.abc import Sequence
@@ -16,6 +15,7 @@ from urllib.parse import urlsplit
 import typer
 from msgspec.structs import replace
 
+from cmkms.cli.free_ports import first_free, free_http_addr
 from cmkms.cli.home_setup import make_home
 from cmkms.cli.migration.blocks import require_current_state
 from cmkms.cli.migration.dialing import stop_dialing
@@ -27,7 +27,6 @@ from cmkms.cli.migration.signers import ForeignChain, dialable
 from cmkms.cli.migration.states import read_state_file
 from cmkms.cli.terminal import CommandPrefix, print_steps, printable
 from cmkms.common.hardening import harden_process
-from cmkms.common.tcp import listen
 from cmkms.config.cutover_record import SignerKind, save_pending
 from cmkms.config.files import is_missing
 from cmkms.config.home import Home
@@ -35,11 +34,10 @@ from cmkms.config.ids import key_named
 from cmkms.config.load import standalone_entry
 from cmkms.config.model import HostPort
 from cmkms.config.redaction import redact_url
-from cmkms.config.settings import HTTP_ADDR
-from cmkms.config.syntax import parse_listen_addr, parse_validator_addr
+from cmkms.config.syntax import parse_validator_addr
 from cmkms.config.value_sources import Flags, split_list
 from cmkms.config.writing import check_flags, render_sample, with_standalone_peer
-from cmkms.core.errors import OperatorError, UnavailableError
+from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.keys.file import load_key_file, write_key_file
 from cmkms.keys.types import WholeKey, signed_by, type_of
@@ -50,7 +48,6 @@ from cmkms.problems.host import NeededKeyLacksSentry
 
 _SIGNER_PORT_OFFSET: Final = 2
 """By convention, a node with RPC on port 26657 listens for its signer on 26659. This keeps a host's nodes apart."""
-_PORTS_TO_TRY: Final = 20
 _SEI_VERSIONS: Final = ("0.35.", "0.36.")
 """The releases of Tendermint from which Sei's descends, and whose version it still reports."""
 
@@ -84,11 +81,11 @@ def init_from(flags: Flags, home: Home, path: Path, *, wants_shares: bool) -> No
     require_current_state(standing, signer, last.hrs, key.pub_key)
 
     validator_addr = flags.validator_addr or _validator_addr(chain)
-    flags = replace(flags, chain_id=standing.network, validator_addr=validator_addr, http_addr=_http_addr(flags))
+    flags = replace(flags, chain_id=standing.network, validator_addr=validator_addr, http_addr=free_http_addr(flags))
     if not flags.peer and not flags.raft_addr:
         # No peer connects yet, but the replica listens all the same.
         entry = standalone_entry(flags.id or "", None)
-        flags = replace(flags, peer=(str(replace(entry, addr=_first_free(entry.addr))),))
+        flags = replace(flags, peer=(str(replace(entry, addr=first_free(entry.addr))),))
     flags = with_standalone_peer(flags)
     check_flags(flags)
     _write_home(home, flags, signer, key)
@@ -103,10 +100,8 @@ def _own_rpc(chain: ForeignChain) -> str:
     if chain.node is None:
         host = parse_validator_addr(_validator_addr(chain)[0]).host
         return f"http://{HostPort(host or '127.0.0.1', DEFAULT_PORT)}"
-    with suppress(ValueError):
-        # The setting may list several addresses.
-        listening = parse_listen_addr(chain.node.rpc_laddr.partition(",")[0].removeprefix("tcp://"))
-        return f"http://{HostPort('127.0.0.1', listening.port) if listening.is_every_interface else listening}"
+    if url := chain.node.rpc_url:
+        return url
     raise OperatorError(f"{chain.home}: the node serves no RPC over TCP; pass --rpc with a sentry's URL")
 
 
@@ -172,25 +167,7 @@ def _validator_addr(chain: ForeignChain) -> tuple[str, ...]:
     rpc_port = DEFAULT_PORT
     with suppress(OperatorError):
         rpc_port = urlsplit(_own_rpc(chain)).port or DEFAULT_PORT
-    return (f"tcp://{_first_free(HostPort('127.0.0.1', rpc_port + _SIGNER_PORT_OFFSET))}",)
-
-
-def _http_addr(flags: Flags) -> str:
-    """Return a free address for the status page. Nodes often use the default port themselves."""
-    if flags.http_addr is None:
-        return str(_first_free(parse_listen_addr(HTTP_ADDR.default or "")))
-    try:
-        asyncio.run(listen(parse_listen_addr(flags.http_addr))).close()
-    except UnavailableError as error:
-        raise OperatorError(f"--http-addr: {error}. Nothing was written") from None
-    return flags.http_addr
-
-
-def _first_free(preferred: HostPort) -> HostPort:
-    for port in range(preferred.port, preferred.port + _PORTS_TO_TRY):
-        with suppress(OSError, OverflowError), socket.create_server((preferred.host, port)):
-            return HostPort(preferred.host, port)
-    raise OperatorError(f"{preferred} and the ports after it are in use; free one, or pass another address")
+    return (f"tcp://{first_free(HostPort('127.0.0.1', rpc_port + _SIGNER_PORT_OFFSET))}",)
 
 
 def _write_home(home: Home, flags: Flags, signer: OldSigner, key: WholeKey) -> None:

@@ -1,10 +1,14 @@
 """Read a node's `config.toml` as the node does, with CometBFT's default for every setting that it omits."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, Self
 
 from msgspec import Struct
+
+from cmkms.config.model import HostPort
+from cmkms.config.syntax import parse_listen_addr
 
 SIGNER_SETTING: Final = "priv_validator_laddr"
 SIGNER_TABLE: Final = "priv-validator"
@@ -31,6 +35,15 @@ class NodeSettings(Struct, frozen=True):
     is_sei: bool
     uses_autobahn: bool
     is_gno: bool
+
+    @property
+    def rpc_url(self) -> str | None:
+        """The URL at which the node's own host reaches its RPC, or None if that is not served over TCP."""
+        with suppress(ValueError):
+            # The setting may list several addresses.
+            listening = parse_listen_addr(self.rpc_laddr.partition(",")[0].removeprefix("tcp://"))
+            return f"http://{HostPort('127.0.0.1', listening.port) if listening.is_every_interface else listening}"
+        return None
 
     @classmethod
     def parse(cls, path: Path, document: dict[str, Any]) -> Self:

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from cmkms.common.systemd import how_to_start
 from cmkms.config.home import Home, as_user
+from cmkms.config.invitation import pending_join
 from cmkms.core.errors import OperatorError, UnavailableError
 from cmkms.replica.control.codec import BusyError, decode_reply, encode_request
 from cmkms.replica.control.replica_process import find_replica_process
@@ -145,6 +146,8 @@ def _explain_absence(path: Path, reason: str) -> UnavailableError:
     """Return the error for a socket that takes no connections. The replica is not necessarily stopped."""
     home = Home(path.parent.parent)
     if (pid := find_replica_process(home)) is not None:
+        if joining := pending_join(home):
+            return UnavailableError(joining.problem)
         return _NotReadError(
             f"the replica is running (process {pid}), but takes no commands at {path}: {reason}. It may still be "
             "loading its keys; check its log"

@@ -8,6 +8,7 @@ from copy import copy
 from typing import Final
 
 from cmkms.cluster.other_replicas import OtherReplicas
+from cmkms.config.invitation import awaited_admission
 from cmkms.core.errors import DiskError, OperatorError
 from cmkms.core.guard.guard import Guard
 from cmkms.core.guard.initial_watermark import NEVER_SIGNED, UNKNOWN, InitialWatermark, merge_watermarks
@@ -18,7 +19,14 @@ from cmkms.core.votes.names import KeyId, chain_of, keys_of
 from cmkms.keys.guard_files import last_known_signature, missing_state, read_home_state
 from cmkms.monitoring.logs import Log
 from cmkms.problems import Problem, problem_of
-from cmkms.problems.membership import CutoverPending, NotActivated, PredecessorInactive, Starting
+from cmkms.problems.membership import (
+    ActivatedWithoutGuard,
+    CutoverPending,
+    NotActivated,
+    NotActivatedOrJoining,
+    PredecessorInactive,
+    Starting,
+)
 from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, NextStep, Wait, next_step
 from cmkms.replica.membership.guard_set import GuardSet
 
@@ -167,8 +175,8 @@ class Activation:
 
     def report_waiting(self, reason: Problem, *, is_routine: bool) -> None:
         """Log a new reason for waiting, at debug level if it will resolve without an operator."""
-        if isinstance(reason, NotActivated) and self._guards.files.home.old_signer_file(self._guards.key_id).exists():
-            reason = CutoverPending(reason.chain)
+        if isinstance(reason, NotActivated | ActivatedWithoutGuard):
+            reason = self._with_next_step(reason)
         if reason != self.waiting_for:
             self.waiting_for = reason
             self._on_waiting(reason)
@@ -176,6 +184,19 @@ class Activation:
             # waiting for.
             log = self._log.debug if is_routine or self._is_rotated else self._log.warning
             log("waiting for activation", chain=self._guards.key_id, waiting_for=str(reason))
+
+    def _with_next_step(self, reason: NotActivated | ActivatedWithoutGuard) -> Problem:
+        """Replace the general advice with that for the way in which this home was set up."""
+        files = self._guards.files
+        if admission := awaited_admission(files.home):
+            return admission
+        if isinstance(reason, ActivatedWithoutGuard):
+            return reason
+        if files.home.old_signer_file(self._guards.key_id).exists():
+            return CutoverPending(reason.chain)
+        # `cluster init` gives every home the others' fingerprints.
+        was_set_up_by_hand = len(files.members) > 1 and not files.typed
+        return NotActivatedOrJoining(reason.chain) if was_set_up_by_hand else reason
 
     def read_home(self, guard: Guard) -> bool:
         """Reread the previous signer's state file, and update what we announce. Return True if that has changed.

@@ -116,8 +116,33 @@ async def _initialise(site, machine, sponsor):
         machine.install_secret(KEY_FILE, key.offline_copy.read_text())
 
 
+async def invite(site, new, sponsor):
+    """Start new hosts with an invitation from `sponsor`. Each gets nothing else but its own credentials."""
+    layout = site.layout
+    printed = await site.terminal.run(sponsor, "cluster", "invite", "--address", sponsor.raft_address)
+    invitation = re.search(r"--join (\S+)", printed.out)[1]
+
+    async def join(machine, *flags):
+        machine.home.parent.mkdir(exist_ok=True)
+        own = ("--id", machine.name, "--raft-addr", machine.raft_address, "--http-addr", machine.http_addr)
+        result = await site.terminal.run(machine, "init", "--join", invitation, *own, *flags)
+        machine.fingerprint = re.search("#([0-9a-f]{64})", result.out)[1]
+
+    await together(join(machine) for machine in new)
+    if layout.has_shares and len(new) > 1:
+        await together(join(machine, *(f"--peer={other.line}" for other in new)) for machine in new)
+    for machine in new:
+        if sponsor.has_secret("priv/passphrase"):
+            machine.install_secret("priv/passphrase", PASSPHRASE)
+        if sponsor.has_secret("priv/secret-id"):
+            site.vault.admit(machine)
+        if sponsor.has_secret("priv/aws-secret"):
+            site.aws_kms.admit(machine)
+        machine.start_waiting()
+
+
 async def prepare_joining(site, new, sponsor):
-    """Set up and start new hosts as the manual describes. With a key file, their only peer is `sponsor`."""
+    """Set up and start new hosts without an invitation, as scripts for the previous release do. With a key file, their only peer is `sponsor`."""
     key = site.main.key
     layout = site.layout
     await together(_initialise(site, machine, sponsor) for machine in new)

@@ -29,8 +29,11 @@ class Host(Service):
         return self.process is not None
 
     async def _start(self, *words):
-        self.launch(*words, "--home", self.home, "--http-addr", self.http_addr, "--log-format", "plain")
+        self._start_without_waiting(*words)
         await self._wait_for_status()
+
+    def _start_without_waiting(self, *words):
+        self.launch(*words, "--home", self.home, "--http-addr", self.http_addr, "--log-format", "plain")
 
     def _launch(self, arguments, log):
         return self.program.launch(arguments, log, log, self.home.parent)
@@ -97,6 +100,10 @@ class Machine(Host):
     async def start(self, *flags):
         await self._start("start", *flags)
 
+    def start_waiting(self):
+        """Start an invited replica, which serves no status until it has its settings."""
+        self._start_without_waiting("start")
+
     async def stop(self, how=signal.SIGTERM):
         await super().stop(how)
         self._markers |= self.liveness_markers()
@@ -133,6 +140,9 @@ class Machine(Host):
     def restore_backup(self):
         """Leave only what a current backup holds, which excludes data/."""
         shutil.rmtree(self.home / "data")
+
+    def has_secret(self, name):
+        return (self.home / name).exists()
 
     def install_secret(self, name, content):
         path = self.home / name

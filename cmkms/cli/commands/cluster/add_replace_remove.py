@@ -7,26 +7,26 @@ addresses, and the guards then agree on the new roster.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from shlex import quote
 from typing import Annotated, Final
 
 import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve, require_signing_to_resume
+from cmkms.cli.commands.cluster.leaving import KeyCopies
 from cmkms.cli.commands.cluster.relay_step import print_relay_step
 from cmkms.cli.deadline import Deadline, NotYetError, settled
-from cmkms.cli.home_setup import command_for_home
+from cmkms.cli.joining.sender import deliver
+from cmkms.cli.key_backup import BackedUp
 from cmkms.cli.open_chains import require_active, require_open, saved_config
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, printable
+from cmkms.config.load import peer_list_errors
 from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer, parse_replica_id
-from cmkms.config.value_sources import SERVICE_HOME
 from cmkms.core.errors import OperatorError, TryAgainError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of
-from cmkms.problems.actions import current_platform
 from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
 from cmkms.replica.control.replies import (
     MachinesReply,
@@ -34,31 +34,39 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import (
     GetMachines,
-    GetShares,
     PlanChange,
     RenewGuard,
     SetPeers,
 )
+from cmkms.replica.home.stored_members import stored_members
 
 _SETTLE_SECONDS: Final = 5.0
 """Time allowed for a newly started replica to connect, learn its peers' versions and fetch missing keys."""
 
 
 def add(
-    line: Annotated[list[str], argument("LINE...", "Output of `cmkms identity show` on the new host.")],
+    line: Annotated[
+        list[str], argument("LINE...", "The line that the new host printed, which `cmkms identity show` prints again.")
+    ],
     home: HomeDir = None,
     yes: Yes = False,
     seconds: Timeout = 60,
 ) -> None:
     """Add replicas to a running cluster, or replace existing ones.
 
-    Start the new replicas first, then run this on an existing member. A new replica that reuses an existing ID replaces
-    that member. No restart is needed. If the command is interrupted, run it again to resume.
+    Start the new replicas first, then run this on an existing member. A replica that was set up with an invitation gets
+    this one's settings and, if it is in a file, the key, so check each fingerprint. A new replica that reuses an existing
+    ID replaces that member. No restart is needed. If the command is interrupted, run it again to resume.
 
     With key shares, you can also pass the entries of current members to approve them as share holders on this host.
     """
     deadline = Deadline(seconds)
-    new = {peer.id: peer for peer in map(_parse_line, line)}
+    given = {*map(_parse_line, line)}
+    if faults := peer_list_errors(tuple(given), None):
+        raise OperatorError(
+            f"the command {faults[0]}. A new replica's ID defaults to its host name, and --id sets another"
+        )
+    new = {peer.id: peer for peer in sorted(given, key=str)}
     replica = ReplicaClient(home)
     cluster, chain_clients = _find_members(home, changing=new)
     if cluster.me in new:
@@ -75,12 +83,11 @@ def add(
     own_entry = _entry_for_first_peers(home, cluster, new.values())
     confirm("Continue?", yes=yes)
 
+    if joining and not _was_removed(cluster):
+        deliver(home, [new[name] for name in joining], cluster, deadline)
     _save_peers(replica, cluster, new=new | own_entry, removed=(), deadline=deadline)
     if _was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {_describe_removed(cluster)}")
-    if joining:
-        for client in chain_clients:
-            _show_share_command(client, joining, deadline)
     identities = {name: peer.identity.hex() for name, peer in new.items()}
     request = PlanChange(members=[f"+{name}" for name in new], identities=identities)  # "+ID" adds a member.
     approve(chain_clients, lambda _: request, deadline)
@@ -99,27 +106,10 @@ def _entry_for_first_peers(home: str | None, cluster: MachinesReply, new: Iterab
     own = replace(parse_peer(cluster.lines[cluster.me]), addr=config.own_peer.addr)
     if own.addr.is_loopback and not all(peer.addr.is_loopback for peer in new):
         raise OperatorError(
-            f"the new replicas cannot reach {own.id} at {own.addr}. Nothing was changed. Put this host's network "
-            f"address in `peer` in {config.home.config_file}, and run this command again without a restart"
+            f"the new replicas cannot reach {own.id} at {own.addr}. Nothing was changed. Give it this host's network "
+            "address with `cmkms cluster invite --address HOST`, and run this command again"
         )
     return {own.id: own}
-
-
-def _show_share_command(replica: ReplicaClient, new_replicas: Collection[str], deadline: Deadline) -> None:
-    """Print the command that authorizes a new replica to accept a share.
-
-    A replica accepts a share only of the public key that its own operator entered.
-    """
-    first_key = deadline.wait_for(replica.served_keys)[0]
-    if first_key.in_shares:
-        chain = replica.chain or first_key.chain_id
-        key = replica.call(GetShares()).pub_key
-        typer.echo(
-            f"{', '.join(new_replicas)} will accept a share only if the public key was entered on that host. If it was "
-            "not, run this there:"
-        )
-        command = f"init --shares --chain-id {quote(chain)} --public-key {key}"
-        typer.echo(f"  {command_for_home(SERVICE_HOME, command, current_platform())}")
 
 
 def renew_guard(
@@ -214,18 +204,28 @@ def remove(
     member: Annotated[list[str], argument("ID...", "IDs of the replicas to remove.")],
     home: HomeDir = None,
     yes: Yes = False,
+    backed_up: BackedUp = False,
     seconds: Timeout = 60,
 ) -> None:
     """Remove replicas from a running cluster.
 
-    Run this on a replica that will remain, and stop the removed replicas once it has finished.
+    Run this on any member. On a replica that it removes, or that has already been removed, the command also erases that
+    host's copies of the key.
     """
     deadline = Deadline(seconds)
     removed = {parse_given("ID", name, parse_replica_id) for name in member}
+    config = saved_config(home)
+    own_copies = KeyCopies(config) if config is not None and config.id in removed else None
+    if config is not None and own_copies is not None and config.id not in stored_members(config):
+        typer.echo(f"{config.id} has already been removed.")
+        own_copies.require_backup(backed_up=backed_up, yes=yes)
+        own_copies.erase_all()
+        return
+
     replica = ReplicaClient(home)
     cluster, chain_clients = _find_members(home, changing=removed)
-    if cluster.me in removed:
-        raise OperatorError(f"{cluster.me} is the local replica; run this command on a replica that will remain")
+    if any(members.keys() <= removed for members in cluster.members.values()):
+        raise OperatorError("no member would remain; to leave cmkms for another signer, run `cmkms state export`")
     if _was_removed(cluster):
         raise OperatorError(_describe_removed(cluster))
     if unknown := removed - cluster.lines.keys():
@@ -238,14 +238,22 @@ def remove(
     members_by_chain = {chain_of(key): members for key, members in reversed(cluster.members.items())}
     for chain, members in members_by_chain.items():
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
+    if own_copies is not None:
+        own_copies.require_backup(backed_up=backed_up, yes=yes)
     confirm("Continue?", yes=yes)
 
     request = PlanChange(members=[f"!{name}" for name in removed])  # "!ID" removes a member.
     approve(chain_clients, lambda _: request, deadline)
-    cluster = _with_current_keys(replica.call(GetMachines()), _current_keys(chain_clients))
-    _save_peers(replica, cluster, new={}, removed=removed, deadline=deadline)
-    typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
+    if cluster.me not in removed:
+        cluster = _with_current_keys(replica.call(GetMachines()), _current_keys(chain_clients))
+        _save_peers(replica, cluster, new={}, removed=removed, deadline=deadline)
+    for name in sorted(removed - {cluster.me}):
+        typer.echo(
+            f"To erase the key from {name}, run `cmkms cluster remove {name}` there, and then stop that replica."
+        )
     print_relay_step({}, removed)
+    if own_copies is not None:
+        own_copies.erase_all()
 
 
 def _parse_line(text: str) -> Peer:

@@ -19,6 +19,7 @@ from cmkms.cli.commands.cluster.activate import activate
 from cmkms.cli.commands.cluster.add_replace_remove import add, remove, renew_guard
 from cmkms.cli.commands.cluster.change_and_reset import change, reset_watermark
 from cmkms.cli.commands.cluster.history import history
+from cmkms.cli.commands.cluster.invite import invite
 from cmkms.cli.commands.guard import retry_activation
 from cmkms.cli.commands.status import can_sign_sentence, print_can_sign
 from cmkms.cli.deadline import Deadline, NotYetError
@@ -329,6 +330,7 @@ def _describe_newer_states(home: str | None, status: NodeStatus) -> list[str]:
 for _command in (
     init,
     activate,
+    invite,
     add,
     renew_guard,
     remove,

@@ -3,7 +3,7 @@
 import dataclasses
 from itertools import count, islice
 
-from tests.process.drills.homes import prepare_joining
+from tests.process.drills.homes import invite
 from tests.process.drills.restores import restore_on_halted_chain
 from tests.process.drills.steps import CLUSTER, SPARE, WHOLE_KEY, Need, discarding, step
 from tests.process.drills.terminal import in_turn, together
@@ -38,13 +38,13 @@ async def renew_guard(site, machine):
 
 async def join(site, new):
     sponsor = site.any_machine()
-    await prepare_joining(site, new, sponsor)
+    await invite(site, new, sponsor)
     approvers = _approvers(site, sponsor)
     site.machines = sorted([*site.machines, *new], key=lambda machine: machine.name)
     await site.terminal.run_on(approvers, "cluster", "add", *(machine.line for machine in new), "--yes")
 
 
-@step("cluster add", "init", needs=(SPARE,), then=discarding)
+@step("cluster add", "cluster invite", "init", needs=(SPARE,), then=discarding)
 async def replace(site):
     """Lose a host and its disk, and add a new one under the same replica ID."""
     lost = site.any_machine()
@@ -55,6 +55,7 @@ async def replace(site):
 
 @step(
     "cluster add",
+    "cluster invite",
     "init",
     needs=(Need(lambda layout: layout.replicas < _MAX_REPLICAS, "the drills stop at five replicas"),),
     then=_resized(_larger),

@@ -159,6 +159,11 @@ async def add_replica(site, replica, run):
         await new.run("identity", "forget", replica.name)
 
 
+@use("cluster invite")
+async def invite(site, replica, run):
+    assert "--join cmkms1-" in (await replica.run("cluster", "invite")).out
+
+
 @use("cluster remove", size=5)
 async def remove_replica(site, replica, run):
     if run != 1:
