@@ -25,8 +25,8 @@ from cmkms.core.files import read_bounded, rename_durably, write_durably
 from cmkms.core.json_text import read_json_as
 from cmkms.problems.membership import AwaitsAdmission, AwaitsSettings
 
-_PREFIX: Final = "cmkms1-"
-"""Names the format, and keeps the word from starting with a hyphen like an option."""
+_PREFIX: Final = "cmkms1"
+"""Names the format. The rest is base32, so that a double click selects the whole word."""
 _MAX_BYTES: Final = 256 * 1024
 """Upper bound on an invitation in any form. A cluster's 256 keys take a tenth of that."""
 
@@ -72,7 +72,7 @@ class Invitation(Struct, frozen=True):
 def format_invitation(invitation: Invitation) -> str:
     # zlib halves the fingerprints, and its checksum reveals a word that was not copied in full.
     packed = zlib.compress(msgspec.msgpack.encode(invitation))
-    return _PREFIX + base64.urlsafe_b64encode(packed).decode().rstrip("=")
+    return _PREFIX + base64.b32encode(packed, padded=False).decode().lower()
 
 
 def parse_invitation(text: str) -> Invitation:
@@ -82,7 +82,9 @@ def parse_invitation(text: str) -> Invitation:
         raise ValueError(f"expected the word starting with {_PREFIX} that `cmkms cluster invite` prints on a member")
     with suppress(ValueError, zlib.error, msgspec.DecodeError):
         unpacker = zlib.decompressobj()
-        content = unpacker.decompress(base64.urlsafe_b64decode(word.removeprefix(_PREFIX) + "=="), _MAX_BYTES)
+        content = unpacker.decompress(
+            base64.b32decode(word.removeprefix(_PREFIX), casefold=True, padded=False), _MAX_BYTES
+        )
         invitation = msgspec.msgpack.decode(content, type=Invitation)
         has_fingerprints = bool(invitation.lines) and all(member.pin for member in invitation.members)
         has_chains = bool([*map(parse_chain_id, invitation.keys)])

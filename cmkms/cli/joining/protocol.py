@@ -12,6 +12,7 @@ Either side can stop at any point, and the conversation can be repeated until th
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -86,6 +87,12 @@ class Channel:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
+
+    async def aclose(self) -> None:
+        """Close the connection once the last message has been sent."""
+        self._writer.close()
+        with suppress(OSError):
+            await self._writer.wait_closed()
 
     async def send(self, message: Offer | Keys | Answer) -> None:
         self._writer.write(with_length(msgspec.msgpack.encode(message)))

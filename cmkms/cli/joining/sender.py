@@ -7,7 +7,7 @@ import asyncio
 import os
 import ssl
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import aclosing
 from functools import cached_property, partial
 from typing import Final
 
@@ -165,10 +165,13 @@ async def _converse(joiner: Peer, context: ssl.SSLContext, offer: Offer, keys: K
     """Send the offer and, if the host accepts it, the keys. Return the host's last answer."""
     sock = await dial(joiner.addr)
     reader, writer = await asyncio.open_connection(
-        sock=sock, ssl=context, server_hostname="", ssl_handshake_timeout=HANDSHAKE_SECONDS
+        sock=sock,
+        ssl=context,
+        server_hostname="",
+        ssl_handshake_timeout=HANDSHAKE_SECONDS,
+        ssl_shutdown_timeout=HANDSHAKE_SECONDS,
     )
-    with closing(writer):
-        channel = Channel(reader, writer)
+    async with aclosing(Channel(reader, writer)) as channel:
         await channel.send(offer)
         answer = await channel.receive(Answer)
         if answer.refusal:

@@ -3,9 +3,12 @@
 import hashlib
 
 from cmkms.cluster.peers.trust_on_first_use import TrustOnFirstUse
+from cmkms.config.files import is_missing
 from cmkms.config.model import HostPort, NodeConfig, Peer
 from cmkms.core.guard.activation_marker import readable_expected_guard
 from cmkms.core.guard.roster_id import Member
+from cmkms.core.membership.files import read_rosters
+from cmkms.keys.guard_files import GuardFiles
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 
 
@@ -23,6 +26,22 @@ def stored_members(config: NodeConfig) -> dict[str, Peer | None]:
         else:
             members |= {member.id: _peer_entry(member, config) for member in marker.members}
     return members
+
+
+def has_been_removed(config: NodeConfig) -> bool:
+    """Return True if every chain that was ever active here has a proven roster that leaves this replica out.
+
+    This needs no key, because it may have been erased since. May raise `OperatorError`.
+    """
+    is_left_out = []
+    for chain in config.chain_ids:
+        key = stored_key_in_use(config, chain)
+        if is_missing(config.home.activation_marker(key.id)):
+            continue
+        paths_only = GuardFiles(config.home, key.id, config.id, b"", "", b"", key.state_file, members=())
+        proofs = read_rosters(paths_only)
+        is_left_out.append(bool(proofs) and all(member.id != config.id for member in proofs[-1].roster.members))
+    return bool(is_left_out) and all(is_left_out)
 
 
 def _peer_entry(member: Member, config: NodeConfig) -> Peer | None:

@@ -38,7 +38,7 @@ from cmkms.replica.control.requests import (
     RenewGuard,
     SetPeers,
 )
-from cmkms.replica.home.stored_members import stored_members
+from cmkms.replica.home.stored_members import has_been_removed
 
 _SETTLE_SECONDS: Final = 5.0
 """Time allowed for a newly started replica to connect, learn its peers' versions and fetch missing keys."""
@@ -216,7 +216,7 @@ def remove(
     removed = {parse_given("ID", name, parse_replica_id) for name in member}
     config = saved_config(home)
     own_copies = KeyCopies(config) if config is not None and config.id in removed else None
-    if config is not None and own_copies is not None and config.id not in stored_members(config):
+    if config is not None and own_copies is not None and has_been_removed(config):
         typer.echo(f"{config.id} has already been removed.")
         own_copies.require_backup(backed_up=backed_up, yes=yes)
         own_copies.erase_all()

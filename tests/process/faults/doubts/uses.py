@@ -161,7 +161,7 @@ async def add_replica(site, replica, run):
 
 @use("cluster invite")
 async def invite(site, replica, run):
-    assert "--join cmkms1-" in (await replica.run("cluster", "invite")).out
+    assert "--join cmkms1" in (await replica.run("cluster", "invite")).out
 
 
 @use("cluster remove", size=5)
