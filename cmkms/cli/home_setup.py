@@ -51,7 +51,7 @@ DISPLACEMENT_WARNING: Final = (
     "Warning: do not let the replicas dial an address at which another signer serves the node.\n"
     "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss "
     "blocks.\nStop the other signer first, or point validator_addr at a relay (see "
-    "docs/INSTALL.md#running-beside-the-old-signer)."
+    "docs/MIGRATING.md#running-beside-the-old-signer)."
 )
 """Connecting to find out whether a node is in use would itself disturb it, so the operator has to decide."""
 

@@ -48,4 +48,4 @@ def test_readme_states_the_largest_budget_of_each_event(event):
     direct, relayed = zip(*(BUDGETS[name] for name in README_ROWS[event]), strict=True)
     unbudgeted = "Not supported" if "two nodes" in event else "No limit"
     row = f"| {event} | {max(relayed)} | {unbudgeted if None in direct else max(direct)} |"
-    assert row in (repository() / "README.md").read_text()
+    assert row in (repository() / "docs/OPERATING.md").read_text()

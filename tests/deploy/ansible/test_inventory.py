@@ -14,7 +14,7 @@ PROGRAMS = ()
 
 
 def test_install_guide_shows_the_example_inventory():
-    [shown] = re.findall(r"(?s)```yaml\n(.*?)```", (ANSIBLE.parents[1] / "docs/INSTALL.md").read_text())
+    [shown] = re.findall(r"(?s)```yaml\n(.*?)```", (ANSIBLE / "README.md").read_text())
     assert yaml.safe_load(shown) == yaml.safe_load((ANSIBLE / "inventory.example.yaml").read_text())
 
 

@@ -15,7 +15,7 @@ EXCEPTIONS = (
     ("restore", "clock", "endpoint", "lags"),
     ("restored", "membership change", "majority", "cut off"),
 )
-"""The terms that identify each exception, in the order in which both pages list them."""
+"""The terms that identify each exception, in the order in which they are listed."""
 
 UNCONDITIONAL = re.compile(
     r"(never|not|cannot) (double-signs?|signs? twice)|none is made twice|no risk of (a )?double", re.IGNORECASE
@@ -32,19 +32,15 @@ def listed_items(page, heading):
     return [" ".join(item.lower().split()) for item in items]
 
 
-@pytest.mark.parametrize(
-    ("page", "heading"), [("docs/SAFETY.md", "For operators"), ("README.md", "Limits of the guarantee")]
-)
+@pytest.mark.parametrize(("page", "heading"), [("docs/SAFETY.md", "For operators"), ("README.md", "Limits")])
 def test_readme_and_safety_state_the_same_assumptions(page, heading):
     assumptions = ("disks honor `fdatasync`", "nobody steals the key", "every endpoint in `rpc` is honest")
     assert all(words in section(page, heading) for words in assumptions)
 
 
-@pytest.mark.parametrize(
-    ("page", "heading"), [("docs/SAFETY.md", "Limits of verification"), ("README.md", "Limits of the guarantee")]
-)
-def test_readme_and_safety_list_the_same_exceptions(page, heading):
-    items = listed_items(page, heading)
+def test_safety_lists_the_five_exceptions_to_which_the_readme_refers():
+    assert "[five exceptions](docs/SAFETY.md#limits-of-verification)" in section("README.md", "Limits")
+    items = listed_items("docs/SAFETY.md", "Limits of verification")
     assert len(items) == len(EXCEPTIONS)
     for item, terms in zip(items, EXCEPTIONS, strict=True):
         assert [term for term in terms if term not in item] == [], item

@@ -76,9 +76,9 @@ def readme_claims():
     gaps = [one["silence_ms"] for one in result("failover")["faults"] if one["case"] == "kill -9, leader with the node"]
     tmkms, cmkms = result("power_comparison")["signers"].values()
     return [
-        f"| {result('kills')['kills']:,} process kills",
-        f"| {result('power')['cuts']:,} simulated power failures",
-        f"| {len(result('mutations')['bugs'])} bugs deliberately injected",
+        f"{result('kills')['kills']:,} process kills",
+        f"{result('power')['cuts']:,} simulated power failures",
+        f"all {len(result('mutations')['bugs'])} bugs that we deliberately injected",
         f"in about {round(median(gaps), -1):.0f} ms",
         f"[{cmkms['power failures']} worst-case power failures]",
         f"tmkms double-signed {tmkms['double-signs']} times, and cmkms {cmkms['double-signs']} times",
