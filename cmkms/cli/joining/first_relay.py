@@ -15,13 +15,12 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
 
 import typer
 
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.free_ports import first_free
-from cmkms.cli.joining.offer import chain_name, keys_in_use
+from cmkms.cli.joining.offer import chain_name, is_local_url, keys_in_use
 from cmkms.cli.migration.sources import read_config
 from cmkms.cli.replica_client import ReplicaClient, ask_status
 from cmkms.cli.terminal import printable
@@ -30,13 +29,14 @@ from cmkms.config.cutover_record import SignerKind, latest_record
 from cmkms.config.files import is_missing
 from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig, HostPort, NodeConfig, Peer, Scheme, ValidatorAddress
-from cmkms.config.settings import NODE_RPC, RELAY_HTTP_ADDR, RELAY_PORT, VALIDATOR_ADDR
+from cmkms.config.settings import RELAY_HTTP_ADDR, RELAY_PORT, VALIDATOR_ADDR
 from cmkms.config.syntax import parse_listen_addr
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_values, write_setting
 from cmkms.core.errors import CmkmsError, OperatorError
 from cmkms.core.files import user_name
 from cmkms.nodes.known_relays import known_relay_file
+from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.replica.control.requests import Reload
 
 _DIAL_SECONDS: Final = 2.0
@@ -111,8 +111,7 @@ def _node_rpc(config: NodeConfig, key: ChainConfig) -> str:
             for chain in read_config(Path(record.config)):
                 if chain.node and chain.node.rpc_url:
                     return chain.node.rpc_url
-    on_this_host = (url for url in key.rpc if HostPort(urlsplit(url).hostname or "", 0).is_loopback)
-    return next(on_this_host, NODE_RPC.default or "")
+    return next(filter(is_local_url, key.rpc), f"http://127.0.0.1:{DEFAULT_PORT}")
 
 
 def _is_listening(relay: ValidatorAddress) -> bool:

@@ -82,9 +82,13 @@ def withheld_endpoints(key: ChainConfig, joiner: Peer) -> dict[str, str]:
     for url in key.rpc:
         if redact_url(url) != url.rstrip("/"):
             withheld[url] = "its URL may contain a credential"
-        elif HostPort(urlsplit(url).hostname or "", 0).is_loopback and not joiner.addr.is_loopback:
+        elif is_local_url(url) and not joiner.addr.is_loopback:
             withheld[url] = "it is reachable only from this host"
     return withheld
+
+
+def is_local_url(url: str) -> bool:
+    return HostPort(urlsplit(url).hostname or "", 0).is_loopback
 
 
 def _chain_settings(config: NodeConfig, key: ChainConfig, joiner: Peer) -> Table:

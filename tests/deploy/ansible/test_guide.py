@@ -4,6 +4,7 @@ Only the placeholders are filled in, from what earlier commands printed. After e
 validator's votes, and every replica's status must agree with the chain.
 """
 
+import json
 import re
 import shutil
 
@@ -32,14 +33,6 @@ TWO_NODES = "2 nodes are voting"
 either_power = pytest.mark.parametrize("is_needed", [False, True], ids=["a quarter of the power", "always needed"])
 
 
-def name_of(archive):
-    return archive.name.removesuffix(".tar.gz")
-
-
-def fingerprint(output, replica):
-    return re.search(rf"{replica}=\S+#(\w+)", output)[1]
-
-
 def edit(terminal, name, lines):
     file = terminal.path(name)
     file.write_text(with_settings(file.read_text(), lines))
@@ -48,16 +41,13 @@ def edit(terminal, name, lines):
 class Journey:
     """The operator's terminals, and one method for each procedure. Each returns the number of blocks that it cost."""
 
-    def __init__(self, site, chain, archive):
+    def __init__(self, site, chain, archive, validator):
         self.site = site
         self.chain = chain
         self.archive = archive
-        self.validator = Terminal(site["validator"], "cometbft")
-        self.hosts = {name: Terminal(site[name], "admin") for name in ("kms-1", "kms-2")}
-        self.nodes = [self.validator]
-        self.relay_ids = []
-        chain.start()
-        self.validator.run(f"ln -s {HOME} .gaia")
+        self.validator = validator
+        self.members = {"validator": validator}
+        self.nodes = [validator]
         self.counted = chain.wait_for_vote()
 
     def count_missed(self):
@@ -68,11 +58,11 @@ class Journey:
 
     def on_replica(self, name):
         """Return a replica's terminal, and the command that runs cmkms there."""
-        return (self.hosts[name], "sudo -u cmkms cmkms") if name in self.hosts else (self.validator, "cmkms")
+        return self.members[name], "cmkms" if name == "validator" else "sudo -u cmkms cmkms"
 
-    def check_status(self, pattern, replicas=("validator", "kms-1", "kms-2")):
+    def check_status(self, pattern):
         """Wait until each replica's status matches, and check the vote that it claims against the chain."""
-        for name in replicas:
+        for name in self.members:
             status = self.wait_for_status(name, pattern)
             height = int(re.search(r"block (\d+) has this validator's precommit", status)[1])
             wait_until(lambda height=height: self.chain.height() >= height, SECONDS, "the block is final")
@@ -89,23 +79,18 @@ class Journey:
         wait_until(matches, SECONDS, f"the status on {name} matches {pattern}", lambda: seen[-1])
         return seen[-1]
 
-    def install_checkout(self, directory, script):
-        """Run `script` in a stand-in for a checkout, because the real `make demo` would download the dependencies."""
-        validator = self.validator
-        validator.receive(self.archive)
-        validator.run(f"mkdir {directory} && tar -C {directory} -xf {self.archive.name}")
-        validator.path(f"{directory}/Makefile").write_text(f"demo:\n\t{name_of(self.archive)}/install.sh .venv\n")
-        validator.run(f"cd {directory}\n{script}")
-        validator.profile = f". {directory}/.venv/bin/activate"
+    def bring_archive(self, terminal):
+        """Copy the archive into a directory without any other, as the guide asks."""
+        terminal.run("rm -rf cmkms-*")
+        terminal.receive(self.archive)
 
     def take_over(self):
         """Return the missed blocks, how many the command reported, and how many passed while the node restarted."""
-        install, init, _start, activate, unit, enable = blocks("QUICKSTART.md", "Taking over")
+        install, init, _start, activate, service = blocks("QUICKSTART.md", "Taking over")
         validator = self.validator
-        self.install_checkout("cmkms", install)
+        validator.run(f"cd cmkms\n{install}")
         validator.run(init)
-        validator.path("/etc/systemd/system/cmkms.service").write_text(f"{unit}\n")
-        validator.run(enable)
+        validator.run(service)
         assert not validator.run("cmkms status", check=False).startswith("CAN SIGN")
         assert self.count_missed() == 0
 
@@ -117,49 +102,72 @@ class Journey:
         restart = self.chain.wait_for_sync(validator.server) - stopped_at
         reported = int(re.search(r"Missed blocks: (\d+)", activation.finish())[1])
         missed = self.count_missed()
-        self.check_status("^CAN SIGN", ["validator"])
+        self.check_status("^CAN SIGN")
         return missed, reported, restart
 
-    def grow(self):
-        set_up, relay, settings, admit, sentries = blocks("QUICKSTART.md", "Growing to three replicas")
+    def join(self, name, block, invited):
+        """Set up the host `name` with the invitation in the output `invited`, and return the line that it prints."""
+        host = self.members[name] = Terminal(self.site[name], "admin")
+        self.bring_archive(host)
+        output = host.run(filled(block, {"INVITATION": re.search(r"--join (cmkms\w+)", invited)[1]}))
+        line = re.search(r"cmkms cluster add (\S+)", output)[1]
+        assert line in host.run("sudo -u cmkms cmkms status", check=False)
+        return line
+
+    def grow(self, *, with_sentries):
+        sentries, invite, join, admit = blocks("QUICKSTART.md", "Growing to three replicas")
         validator = self.validator
-        release = {"cmkms-0.1.0": name_of(self.archive)}
-        pins = {}
-        for number, (name, host) in enumerate(self.hosts.items(), start=1):
-            host.receive(self.archive)
-            host.receive(validator.path(".cmkms/priv/priv_validator_key.json"))
-            output = host.run(filled(set_up, release | {"kms-1": name, "10.0.0.11": host.server.address}))
-            pins[f"FINGERPRINT_{number}"] = fingerprint(output, name)
-        first = fingerprint(validator.run("cmkms identity show"), "validator")
-        key = re.search(r'(?m)^pub_key .*"value": "(.+)"', validator.run("cmkms key show"))[1]
-        self.note_relay(validator.run(filled(relay, release | pins | {"FINGERPRINT_0": first, "KEY": key})))
-        edit(validator, FIRST_CONFIG, settings)
-        assert self.count_missed() == 0
-        assert "allow-height" not in validator.run(filled(admit, pins), answer="y\n")
-        self.edit_replicas(sentries)
+        if with_sentries:
+            edit(validator, FIRST_CONFIG, sentries)
+        inviting = validator.start(invite)
+        validator.run(inviting.expect(r"sudo \S+/install.sh --relay .*\n")[0])
+        invited = inviting.finish()
+        lines = {f"LINE_{number}": self.join(f"kms-{number}", join, invited) for number in (1, 2)}
+        assert "allow-height" not in validator.run(filled(admit, lines), answer="y\n")
         missed = self.count_missed()
+        if not with_sentries:
+            self.edit_replicas(sentries)
         self.check_status(f"(?s)^{TOLERATES_ONE}.*precommit\\n")
         return missed
 
-    def note_relay(self, output):
-        self.relay_ids.append(re.search(r"tcp://(\w+)@", output)[1])
-
     def edit_replicas(self, lines):
-        edit(self.validator, FIRST_CONFIG, lines)
-        for host in self.hosts.values():
-            edit(host, "/var/lib/cmkms/config.toml", lines)
+        for name, terminal in self.members.items():
+            edit(terminal, FIRST_CONFIG if name == "validator" else "/var/lib/cmkms/config.toml", lines)
+
+    def set_up_new_host(self, name):
+        invite, join, add = blocks("OPERATING.md", "Setting up a new host")
+        member = self.members["kms-1"]
+        line = self.join(name, join, member.run(invite))
+        assert "relay" not in member.run(filled(add, {"LINE": line}), answer="y\n")
+        return self.count_missed()
+
+    def take_key_off(self):
+        remove, stop = blocks("QUICKSTART.md", "Taking the key off the node's host")
+        validator = self.validator
+        missed = self.set_up_new_host("kms-0")
+        validator.run(f"{remove} --backed-up", answer="y\n")  # Without a terminal, the command does not ask.
+        secret = json.loads(self.chain.key)["priv_key"]["value"]
+        assert validator.run(f"sudo grep -rlF {secret} /var/lib/ || true") == ""
+        validator.run(stop)
+        del self.members["validator"]
+        missed += self.count_missed()
+        self.check_status(f"(?s)^{TOLERATES_ONE}.*precommit\\n")
+        assert "validator" not in validator.run("cmkms status").partition("kms-")[2]
+        return missed
 
     def add_second_node(self):
-        relay, both, laddr, unit, _only_new = blocks("OPERATING.md", "Moving the node")
+        relay, unit, laddr = blocks("INSTALL.md", "Installing the relay")
+        both, _only_new = blocks("OPERATING.md", "Moving the node")
+        member = self.members["kms-1"]
         second = Terminal(self.site.add("validator-2", "10.0.0.21"), "cometbft")
         self.nodes.append(second)
         self.chain.add_node(second.server)
-        second.receive(self.archive)
+        self.bring_archive(second)
         second.run(f"tar -xf {self.archive.name}")
-        options = re.search(r"--pub-key .*", self.hosts["kms-1"].run("sudo -u cmkms cmkms identity show"))[0]
-        relay = re.sub(r"--pub-key .*", options, filled(relay, {"cmkms-0.1.0": name_of(self.archive)}))
-        self.note_relay(second.run(relay))
-        self.edit_replicas(filled(both, dict(zip(("OLD_ID", "NEW_ID"), self.relay_ids, strict=True))))
+        options = re.search(r"--pub-key .*", member.run("sudo -u cmkms cmkms identity show"))[0]
+        installed = second.run(re.sub(r"--pub-key .*", options, filled(relay, {"10.0.0.20": "10.0.0.21"})))
+        outputs = {"OLD_ID": member.run("sudo -u cmkms cmkms config show"), "NEW_ID": installed}
+        self.edit_replicas(filled(both, {name: re.search(r"tcp://(\w+)@", text)[1] for name, text in outputs.items()}))
         edit(second, NODE_CONFIG, laddr)
         self.site.add_to_unit("validator-2", unit)
         second.run("sudo systemctl daemon-reload && sudo systemctl restart cometbft")
@@ -167,55 +175,42 @@ class Journey:
         return self.count_missed()
 
     def upgrade(self, archive):
-        replica, checkout, relay = blocks("OPERATING.md", "Upgrading")
+        replica, _checkout, relay = blocks("OPERATING.md", "Upgrading")
         check, _stop, _start = blocks("OPERATING.md", "Stopping one of two nodes")
-        release = {"cmkms-0.1.1": name_of(archive)}
         self.archive = archive
-        for host in self.hosts.values():
-            host.receive(archive)
-            host.run(filled(replica, release))
-        self.install_checkout("cmkms-new", checkout)
+        for host in self.members.values():
+            self.bring_archive(host)
+            host.run(replica)
         for node in self.nodes:
-            self.hosts["kms-1"].run(filled(check, {"10.0.0.20": node.server.address}))
-            node.receive(archive)
-            node.run(filled(relay, release))
+            self.members["kms-1"].run(filled(check, {"10.0.0.20": node.server.address}))
+            self.bring_archive(node)
+            node.run(relay)
         self.check_status(f"(?s)^{TOLERATES_ONE}.*{TWO_NODES}")
         return self.count_missed()
 
     def running_programs(self):
         """Return the command line of every replica and relay, which names the directory of its release."""
-        services = [(terminal, "cmkms") for terminal in (self.validator, *self.hosts.values())]
+        services = [(terminal, "cmkms") for terminal in self.members.values()]
         services += [(node, "cmkms-relay") for node in self.nodes]
         pids = [(terminal, self.site.pid(terminal.server.name, unit)) for terminal, unit in services]
         return [terminal.path(f"/proc/{pid}/cmdline").read_text() for terminal, pid in pids]
 
     def lose_replica(self):
-        self.site["kms-2"].destroy()
-        self.check_status(f"^(?!{TOLERATES_ONE})CAN SIGN", ["validator", "kms-1"])
+        self.members.pop("kms-2").server.destroy()
+        self.check_status(f"^(?!{TOLERATES_ONE})CAN SIGN")
         return self.count_missed()
 
     def replace_replica(self):
-        install, init, add, relay, wait = blocks("OPERATING.md", "Setting up a new host")
-        member = self.hosts["kms-1"]
-        host = self.hosts["kms-2"] = Terminal(self.site.add("kms-2", "10.0.0.12"), "admin")
-        host.receive(self.archive)
-        host.receive(member.path("/var/lib/cmkms/priv/priv_validator_key.json"))
-        host.run(filled(install, {"cmkms-0.1.0": name_of(self.archive)}))
-        ids = re.findall(r"tcp://(\w+)@", member.run("sudo -u cmkms cmkms config show"))
-        values = dict(zip(("RELAY_ID", "RELAY_2_ID"), ids, strict=True)) | {"kms-0": "kms-1", "10.0.0.10": "10.0.0.11"}
-        pin = {"FINGERPRINT": fingerprint(host.run(filled(init, values)), "kms-2")}
-        member.run(filled(add, pin), answer="y\n")
-        for node in self.nodes:
-            node.run(filled(relay, pin))
-        host.run(wait)
+        self.site.add("kms-2", "10.0.0.12")
+        missed = self.set_up_new_host("kms-2")
         self.check_status(f"(?s)^{TOLERATES_ONE}.*{TWO_NODES}")
-        return self.count_missed()
+        return missed
 
     def stop_each_node(self):
         check, stop, start = blocks("OPERATING.md", "Stopping one of two nodes")
         missed = 0
         for node in self.nodes:
-            self.hosts["kms-2"].run(filled(check, {"10.0.0.20": node.server.address}))
+            self.members["kms-2"].run(filled(check, {"10.0.0.20": node.server.address}))
             node.run(stop)
             missed += self.count_missed()
             self.check_status(f"(?s)^CAN SIGN(?!.*{TWO_NODES})")
@@ -225,29 +220,56 @@ class Journey:
 
     def go_back(self):
         [export] = blocks("QUICKSTART.md", "Going back")
-        validator, second = self.nodes
-        command = validator.start(export)
+        command = self.validator.start(export)
         command.expect("stop")
-        second.run("sudo systemctl disable --now cometbft")
-        validator.run("sudo systemctl stop cometbft")
+        self.validator.run("sudo systemctl stop cometbft")
         command.finish()
-        validator.run("sudo systemctl start cometbft")
+        self.validator.run("sudo systemctl start cometbft")
         missed = self.count_missed()
-        for name in ("validator", *self.hosts):
+        for name in self.members:
             self.wait_for_status(name, "^CANNOT SIGN")
         return missed
 
+    def go_back_from_other_hosts(self):
+        stop, export, install, erase = blocks("QUICKSTART.md", "Going back from other hosts")
+        validator, second = self.nodes
+        member = self.members["kms-0"]
+        validator.path("priv_validator_key.json").write_text(self.chain.key)
+        validator.run("sudo chown cometbft: priv_validator_key.json")
+        second.run("sudo systemctl disable --now cometbft")
+        validator.run(stop)
+        member.run(export)
+        validator.receive(member.path("priv_validator_state.json"))
+        validator.run(install)
+        missed = self.count_missed()
+        for name, host in self.members.items():
+            self.wait_for_status(name, "^CANNOT SIGN")
+            host.run(erase)
+            assert host.run("sudo find /var/lib/cmkms -type f") == ""
+        return missed + self.count_missed()
 
-@either_power
-def test_guide_takes_a_validator_to_a_cluster_and_back(site, chain, archive, newer_archive, is_needed, figure):
-    if is_needed:
-        chain.depend_on_validator()
-    journey = Journey(site, chain, archive)
 
+def taken_over(site, chain, archive, operator, *, is_needed):
+    """Return the journey of a validator that has just been taken over, and the blocks that this has cost."""
+    journey = Journey(site, chain, archive, operator)
     missed, reported, restart = journey.take_over()
     assert missed == reported <= (0 if is_needed else 3 + restart)
-    costs = {"taking over": missed, "growing": journey.grow()}
-    assert costs["growing"] <= (0 if is_needed else 3)
+    return journey, {"taking over": missed}
+
+
+@either_power
+def test_guide_takes_a_validator_to_other_hosts_and_back(
+    site, chain, archive, newer_archive, is_needed, figure, request
+):
+    if is_needed:
+        chain.depend_on_validator()
+    journey, costs = taken_over(site, chain, archive, request.getfixturevalue("operator"), is_needed=is_needed)
+    per_change = 0 if is_needed else 3
+
+    costs["growing"] = journey.grow(with_sentries=True)
+    assert costs["growing"] <= per_change
+    costs["taking the key off"] = journey.take_key_off()
+    assert costs["taking the key off"] <= per_change
 
     assert journey.add_second_node() == 0
     programs = journey.running_programs()
@@ -255,8 +277,18 @@ def test_guide_takes_a_validator_to_a_cluster_and_back(site, chain, archive, new
     assert not set(programs) & set(journey.running_programs())
     assert journey.lose_replica() == 0
     costs["replacing a replica"] = journey.replace_replica()
-    assert costs["replacing a replica"] <= (0 if is_needed else 3)
+    assert costs["replacing a replica"] <= per_change
     assert journey.stop_each_node() == 0
+
+    costs["going back"] = journey.go_back_from_other_hosts()
+    figure(", ".join(f"{name}: {count} missed blocks" for name, count in costs.items()))
+
+
+def test_cluster_grows_without_a_sentry_and_goes_back_beside_the_node(site, chain, archive, operator, figure):
+    journey, costs = taken_over(site, chain, archive, operator, is_needed=False)
+
+    costs["growing"] = journey.grow(with_sentries=False)
+    assert costs["growing"] <= 3
 
     costs["going back"] = journey.go_back()
     figure(", ".join(f"{name}: {count} missed blocks" for name, count in costs.items()))
@@ -272,11 +304,12 @@ def test_installed_cluster_takes_over_and_gives_the_key_back(site, chain, is_nee
     validator = Terminal(site["validator"], "cometbft")
     before = chain.wait_for_vote()
 
-    unit, laddr, keep_state, activate, status = blocks("INSTALL.md", "Cut over")
+    _relay, unit, laddr = blocks("INSTALL.md", "Installing the relay")
+    keep_state, activate, status = blocks("MIGRATING.md", "Cut over")
     replica.path("priv_validator_state.json").write_text(chain.use_signer(laddr, unit.splitlines()))
     replica.run(keep_state)
     if is_needed:
-        activate += " " + Section("INSTALL.md", "Cut over")["--from"]
+        activate += " " + Section("MIGRATING.md", "Cut over")["--from /"]
     replica.run(activate, answer="y\n")
     between = chain.wait_for_vote()
     assert replica.run(status).startswith(TOLERATES_ONE)

@@ -23,6 +23,7 @@ ABOUT_ANOTHER_HOST = re.compile(r"for example with `[^`]* (?:tmkms|cmkms-relay)[
 """Matches an example for another signer or the relay, which may run on a host wherever the replicas run."""
 SPELLED_OUT = {
     "sudo chown -R cmkms:cmkms … && …",  # This sets up a home that was copied to another host.
+    "sudo ./install.sh --join …",  # This is for a new host too.
 }
 
 

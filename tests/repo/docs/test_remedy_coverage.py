@@ -17,6 +17,10 @@ TESTED = {
     "process/faults/cluster/test_copied_home.py": {
         "duplicate-process": "test_original_gets_new_guard_after_duplicate_is_removed"
     },
+    "process/faults/cluster/test_joining.py": {
+        "removed": "test_replica_that_another_member_removed_erases_its_key_while_stopped",
+        "waiting-to-join": "test_invited_hosts_get_the_settings_and_the_key_and_sign",
+    },
     "process/faults/cluster/test_remedies.py": {
         "activation-failed": "test_activation_that_lost_a_guard_completes_after_it_is_restarted",
         "chain-not-served": "test_replica_that_lacks_a_chain_signs_for_it_once_it_is_added",

@@ -16,7 +16,7 @@ def test_generated_page_is_current(name):
     assert (REFERENCE / name).read_text() == pages[REFERENCE / name], "run `make docs`"
 
 
-@pytest.mark.parametrize("name", ["REFERENCE.md", "KEY_STORES.md", "../MONITORING.md"])
+@pytest.mark.parametrize("name", ["REFERENCE.md", "KEY_STORES.md", "STATUS.md"])
 def test_handwritten_page_names_only_existing_metrics(name):
     named, listed = (set(re.findall(r"`(cmkms_\w+)`", (REFERENCE / page).read_text())) for page in (name, "METRICS.md"))
     assert named

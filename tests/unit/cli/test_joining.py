@@ -124,7 +124,8 @@ def test_every_chain_and_node_arrives_with_its_settings(member, tmp_path):
         joiner.operator.write_secret("join.json", "{}")  # As if the process had been killed before its last step.
         accept(joiner, invitation, offer_from(member), dict.fromkeys(invitation.keys, encode_key(KEY)))
 
-    ours, theirs = member.config(), joiner.operator.config()
+    ours = member.config()
+    theirs = joiner.operator.config()
     assert theirs.default_ttl_seconds == 1.5
     for our_key, their_key in zip(ours.chains, theirs.chains, strict=True):
         assert replace(their_key, key=our_key.key, state_file=our_key.state_file) == our_key

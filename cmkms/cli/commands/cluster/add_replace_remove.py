@@ -13,7 +13,7 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve, require_signing_to_resume
-from cmkms.cli.commands.cluster.leaving import KeyCopies
+from cmkms.cli.commands.cluster.key_copies import KeyCopies
 from cmkms.cli.commands.cluster.relay_step import print_relay_step
 from cmkms.cli.deadline import Deadline, NotYetError, settled
 from cmkms.cli.joining.sender import deliver
