@@ -48,12 +48,13 @@ def init_join(flags: Flags, home: Home, text: str, *, has_other_mode: bool) -> N
         raise OperatorError(f"the invitation is from {own.id}, so this replica needs another ID; pass one with --id")
     # A member that has this replica's ID is the one that it replaces.
     others = {peer.id: peer for peer in (*invitation.members, *given_peers) if peer.id != own.id}
-    flags = replace(flags, id=own.id, peer=tuple(map(str, (*others.values(), own))))
-    check_flags(flags)
+    other_lines = tuple(map(str, others.values()))
+    check_flags(replace(flags, id=own.id, peer=(*other_lines, str(own))))
     if not has_config:
         flags = replace(flags, http_addr=free_http_addr(flags))
 
     line = str(replace(own, pin=make_home(home).public_key.hex()))
+    flags = replace(flags, id=own.id, peer=(*other_lines, line))
     # The record comes first. Without it, a home with a config.toml would pass for a finished one.
     save_join_record(home, JoinRecord(line, invitation))
     if has_config:

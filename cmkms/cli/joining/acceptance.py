@@ -19,6 +19,7 @@ from cmkms.config.invitation import Invitation, InvitedKey, finish_join
 from cmkms.config.key_reference import parse_key_reference
 from cmkms.config.load import load_unfinished, resolve_config
 from cmkms.config.model import ChainConfig, NodeConfig
+from cmkms.config.syntax import parse_peer
 from cmkms.config.value_sources import Flags, read_config_text
 from cmkms.config.writing import with_missing_settings, write_config
 from cmkms.core.errors import OperatorError
@@ -105,7 +106,7 @@ class Acceptance:
 
 
 def _require_invited(invitation: Invitation, offer: Offer, own: NodeConfig) -> None:
-    """Raise `OperatorError` unless the offer has exactly the invitation's keys, and only approved share holders."""
+    """Raise `OperatorError` unless the offer has the invitation's keys and members, and only approved share holders."""
     offered = {chain.id: InvitedKey(chain.pub_key, in_shares=not chain.place) for chain in offer.chains}
     if different := sorted(
         chain for chain in {*offered, *invitation.keys} if offered.get(chain) != invitation.keys.get(chain)
@@ -113,10 +114,12 @@ def _require_invited(invitation: Invitation, offer: Offer, own: NodeConfig) -> N
         raise OperatorError(
             f"its invitation does not have the current key for {', '.join(different)}; {_NEW_INVITATION}"
         )
-    if not invitation.has_shares:
-        return
-    approved = {str(peer) for peer in own.peers}
-    if unapproved := [line for line in offer.lines if line not in approved]:
+    others = {parse_peer(line).pin: line for line in offer.lines}
+    if former := [member.id for member in invitation.members if member.pin not in others and member.id != own.id]:
+        raise OperatorError(f"its invitation names a former member, {', '.join(former)}; {_NEW_INVITATION}")
+    approved = {peer.pin for peer in own.peers}
+    unapproved = [line for pin, line in others.items() if pin not in approved]
+    if unapproved and invitation.has_shares:
         options = " ".join(f"--peer {line}" for line in unapproved)
         raise OperatorError(
             "with key shares, every other replica must be approved there. Check these fingerprints, and repeat the "

@@ -40,6 +40,11 @@ from cmkms.nodes.rpc.node_rpc import DEFAULT_PORT
 from cmkms.replica.control.requests import Reload
 
 _DIAL_SECONDS: Final = 2.0
+_SWITCH_SECONDS: Final = 30.0
+"""The replica leaves the node after it has waited 5 s at the relay, and the node then takes the relay's connection."""
+_NOT_SWITCHED: Final = (
+    "The replica still dials the node. Check that this is the node's relay, and run this command again"
+)
 _RESUME: Final = "Once the relay is running, run this command again, so that the replica switches to it"
 
 
@@ -55,9 +60,7 @@ def move_behind_relays(config: NodeConfig, own: Peer, deadline: Deadline) -> Non
             typer.echo(printable(f"Only this host can reach the node at {node}, so the new replicas need a relay."))
             typer.echo(f"Run this in another terminal:\n\n    {_relay_command(config, keys[0], node, relay, own)}\n")
             deadline.wait_for(partial(_require_listening, relay), _RESUME)
-        _replace_node(config, keys, node, relay)
-        ReplicaClient(home).call(Reload())
-        deadline.wait_for(partial(_require_served, home, relay), "The replica keeps trying. Check `cmkms status`")
+        _switch(config, keys, node, relay)
         typer.echo(f"{own.id} now signs through the relay at {HostPort(relay.host, relay.port)}.\n")
 
 
@@ -127,19 +130,26 @@ def _require_listening(relay: ValidatorAddress) -> None:
         raise NotYetError("waiting for the relay, which listens once it has reached the node")
 
 
-def _replace_node(
-    config: NodeConfig, keys: Sequence[ChainConfig], node: ValidatorAddress, relay: ValidatorAddress
-) -> None:
-    """Edit `validator_addr`. The replica serves the node directly until the relay works."""
-    before = read_config_text(config.home.config_file)
+def _switch(config: NodeConfig, keys: Sequence[ChainConfig], node: ValidatorAddress, relay: ValidatorAddress) -> None:
+    """Put the relay in the node's place in `validator_addr`. The replica serves the node until the relay works."""
+    home = str(config.home.path)
+    file = config.home.config_file
+    before = read_config_text(file)
     edited = before
     for key in keys:
         addresses = [str(relay if address == node else address) for address in key.validator_addrs]
         edited = with_values(edited, chain_name(key), {VALIDATOR_ADDR.key: addresses})
-    write_setting(config.home.config_file, edited, before)
+    write_setting(file, edited, before)
+    try:
+        ReplicaClient(home).call(Reload())
+        Deadline(_SWITCH_SECONDS).wait_for(partial(_require_served, home, relay), _NOT_SWITCHED)
+    except BaseException:
+        # Something else may be listening there, and the replica would dial only that after its next restart.
+        write_setting(file, before, edited)
+        raise
 
 
 def _require_served(home: str, relay: ValidatorAddress) -> None:
     connections = (connection for chain in ask_status(home).chains for connection in chain.connections)
     if not any(link.address == str(relay) and link.state == "connected" and link.relay for link in connections):
-        raise NotYetError("switching to the relay")
+        raise NotYetError(f"waiting for the node to use the relay at {HostPort(relay.host, relay.port)}")

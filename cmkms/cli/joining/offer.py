@@ -22,8 +22,10 @@ from cmkms.config.secret_sources import names_source
 from cmkms.config.syntax import parse_renewal, parse_ttl
 from cmkms.core.errors import CmkmsError
 from cmkms.core.files import read_bounded
+from cmkms.keys.identity import load_identity
 from cmkms.nodes.known_relays import known_relay_file
 from cmkms.replica.control.requests import GetKeyHistory
+from cmkms.replica.home.stored_members import stored_members
 from cmkms.signing.shares.store import read_key_marker
 
 _ACCOUNT_SETTINGS: Final = frozenset({"role_id", "client_id", "access_key_id"})
@@ -43,6 +45,16 @@ def keys_in_use(config: NodeConfig) -> list[ChainConfig]:
         key = by_id[history.key_id]
         keys.append(replace(key, key=replace(key.key, pub_key=history.pub_key)))
     return keys
+
+
+def member_entries(config: NodeConfig) -> list[Peer]:
+    """Return the members' entries with their fingerprints, starting with this replica's.
+
+    A member whose fingerprint this replica has never seen is left out. The others announce it to a new host.
+    """
+    own = replace(config.own_peer, pin=load_identity(config.home.identity_file).public_key.hex())
+    others = (peer for peer in stored_members(config).values() if peer and peer.pin and peer.id != own.id)
+    return [own, *others]
 
 
 def chain_name(key: ChainConfig) -> str:

@@ -6,7 +6,7 @@ The keys are read from the home by this command, with the operator's own permiss
 import asyncio
 import os
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import aclosing
 from functools import cached_property, partial
 from typing import Final
@@ -14,7 +14,7 @@ from typing import Final
 import typer
 
 from cmkms.cli.deadline import Deadline, NotYetError
-from cmkms.cli.joining.offer import build_offer, chain_name, keys_in_use, withheld_endpoints
+from cmkms.cli.joining.offer import build_offer, chain_name, keys_in_use, member_entries, withheld_endpoints
 from cmkms.cli.joining.protocol import PROTOCOL, Answer, Channel, Keys, Offer
 from cmkms.cli.replica_client import home_at
 from cmkms.cli.terminal import printable
@@ -26,28 +26,25 @@ from cmkms.common.hardening import harden_process
 from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig, NodeConfig, Peer
 from cmkms.config.redaction import redact_url
-from cmkms.config.syntax import parse_peer
 from cmkms.config.value_sources import Flags
 from cmkms.core.errors import OperatorError, PeerError
 from cmkms.keys.file import encode_key
 from cmkms.keys.identity import load_identity
 from cmkms.keys.types import WholeKey
-from cmkms.replica.control.replies import MachinesReply
 from cmkms.replica.home.key_loading import load_key
 
 _CHUNK_BYTES: Final = 16 * 1024
 _NOT_CHANGED: Final = "The membership has not changed"
 
 
-def deliver(home: str | None, joiners: Sequence[Peer], cluster: MachinesReply, deadline: Deadline) -> None:
+def deliver(home: str | None, joiners: Sequence[Peer], deadline: Deadline) -> None:
     """Set up each of the `joiners` that is waiting for it, and return once all of them are running as replicas.
 
     Raises:
         OperatorError: If a key cannot be read, or a host refuses its settings.
         UnavailableError: If a host does not respond before the deadline.
     """
-    members = {name: parse_peer(cluster.lines[name]) for names in cluster.members.values() for name in names}
-    delivery = _Delivery(home, members, joiners)
+    delivery = _Delivery(home, joiners)
     # Deliver nothing until every host has been reached, because a mistyped line ends the command.
     waiting = [joiner for joiner in joiners if deadline.wait_for(partial(delivery.is_waiting, joiner), _NOT_CHANGED)]
     for joiner in waiting:
@@ -59,11 +56,10 @@ def deliver(home: str | None, joiners: Sequence[Peer], cluster: MachinesReply, d
 class _Delivery:
     """This member's settings and keys, which are read only if a host asks for them."""
 
-    def __init__(self, home: str | None, members: Mapping[str, Peer], joiners: Sequence[Peer]) -> None:
+    def __init__(self, home: str | None, joiners: Sequence[Peer]) -> None:
         self._home = home_at(home)
         self._credentials = TlsCredentials(load_identity(self._home.identity_file))
-        self._new_members = {**members, **{joiner.id: joiner for joiner in joiners}}
-        self._keeps_size = len(self._new_members) == len(members)
+        self._joiners = joiners
 
     def is_waiting(self, joiner: Peer) -> bool:
         """Return True if a host is waiting for its settings, and False if it is a running replica."""
@@ -83,8 +79,10 @@ class _Delivery:
 
     def set_up(self, joiner: Peer) -> None:
         """Deliver the settings and the keys, unless the same command has just done so elsewhere."""
-        others = [member for member in self._new_members.values() if member.id != joiner.id]
-        offer = build_offer(self._config, self._keys, joiner, others, keeps_size=self._keeps_size)
+        before = {member.id: member for member in member_entries(self._config)}
+        after = before | {new.id: new for new in self._joiners}
+        others = [member for member in after.values() if member.id != joiner.id]
+        offer = build_offer(self._config, self._keys, joiner, others, keeps_size=len(after) == len(before))
         key_files = self._key_files
         if not self.is_waiting(joiner):
             return

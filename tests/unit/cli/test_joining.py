@@ -145,6 +145,16 @@ def test_member_cannot_set_what_is_the_hosts_own(member, tmp_path):
     assert (config.allow_unsafe_disk, len(config.peers), config.chains[0].names_state) == (False, 4, False)
 
 
+def test_invitation_that_names_a_former_member_is_refused(member, tmp_path):
+    joiner = Joiner(tmp_path, "kms-3")
+    joiner.init(WORD)
+    offer = offer_from(member)
+    offer.lines.remove(LINES[2])
+
+    with pytest.raises(OperatorError, match="names a former member, kms-2"):
+        accept(joiner, INVITATION, offer, {CHAIN: encode_key(KEY)})
+
+
 def test_share_holder_must_be_approved_on_the_new_host(member, tmp_path):
     write_key_marker(member.config().home, CHAIN, KeyMarker(KEY.pub_key, 3, "policy"))
     invitation = Invitation(LINES, {CHAIN: InvitedKey(KEY.pub_key, in_shares=True)}, has_shares=True)

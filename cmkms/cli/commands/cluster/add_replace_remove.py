@@ -84,7 +84,7 @@ def add(
     confirm("Continue?", yes=yes)
 
     if joining and not _was_removed(cluster):
-        deliver(home, [new[name] for name in joining], cluster, deadline)
+        deliver(home, [new[name] for name in joining], deadline)
     _save_peers(replica, cluster, new=new | own_entry, removed=(), deadline=deadline)
     if _was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {_describe_removed(cluster)}")

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.deadline import Deadline
 from cmkms.cli.joining.first_relay import move_behind_relays
-from cmkms.cli.joining.offer import chain_name, keys_in_use
+from cmkms.cli.joining.offer import chain_name, keys_in_use, member_entries
 from cmkms.cli.open_chains import require_open
 from cmkms.cli.options import HomeDir, Timeout, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
@@ -23,9 +23,7 @@ from cmkms.config.syntax import parse_host_port
 from cmkms.config.value_sources import Flags, read_config_file, read_config_text
 from cmkms.config.writing import with_top_level_values, write_setting
 from cmkms.core.errors import OperatorError, UnavailableError
-from cmkms.keys.identity import load_identity
 from cmkms.replica.control.requests import GetMachines
-from cmkms.replica.home.stored_members import stored_members
 
 
 def invite(
@@ -50,7 +48,7 @@ def invite(
     if all(cluster.me not in members for members in cluster.members.values()):
         raise OperatorError("this replica is not a member of an active cluster; run the command on one that is")
     config = load_running_config(Flags(home=home), os.environ)
-    own = replace(config.own_peer, pin=load_identity(config.home.identity_file).public_key.hex())
+    own, *others = member_entries(config)
 
     if len(config.peers) == 1:
         own = _take_address(config, own, address)
@@ -59,8 +57,6 @@ def invite(
     elif address is not None and _parse_address(address, own) != own.addr:
         raise OperatorError(f"the members already know this replica at {own.addr}; omit --address")
 
-    # A member whose fingerprint this replica has never seen cannot be vouched for, and announces itself later.
-    others = (peer for peer in stored_members(config).values() if peer and peer.pin and peer.id != own.id)
     keys = {
         chain_name(key): InvitedKey(bytes.fromhex(key.key.pub_key), _is_split(config, key))
         for key in keys_in_use(config)

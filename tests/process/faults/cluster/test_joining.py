@@ -2,13 +2,17 @@
 
 import asyncio
 import json
+import re
+import shlex
 import signal
 from contextlib import ExitStack, aclosing
 
 import pytest
 from msgspec.structs import replace
 
+from cmkms.cli.deadline import Deadline
 from cmkms.cli.joining.protocol import PROTOCOL, Answer, ChainOffer, Channel, Keys, Offer
+from cmkms.cli.joining.sender import deliver
 from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.config.invitation import InvitedKey, format_invitation, parse_invitation
 from cmkms.config.syntax import parse_peer
@@ -16,9 +20,11 @@ from cmkms.core.errors import PeerError
 from cmkms.keys.file import encode_key, generate_key
 from cmkms.keys.identity import Identity, load_identity
 from tests.support.joining import Joiner, invitation_in
+from tests.support.machines import machines, on, why_none
 from tests.support.moving_validator import moving_validator
 from tests.support.old_signers import CHAIN
-from tests.support.service import PATIENCE
+from tests.support.service import PATIENCE, Service
+from tests.support.timeouts import wait_until
 
 PASSPHRASE = "the member's own passphrase"
 TOKEN = "a-token-in-the-file"
@@ -38,8 +44,8 @@ class Site:
     def invite(self):
         return invitation_in(self.validator.succeed("cluster", "invite", "--address", self.validator.peer_address))
 
-    def joiner(self, name, invitation=None):
-        joiner = Joiner(self._directory, name)
+    def joiner(self, name, invitation=None, address=None):
+        joiner = Joiner(self._directory, name, address)
         self._stack.callback(joiner.service.close)
         joiner.init(invitation or self.invite())
         joiner.start()
@@ -179,8 +185,9 @@ def converse(identity, line, offer, keys):
     return asyncio.run(run())
 
 
-def offer_of(pub_key, place="priv/priv_validator_key.json"):
-    return Offer([], {}, {}, [ChainOffer(CHAIN, pub_key, place, {"validator_addr": "tcp://127.0.0.1:1"})])
+def offer_of(site, pub_key, place="priv/priv_validator_key.json"):
+    line = site.member.at_home("identity", "show").out.strip()
+    return Offer([line], {}, {}, [ChainOffer(CHAIN, pub_key, place, {"validator_addr": "tcp://127.0.0.1:1"})])
 
 
 def test_waiting_host_takes_nothing_from_a_stranger_and_no_other_key_from_a_member(site):
@@ -191,17 +198,59 @@ def test_waiting_host_takes_nothing_from_a_stranger_and_no_other_key_from_a_memb
     other = generate_key()
 
     with pytest.raises((PeerError, OSError)):
-        converse(Identity.generate(), joiner.line, offer_of(site.key.pub_key), genuine)
+        converse(Identity.generate(), joiner.line, offer_of(site, site.key.pub_key), genuine)
     attempts = {
-        "does not have the current key": (offer_of(other.pub_key), Keys({CHAIN: encode_key(other)})),
-        "is not the invitation's": (offer_of(site.key.pub_key), Keys({CHAIN: encode_key(other)})),
-        "stored outside": (offer_of(site.key.pub_key, "../key.json"), genuine),
+        "does not have the current key": (offer_of(site, other.pub_key), Keys({CHAIN: encode_key(other)})),
+        "is not the invitation's": (offer_of(site, site.key.pub_key), Keys({CHAIN: encode_key(other)})),
+        "stored outside": (offer_of(site, site.key.pub_key, "../key.json"), genuine),
     }
     for reason, (offer, keys) in attempts.items():
         assert reason in converse(member, joiner.line, offer, keys).refusal
 
     assert joiner.files() == before
     assert site.add(joiner.line).code == 0
+
+
+def test_host_whose_admission_was_interrupted_says_so_and_is_admitted_later(site):
+    joiner = site.joiner("kms-1")
+    deliver(str(site.member.home), [parse_peer(joiner.line)], Deadline(3 * PATIENCE))
+
+    def status():
+        return " ".join(joiner.operator.at_home("status").out.split())
+
+    wait_until(lambda: "has its settings, but is not a member yet" in status(), logs=status)
+    assert joiner.line in status()
+    assert "cluster activate" not in status()
+    assert site.add(joiner.line).code == 0
+    wait_until(lambda: "not a member yet" not in status(), logs=status)
+
+
+@pytest.mark.skipif(bool(why_none()), reason=why_none())
+def test_standalone_replica_prints_its_relays_command_and_switches_over(tmp_path):
+    with machines(["10.0.0.20"]) as (host,), on(host), ExitStack() as stack:
+        site = Site(tmp_path, stack)
+        invite = ("cluster", "invite", "--address", "10.0.0.20")
+        assert "pass this host's network address with --address" in site.member.refused("cluster", "invite")
+        assert "no interface" in site.member.refused("cluster", "invite", "--address", "10.0.0.99")
+
+        interrupted = site.member.at_home(*invite, "--timeout", "0")
+        assert "--join" not in interrupted.out
+        site.validator.node.wait_for_signature()
+        relay = Service(tmp_path / "relay", tmp_path / "relay.log")
+        stack.callback(relay.close)
+        relay.launch(*shlex.split(re.search(r"cmkms (relay .*)", interrupted.out)[1]))
+        invitation = invitation_in(site.validator.succeed(*invite))
+        site.validator.node.wait_for_signature()
+        assert "restart" not in site.validator.succeed("status")
+
+        joiners = [site.joiner(f"kms-{number}", invitation, f"10.0.0.20:943{number}") for number in (1, 2)]
+        result = site.add(*(joiner.line for joiner in joiners))
+        assert result.code == 0, result
+        (chain,) = joiners[0].operator.config().chains
+        assert re.fullmatch(r"tcp://\w{40}@10.0.0.20:9440", str(*chain.validator_addrs))
+        assert chain.rpc == ()
+        site.validator.stop_replica()
+        site.validator.node.wait_for_signature()
 
 
 def test_running_replica_neither_gives_a_key_nor_takes_settings(site):
@@ -211,7 +260,7 @@ def test_running_replica_neither_gives_a_key_nor_takes_settings(site):
     before = first.operator.config_file.read_bytes()
 
     with pytest.raises((PeerError, OSError)):
-        converse(insider, first.line, offer_of(site.key.pub_key), Keys({}))
+        converse(insider, first.line, offer_of(site, site.key.pub_key), Keys({}))
 
     assert first.operator.config_file.read_bytes() == before
     site.validator.node.wait_for_signature()
