@@ -2,6 +2,9 @@
 
 The marker survives a process restart, but not a reboot. A host that keeps running also keeps the marker while its home
 signs on another host and is then restored, so the marker expires soon after its process has ended.
+
+systemd-logind deletes an ordinary user's shared memory at logout, so a process recreates a marker that has disappeared.
+That is safe, because a marker only passes on what the process that writes it knows.
 """
 
 import fcntl
@@ -21,6 +24,8 @@ from cmkms.core.guard.record_format import GuardRecord
 FOLDER: Final = Path("/dev/shm")  # noqa: S108 - always in memory, and outlives the process
 LIFETIME_SECONDS: Final = 60.0
 """Long enough for a restart or an upgrade, and too short to move a home, sign there and move a backup of it back."""
+_CHECK_SECONDS: Final = 0.5
+"""The least time between two checks for a deleted marker, which keeps that system call out of most votes."""
 _LAYOUT: Final = struct.Struct(">Qd32s")
 """The record's sequence number, which nothing reads, the time and the digest."""
 
@@ -51,7 +56,9 @@ class LivenessMarker:
 
     def __init__(self, file_id: bytes, folder: Path = FOLDER) -> None:
         """Lock the marker, read it into `found` and clear it. If it cannot be opened, every method does nothing."""
-        self._file = _open_locked(marker_path(file_id, folder))
+        self._path = marker_path(file_id, folder)
+        self._file = _open_locked(self._path)
+        self._check_at = 0.0
         self.found = None if self._file is None else _read(self._file)
         """What the previous process on this host left behind."""
         # The marker stays empty until this process knows that the guard has lost no votes.
@@ -60,7 +67,10 @@ class LivenessMarker:
     def write(self, record: GuardRecord, now: float) -> None:
         """Vouch for `record`. Call this only while the guard is known to have lost no votes."""
         if self._file is not None:
-            try:  # noqa: SIM105 - `suppress` would add three calls to every vote
+            try:
+                if now >= self._check_at:
+                    self._check_at = now + _CHECK_SECONDS
+                    self._file = _recreate_if_deleted(self._file, self._path)
                 os.pwrite(self._file, _LAYOUT.pack(record.sequence, now, state_digest(record)), 0)
             except OSError:
                 pass
@@ -89,6 +99,17 @@ def _read(descriptor: int) -> Mark | None:
 
 def marker_path(file_id: bytes, folder: Path = FOLDER) -> Path:
     return folder / f"cmkms-{file_id.hex()}"
+
+
+def _recreate_if_deleted(descriptor: int, path: Path) -> int:
+    """Return the descriptor to use from now on, which stays the same if no new marker can be locked."""
+    if os.fstat(descriptor).st_nlink:
+        return descriptor
+    recreated = _open_locked(path)
+    if recreated is None:
+        return descriptor
+    os.close(descriptor)
+    return recreated
 
 
 def _open_locked(path: Path) -> int | None:

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from cmkms.core.guard.custody import Custody, Holder
-from cmkms.core.guard.liveness_marker import LivenessMarker, Mark, state_digest
+from cmkms.core.guard.liveness_marker import LivenessMarker, Mark, marker_path, state_digest
 from cmkms.core.guard.roster_id import RosterId
 from tests.support.guard_records import FILE_ID, hrs, prevote, record
 
@@ -62,3 +62,35 @@ def test_marker_in_use_does_not_vouch_for_a_copy(tmp_path):
     with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
         marker.write(RECORD, 100.0)
         assert found(tmp_path) is None
+
+
+def test_deleted_marker_is_recreated_and_locked_by_a_later_write(tmp_path):
+    with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
+        marker.write(RECORD, 99.0)
+        marker_path(FILE_ID, tmp_path).unlink()
+        marker.write(RECORD, 100.0)
+        assert found(tmp_path) is None
+    assert found(tmp_path) == MARK
+
+
+def test_deleted_marker_is_not_recreated_without_a_write(tmp_path):
+    with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
+        marker.write(RECORD, 100.0)
+        marker_path(FILE_ID, tmp_path).unlink()
+    assert found(tmp_path) is None
+
+
+def test_recreated_marker_can_be_cleared(tmp_path):
+    with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
+        marker_path(FILE_ID, tmp_path).unlink()
+        marker.write(RECORD, 100.0)
+        marker.clear()
+    assert found(tmp_path) is None
+
+
+def test_deleted_marker_is_not_taken_from_a_copy(tmp_path):
+    with closing(LivenessMarker(FILE_ID, tmp_path)) as marker:
+        marker_path(FILE_ID, tmp_path).unlink()
+        with closing(LivenessMarker(FILE_ID, tmp_path)):
+            marker.write(RECORD, 100.0)
+    assert found(tmp_path) is None
