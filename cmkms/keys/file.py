@@ -15,6 +15,7 @@ from nacl.utils import random as random_bytes
 from cmkms.config.home import read_secret
 from cmkms.core.errors import SecretFileError
 from cmkms.core.files import create_durably
+from cmkms.core.json_text import read_json
 from cmkms.keys.amino_json import MAX_KEY_FILE_BYTES, decode_bare_key, decode_entry, parse_key_document
 from cmkms.keys.bech32 import bech32
 from cmkms.keys.ed25519 import GO_PRIVATE_BYTES
@@ -136,6 +137,27 @@ def sdk_pub_key(pub_key: bytes) -> dict[str, str]:
     """Return a public key in the format used by Cosmos SDK transactions."""
     value = base64.b64encode(pub_key).decode("ascii")
     return {"@type": f"/cosmos.crypto.{type_of(pub_key).name}.PubKey", "key": value}
+
+
+def parse_pub_key(text: str) -> bytes:
+    """Parse a public key in any form that `cmkms key show` prints: hex, either JSON object, or the base64 in those."""
+    with suppress(ValueError):
+        if text.lstrip().startswith("{"):
+            return _pub_key_in(read_json(text))
+        # No type's base64 has the length of another's hex.
+        is_hex = len(text) in {2 * kind.pub_key_bytes for kind in KEY_TYPES.values()}
+        pub_key = bytes.fromhex(text) if is_hex else base64.b64decode(text, validate=True)
+        type_of(pub_key)
+        return pub_key
+    raise ValueError("expected the validator's public key in hex, base64 or JSON, as printed by `cmkms key show`")
+
+
+def _pub_key_in(document: dict[str, object]) -> bytes:
+    pub_key = base64.b64decode(str(document.get("value") or document.get("key")), validate=True)
+    # A secp256k1 private key has the same fields, and the length of an Ed25519 public key.
+    if document not in (genesis_pub_key(pub_key), sdk_pub_key(pub_key)):
+        raise ValueError("not a public key")
+    return pub_key
 
 
 def generate_key(key_type: KeyType = ED25519) -> WholeKey:

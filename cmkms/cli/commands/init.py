@@ -30,6 +30,7 @@ from cmkms.config.writing import DEFAULT_ID, check_flags, render_sample, with_st
 from cmkms.core.errors import OperatorError
 from cmkms.core.files import create_durably
 from cmkms.core.votes.names import KeyId
+from cmkms.keys.file import parse_pub_key
 from cmkms.problems.actions import Action, current_platform
 from cmkms.replica.control.client import NotRunningError
 from cmkms.replica.control.requests import Reopen
@@ -121,10 +122,11 @@ def _init_by_hand(flags: Flags, home: Home, public_key: str, *, standalone: bool
 
 
 def _parse_public_key(text: str) -> bytes:
+    pub_key = parse_pub_key(text)
     try:
-        return ED25519.decode_element(bytes.fromhex(text))
+        return ED25519.decode_element(pub_key)
     except ValueError:
-        raise ValueError("expected the 64 hex digits that `cmkms key show` prints as public_key") from None
+        raise ValueError("expected an Ed25519 public key, as printed by `cmkms key show`") from None
 
 
 def _set_public_key(home: Home, name: str, key: bytes) -> None:

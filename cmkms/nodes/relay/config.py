@@ -4,8 +4,6 @@ The public key and the fingerprints have no defaults, because without them the r
 replica.
 """
 
-import base64
-import binascii
 import os
 import re
 from collections.abc import Mapping
@@ -41,7 +39,7 @@ from cmkms.config.syntax import (
     parse_validator_addr,
 )
 from cmkms.config.value_sources import EffectiveValue, Reader, RelayFlags, find_home, raise_problems, read_config_file
-from cmkms.keys.types import type_of
+from cmkms.keys.file import parse_pub_key
 
 _PIN: Final = re.compile(r"[0-9A-Fa-f]{64}")
 _NAME_DIGITS: Final = 8
@@ -78,7 +76,7 @@ def load_relay_config(flags: RelayFlags, environ: Mapping[str, str]) -> RelayCon
         home=home,
         node=reader.one(NODE, parse_validator_addr),
         listen=reader.one(LISTEN, parse_listen_addr),
-        pub_key=reader.one(PUB_KEY, _parse_pub_key),
+        pub_key=reader.one(PUB_KEY, parse_pub_key),
         replicas={},  # Filled in below, once duplicates have been ruled out.
         identity_file=_identity_file(home, reader),
         node_rpc=reader.one(NODE_RPC, parse_rpc),
@@ -142,12 +140,3 @@ def _parse_replica(text: str) -> tuple[str, bytes]:
     replica_id = prefix.partition("=")[0]
     name = parse_replica_id(replica_id) if replica_id else pin[:_NAME_DIGITS].lower()
     return name, bytes.fromhex(pin)
-
-
-def _parse_pub_key(text: str) -> bytes:
-    try:
-        key = base64.b64decode(text, validate=True)
-        type_of(key)
-    except binascii.Error, ValueError:
-        raise ValueError("expected the validator's public key in base64, as printed by `cmkms key show`") from None
-    return key

@@ -142,7 +142,7 @@ class TestKeyShares:
         assert "has a share of a different key" in operator.at_home(*again, "--shares", "--public-key", other).err
 
     def test_malformed_public_key_is_refused(self, operator):
-        assert "expected the 64 hex digits" in operator.init("--shares", "--public-key", "ab").err
+        assert "expected the validator's public key" in operator.init("--shares", "--public-key", "ab").err
 
     def test_home_that_was_created_without_shares_can_still_join_with_one(self, operator):
         operator.init()

@@ -44,7 +44,7 @@ def test_missing_settings_are_reported(tmp_path, missing):
         ({"replica": ("abc",)}, "expected 64 hex digits, which `cmkms identity show` prints after the #"),
         ({"replica": (PINS[0], PINS[0])}, "two replicas have the identity"),
         ({"replica": (f"a#{PINS[0]}", f"a#{PINS[1]}")}, "two replicas have the name a"),
-        ({"pub_key": "c2hvcnQ="}, "expected the validator's public key in base64"),
+        ({"pub_key": "c2hvcnQ="}, "expected the validator's public key in hex, base64 or JSON"),
         ({"listen": "10.0.0.20:0"}, "port 0 selects a random port"),
         ({"node": "tcp://127.0.0.1:26659", "listen": ":26659"}, "is the node's own address"),
     ],
