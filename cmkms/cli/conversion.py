@@ -1,8 +1,8 @@
 """Pass the most common kinds of argument to a command without importing pydantic.
 
 Typer builds a pydantic validator for every parameter, even for one that was not given and for `--help`, and has no
-setting against that. Importing pydantic takes longer than a short command's own work. Values that need no parsing
-therefore bypass the validator. Typer still handles all others, and so reports every error.
+setting against that. Importing pydantic takes longer than a short command's own work. Values that need no parsing,
+or have a parser of their own, therefore bypass the validator. Typer still handles all others, and their errors.
 """
 
 from enum import StrEnum
@@ -19,6 +19,8 @@ class _Conversion:
         kind = param.type_descriptor.annotation
         if value is None:
             return None
+        if (parser := param.type_descriptor.parameter_info.parser) is not None:
+            return parser(value)
         # Anything on the command line is a string, so a number here is the parameter's default.
         if type(value) is kind and kind in _PLAIN_TYPES:
             return value
@@ -39,6 +41,5 @@ def convert_without_pydantic(command: Any) -> None:
 def _converting_parameters(command: Any, ctx: Any) -> list[Any]:
     parameters: list[Any] = type(command).get_params(command, ctx)
     for parameter in parameters:
-        if parameter.type_descriptor.parameter_info.parser is None:
-            parameter.get_runtime_param = _Conversion
+        parameter.get_runtime_param = _Conversion
     return parameters

@@ -10,6 +10,7 @@ from msgspec import Struct, convert
 from msgspec.structs import fields
 
 from cmkms.config.settings import CHAIN_SETTINGS, HOME, NODE_SETTINGS, RELAY_HOME, RELAY_SETTINGS, Kind, Setting
+from cmkms.config.syntax import parse_duration
 from cmkms.config.value_sources import Flags, RelayFlags, shown
 from cmkms.core.errors import ConfigError
 
@@ -31,6 +32,21 @@ def flag(form: str, meaning: str, **more: Any) -> Any:
     return typer.Option(*names, metavar=" ".join(words[len(names) :]) or None, help=meaning, **more)
 
 
+def duration_flag(names: str, meaning: str, *, minimum: float = 0) -> Any:
+    """Return an option that takes a duration such as `15s` or `15`, and passes it to the command in seconds."""
+
+    def parse(value: str | float) -> float:
+        try:
+            seconds = parse_duration(str(value))  # Typer also passes the default, which is a number.
+        except ValueError as error:
+            raise typer.BadParameter(str(error)) from None
+        if seconds < minimum:
+            raise typer.BadParameter(f"expected at least {minimum:g}s")
+        return seconds
+
+    return flag(f"{names} DURATION", meaning, parser=parse)
+
+
 def argument(form: str, meaning: str, **more: Any) -> Any:
     """Return a Typer argument for use in `Annotated`. `form` is its metavar, such as `ID...`."""
     return typer.Argument(metavar=form, help=meaning, **more)
@@ -43,7 +59,7 @@ OnlyChain = Annotated[str | None, argument("[CHAIN]", "Chain ID. Optional if the
 MaybeChain = Annotated[str | None, argument("[CHAIN]", "Chain ID. Default: every chain.")]
 ConfirmChain = Annotated[str | None, flag("--confirm CHAIN", "Confirm without prompting, by repeating the chain ID.")]
 Yes = Annotated[bool, flag("--yes", "Do not prompt for confirmation.")]
-Timeout = Annotated[float, flag("--timeout SECONDS", "Time limit for the whole command, not counting prompts.", min=0)]
+Timeout = Annotated[float, duration_flag("--timeout", "Time limit for the whole command, not counting prompts.")]
 StatusAddr = Annotated[
     str | None, flag("--http-addr HOST:PORT", "Query the replica at this address instead of the local one.")
 ]

@@ -26,6 +26,7 @@ class Kind(Enum):
     """The TOML type of a setting. Each value describes the type in error messages."""
 
     TEXT = "a quoted string"
+    DURATION = "a number of seconds or a quoted duration"
     LIST = "a string or an array of strings"
     SWITCH = "true or false, without quotes"
 
@@ -96,7 +97,8 @@ DEFAULT_TTL: Final = Setting(
     "extended automatically on slow links.",
     "1s",
     "400ms",
-    metavar="TIME",
+    kind=Kind.DURATION,
+    metavar="DURATION",
     hint="Minimum leader lease, such as 400ms or 1s.",
 )
 PEER: Final = Setting(
@@ -330,6 +332,7 @@ RENEW: Final = Setting(
     "`never`. Use the same value on all replicas.",
     "30m",
     "24h",
+    kind=Kind.DURATION,
 )
 RECOVERY: Final = Setting(
     "recovery",
@@ -389,7 +392,7 @@ LISTEN: Final = Setting(
 )
 PUB_KEY: Final = Setting(
     "pub_key",
-    "The validator's public key in base64, as printed by `cmkms key show`. The relay forwards only signatures by "
+    "The validator's public key, in any form that `cmkms key show` prints. The relay forwards only signatures by "
     "this key or by a successor from a key rotation.",
     "KEY",
     metavar="KEY",

@@ -318,6 +318,8 @@ def _from_table(setting: Setting, table: Mapping[str, object], where: str, sourc
             return Given((text,), source, label)
         case Kind.LIST, list() as items if all(isinstance(item, str) for item in cast("list[object]", items)):
             return Given(split_list(cast("list[str]", items)), source, label)
+        case Kind.DURATION, int() | float() as seconds if not isinstance(seconds, bool):
+            return Given((str(seconds),), source, label)
         case Kind.SWITCH, bool() as switch:
             return Given((str(switch).lower(),), source, label)
         case _:
@@ -402,7 +404,7 @@ def shown(text: str) -> str:
 
 def show_toml(setting: Setting, texts: tuple[str, ...]) -> str:
     match setting.kind:
-        case Kind.TEXT:
+        case Kind.TEXT | Kind.DURATION:
             return toml_string(texts[0])
         case Kind.LIST:
             return f"[{', '.join(toml_string(text) for text in texts)}]"

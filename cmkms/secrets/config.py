@@ -2,7 +2,7 @@
 
 For example:
 
-    renew_seconds = 86400               # resharing interval; default 600 (120 on Sepolia, 60 on chain 31337)
+    renew_seconds = "24h"               # or 86400; default 600 (120 on Sepolia, 60 on chain 31337)
     trusted_proxies = ["10.0.0.0/8"]    # proxies whose X-Forwarded-For header is trusted
     recovery = "..."                    # one recovery key in place of each server's own, or "none" for no backup
 
@@ -38,6 +38,7 @@ from msgspec import Struct
 from nacl.signing import SigningKey
 from pydantic import AfterValidator, BeforeValidator, Field, IPvAnyNetwork
 
+from cmkms.config.syntax import parse_duration
 from cmkms.core.errors import ConfigError
 from cmkms.secrets.claims import GOOGLE_ISSUER, GOOGLE_OWNER_CLAIMS
 from cmkms.secrets.encoding import digest_of, from_hex
@@ -119,8 +120,12 @@ def _none_if_declined(recovery: object) -> object:
     return None if recovery == NO_RECOVERY else recovery
 
 
+def _in_seconds(duration: object) -> object:
+    return round(parse_duration(duration)) if isinstance(duration, str) else duration
+
+
 class _File(Table):
-    renew_seconds: int = Field(0, ge=10, le=366 * 86400)
+    renew_seconds: Annotated[int, BeforeValidator(_in_seconds)] = Field(0, ge=10, le=366 * 86400)
     trusted_proxies: tuple[IPvAnyNetwork, ...] = ()
     recovery: Annotated[_RecoveryKey | None, BeforeValidator(_none_if_declined)] = b""
     developers: dict[str, PublicKey] = Field(default_factory=dict)

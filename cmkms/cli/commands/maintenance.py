@@ -4,9 +4,8 @@ from typing import Annotated
 
 import typer
 
-from cmkms.cli.options import HomeDir, flag, parse_given
+from cmkms.cli.options import HomeDir, duration_flag
 from cmkms.cli.replica_client import ReplicaClient
-from cmkms.config.syntax import parse_duration
 from cmkms.core.errors import OperatorError
 from cmkms.monitoring.times import to_minute
 from cmkms.replica.control.requests import (
@@ -18,7 +17,7 @@ app = typer.Typer()
 
 @app.command()
 def on(
-    seconds: Annotated[str, flag("--for DURATION", "Length of the window, up to 24h.")] = "1h",
+    seconds: Annotated[float, duration_flag("--for", "Length of the window, up to 24h.")] = 3600,
     home: HomeDir = None,
 ) -> None:
     """Start a maintenance window for the whole cluster.
@@ -26,7 +25,7 @@ def on(
     You can run this on any replica. Warnings about missing replicas are silenced, but critical alerts still fire, for
     example if signing stops.
     """
-    window_seconds = int(parse_given("--for", seconds, parse_duration))
+    window_seconds = int(seconds)
     if not window_seconds:
         raise OperatorError("--for: expected at least 1s; to end a maintenance window, run `cmkms maintenance off`")
     until = ReplicaClient(home).call(AnnounceMaintenance(seconds=window_seconds)).until

@@ -13,6 +13,7 @@ READ = [
     (syntax.parse_ttl, "400ms", 0.4),
     (syntax.parse_ttl, "1m30s", 90.0),
     (syntax.parse_ttl, ".5s", 0.5),
+    (syntax.parse_ttl, "1", 1.0),
     (syntax.parse_host_port, "10.0.0.10:9430", HostPort("10.0.0.10", 9430)),
     (syntax.parse_host_port, "my_service:65535", HostPort("my_service", 65535)),
     (syntax.parse_host_port, "[0:0:0:0:0:0:0:1]:9430", HostPort("::1", 9430)),
@@ -31,7 +32,7 @@ READ = [
 ]
 
 REFUSED = [
-    (syntax.parse_ttl, ["", "1", "1 hour", "-1s", "0s", "49.999ms", "10m0.001s"]),
+    (syntax.parse_ttl, ["", "50", "1 hour", "-1s", "0s", "49.999ms", "10m0.001s"]),
     (syntax.parse_host_port, ["", "host", "host:", "host:+1", "host:65536", "host:٣", "host:0", ":9430", "::1:9430"]),
     (syntax.parse_host_port, ["[10.0.0.1]:9430", "10.0.0.256:9430", "a b:9430", "a..b:9430", "a" * 254 + ":9430"]),
     (syntax.parse_peer, ["", "10.0.0.10:9430", "no de=a:1", "node-0=:9430", "n=a:1#", f"n=a:1#{PIN}#{PIN}"]),

@@ -56,6 +56,12 @@ def test_byte_order_mark_is_accepted(tmp_path):
     assert read_service(tmp_path / "kms.toml", DEV_CHAIN).interval == 77
 
 
+@pytest.mark.parametrize("value", ["90", '"90"', '"1m30s"'])
+def test_renewal_interval_is_a_number_or_a_duration(tmp_path, value):
+    (tmp_path / "kms.toml").write_text(f"renew_seconds = {value}")
+    assert read_service(tmp_path / "kms.toml", DEV_CHAIN).interval == 90
+
+
 def release(app, digest, more=""):
     return f'[[release]]\napp_id = "{app}"\nimage_digest = "{digest}"\n{more}\n'
 

@@ -33,7 +33,7 @@ from cmkms.cli.commands.cluster.verdicts import held_chains, print_verdicts
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.migration.sources import find_chains
 from cmkms.cli.open_chains import saved_config
-from cmkms.cli.options import HomeDir, argument, flag
+from cmkms.cli.options import HomeDir, argument, duration_flag, flag
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import EXIT_FAILED, printable
 from cmkms.cli.terminal import confirm as ask_operator
@@ -91,9 +91,7 @@ def activate(
     ] = None,
     seconds: Annotated[
         float | None,
-        flag(
-            "--timeout SECONDS", "Time limit, not counting prompts. Default: 60, or 3600 for a guided cutover.", min=0
-        ),
+        duration_flag("--timeout", "Time limit, not counting prompts. Default: 60s, or 1h for a guided cutover."),
     ] = None,
 ) -> None:
     """Activate a new cluster so that it starts signing.

@@ -18,7 +18,7 @@ from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
 from cmkms.cli.commands.secrets.key_servers import KeyServers, setting
-from cmkms.cli.options import argument, flag, takes
+from cmkms.cli.options import argument, duration_flag, flag, takes
 from cmkms.cli.terminal import printable
 from cmkms.config.files import read_text_file
 from cmkms.core.errors import CmkmsError, OperatorError
@@ -108,7 +108,7 @@ def run_(
 def watch(
     application: _Application,
     program: Annotated[list[str], argument("PROGRAM [ARG]...", "Program to run after each change.")],
-    seconds: Annotated[int, flag("--every SECONDS", "Polling interval.", min=5)] = 60,
+    seconds: Annotated[float, duration_flag("--every", "Polling interval.", minimum=5)] = 60,
 ) -> None:
     """Run a program whenever the secrets change.
 

@@ -17,7 +17,7 @@ from typer.core import TyperGroup
 
 from cmkms.cli.commands.secrets.key_servers import CaFile, KeyServers, setting
 from cmkms.cli.commands.secrets.recovery_key import provide_recovery_key
-from cmkms.cli.options import Output, OutputFormat, argument, flag, takes
+from cmkms.cli.options import Output, OutputFormat, argument, duration_flag, flag, takes
 from cmkms.cli.terminal import EXIT_FAILED, print_findings, print_json, printable
 from cmkms.config.home import Home
 from cmkms.core.errors import CmkmsError, ConfigError
@@ -263,9 +263,7 @@ def entry(
 
 @kms_server.command()
 @takes(KeyServers, without=("url",))
-def wait(
-    servers: KeyServers, timeout: Annotated[int, flag("--timeout SECONDS", "Timeout in seconds.", min=0)] = 900
-) -> None:
+def wait(servers: KeyServers, timeout: Annotated[float, duration_flag("--timeout", "Time limit.")] = 900) -> None:
     """Wait until everything in the file is in effect on every key server.
 
     Each server must also have a current share and the same publications. A client's copy, which lists only the key
