@@ -1,4 +1,4 @@
-"""Fetch a replica's status over HTTP, and tell a replica that is busy from one that is not there."""
+"""Fetch a replica's or a relay's status over HTTP, and tell one that is busy from one that is not there."""
 
 import time
 from http import HTTPStatus
@@ -23,23 +23,23 @@ class _ClosedError(UnavailableError):
     """The server closed the connection before it had responded."""
 
 
-def get_status(url: str, seconds: float) -> str:
+def get_status(url: str, seconds: float, service: str = "replica") -> str:
     """Return the document at `url`, without using a proxy or following a redirect. Raises `UnavailableError`.
 
-    As on the control socket, `seconds` can shorten the usual timeout.
+    As on the control socket, `seconds` can shorten the usual timeout. Errors refer to the server as `service`.
     """
     deadline = time.monotonic() + min(seconds, client.TIMEOUT_SECONDS)
     attempts = 0
     while True:
         attempts += 1
         try:
-            return _request(url, deadline)
+            return _request(url, deadline, service)
         except _ClosedError:
             if attempts == _ATTEMPTS or time.monotonic() >= deadline:
                 raise
 
 
-def _request(url: str, deadline: float) -> str:
+def _request(url: str, deadline: float, service: str) -> str:
     failure = f"cannot get the status from {url}"
     seconds = max(deadline - time.monotonic(), 0.001)
     timeout = urllib3.Timeout(connect=min(seconds, _CONNECT_SECONDS), read=seconds)
@@ -57,14 +57,16 @@ def _request(url: str, deadline: float) -> str:
         raise UnavailableError(f"{failure}: {error}") from None
     except ReadTimeoutError, TimeoutError:
         raise UnavailableError(
-            f"{failure}: it accepted the connection but did not respond in time, so the replica is overloaded or hung"
+            f"{failure}: it accepted the connection but did not respond in time, so the {service} is overloaded or hung"
         ) from None
     except HTTPError as error:
         cause = http.cause_of(error)
         is_cut_short = any(isinstance(chained, IncompleteRead) for chained in causes(error))
         if is_cut_short or isinstance(cause, ConnectionResetError | BrokenPipeError):
             raise _ClosedError(
-                f"{failure}: it closed the connection without a complete response, as a replica does if it has too "
-                "many clients; try again"
+                f"{failure}: it closed the connection without a complete response, as a {service} does if it has "
+                "too many clients; try again"
             ) from None
-        raise UnavailableError(f"{failure}: {http.describe(cause)}; check that a replica is listening there") from None
+        raise UnavailableError(
+            f"{failure}: {http.describe(cause)}; check that a {service} is listening there"
+        ) from None

@@ -9,6 +9,7 @@ import typer
 from msgspec.structs import asdict
 
 from cmkms.cli.options import Output, OutputFormat, flag, parse_given, takes_settings
+from cmkms.cli.relay_home import find_relay_home
 from cmkms.cli.replica_client import status_after_election
 from cmkms.cli.terminal import print_findings, print_json
 from cmkms.common.hardening import harden_process
@@ -26,6 +27,7 @@ from cmkms.replica.control.client import NoReplyError, NotRunningError
 from cmkms.replica.home.key_lifecycle import stored_key_in_use
 from cmkms.replica.home.key_loading import LoadedKey
 from cmkms.replica.home.stored_members import stored_members
+lazy from cmkms.cli.relay_report import diagnose_relay
 
 app = typer.Typer()
 
@@ -82,9 +84,13 @@ def doctor(
     """Diagnose problems with this host and replica, and suggest fixes.
 
     Checks the home directory, keys, disk, clock, ports, peers and nodes. It changes nothing, and works whether or not
-    the replica is running. Exits with 0 if there are no errors, even if there are warnings.
+    the replica is running. Exits with 0 if there are no errors, even if there are warnings. On a host that has only a
+    relay, checks the relay instead.
     """
     harden_process()
+    if relay_home := find_relay_home(flags.home, flags.http_addr):
+        print_findings(diagnose_relay(relay_home), output)
+        return
     config = load_running_config(flags, os.environ)
     print_findings(_diagnose(config, rpc), output)
 

@@ -3,13 +3,15 @@
 import sys
 import time
 from contextlib import suppress
+from functools import partial
 from itertools import groupby
 from typing import Annotated, Final
 
 import typer
 from msgspec.structs import asdict
 
-from cmkms.cli.options import HomeDir, MaybeChain, Output, OutputFormat, StatusAddr, argument, flag
+from cmkms.cli.options import HomeDir, MaybeChain, Output, OutputFormat, StatusAddr, argument, duration_flag, flag
+from cmkms.cli.relay_home import find_relay_home
 from cmkms.cli.replica_client import fetch_status, home_at, status_after_election
 from cmkms.cli.status_screen import COLORS, print_status
 from cmkms.cli.terminal import EXIT_FAILED, print_json, printable
@@ -23,6 +25,7 @@ from cmkms.monitoring.summaries import name_some
 from cmkms.monitoring.times import to_second
 from cmkms.monitoring.verdict import Outcome
 from cmkms.problems.manual import plain, search
+lazy from cmkms.cli.relay_report import check_relay, show_relay
 
 EXIT_DANGER: Final = 3
 """Exit code of `--check` when another signer is, or may be, using the key."""
@@ -40,7 +43,7 @@ def status(
     home: HomeDir = None,
     http_addr: StatusAddr = None,
     output: Output = OutputFormat.TEXT,
-    watch: Annotated[float | None, flag("--watch, -w SECONDS", "Refresh every SECONDS.", min=0.2)] = None,
+    watch: Annotated[float | None, duration_flag("--watch, -w", "Refresh at this interval.", minimum=0.2)] = None,
     check: Annotated[
         bool,
         flag(
@@ -53,22 +56,30 @@ def status(
     """Show cluster health and how to fix any problems.
 
     Reports whether the cluster can sign, any missed blocks and their causes, the state of each replica, the leader and
-    the last signed height. Queries the local replica, or the one at --http-addr.
+    the last signed height. Queries the local replica, or the one at --http-addr. On a host that has only a relay, shows
+    the relay's connections, and --check requires one to the node and one to a replica.
     """
     if check and watch is not None:
         raise OperatorError(
             "--check and --watch are mutually exclusive; to wait until the cluster can sign, use `cmkms cluster wait`"
         )
+    relay_home = find_relay_home(home, http_addr)
+    if relay_home is None:
+        run_check = partial(_check, chain, home, http_addr)
+        show = partial(_show, chain, home, http_addr, output)
+    else:
+        run_check = partial(check_relay, relay_home)
+        show = partial(show_relay, relay_home, output)
     if check:
-        _check(chain, home, http_addr)
+        run_check()
         return
     if watch is None:
-        _show(chain, home, http_addr, output)
+        show("")
         return
     with suppress(KeyboardInterrupt):
         while True:
             try:
-                _show(chain, home, http_addr, output, clear=sys.stdout.isatty())
+                show(_CLEAR_SCREEN if sys.stdout.isatty() else "")
             except UnavailableError as error:
                 typer.echo(printable(error), err=True)
             time.sleep(watch)
@@ -87,15 +98,13 @@ def _check(chain_id: str | None, home: str | None, http_addr: str | None) -> Non
     print_can_sign(snapshot)
 
 
-def _show(
-    chain: str | None, home: str | None, http_addr: str | None, output: OutputFormat, *, clear: bool = False
-) -> None:
+def _show(chain: str | None, home: str | None, http_addr: str | None, output: OutputFormat, prefix: str) -> None:
     snapshot, text = fetch_status(home, http_addr)
     snapshot = snapshot.only(chain)
     if output is OutputFormat.JSON:
         typer.echo(text if chain is None else status_json(snapshot))
     else:
-        typer.echo(_CLEAR_SCREEN if clear else "", nl=False)
+        typer.echo(prefix, nl=False)
         print_status(snapshot)
 
 
