@@ -14,13 +14,13 @@ from pathlib import Path
 _APPLIED = "Environment EnvironmentFile ExecStart User"
 # Supervision and sandboxing, which the tests in tests/deploy/ansible exercise under a real systemd.
 _LEFT_TO_SYSTEMD = """
-After AmbientCapabilities CapabilityBoundingSet Description Group KeyringMode LimitCORE LimitNOFILE LockPersonality
-MemoryDenyWriteExecute MemorySwapMax NoNewPrivileges NotifyAccess OOMScoreAdjust PrivateDevices PrivateTmp PrivateUsers
-ProtectClock ProtectControlGroups ProtectHome ProtectHostname ProtectKernelLogs ProtectKernelModules
-ProtectKernelTunables ProtectProc ProtectSystem ReadWritePaths RemoveIPC Restart RestartPreventExitStatus RestartSec
-RestrictAddressFamilies RestrictNamespaces RestrictRealtime RestrictSUIDSGID StartLimitIntervalSec StateDirectory
-StateDirectoryMode SystemCallArchitectures SystemCallErrorNumber SystemCallFilter TimeoutStartSec TimeoutStopSec Type
-UMask WantedBy Wants WatchdogSec WatchdogSignal
+After AmbientCapabilities CapabilityBoundingSet Description ExecStartPre Group KeyringMode LimitCORE LimitNOFILE
+LockPersonality MemoryDenyWriteExecute MemorySwapMax NoNewPrivileges NotifyAccess OOMScoreAdjust PrivateDevices
+PrivateTmp PrivateUsers ProtectClock ProtectControlGroups ProtectHome ProtectHostname ProtectKernelLogs
+ProtectKernelModules ProtectKernelTunables ProtectProc ProtectSystem ReadWritePaths RemoveIPC Restart
+RestartPreventExitStatus RestartSec RestrictAddressFamilies RestrictNamespaces RestrictRealtime RestrictSUIDSGID
+StartLimitIntervalSec StateDirectory StateDirectoryMode SystemCallArchitectures SystemCallErrorNumber SystemCallFilter
+TimeoutStartSec TimeoutStopSec Type UMask WantedBy Wants WatchdogSec WatchdogSignal
 """
 UNIT_SETTINGS = (*_APPLIED.split(), *_LEFT_TO_SYSTEMD.split())
 
