@@ -1,4 +1,4 @@
-# Development tasks; run `make` to list them. Only test-all installs system packages; the others use $(VENV).
+# Run `make` to list the tasks. Only install and test-all change the system; the others use $(VENV).
 # There are two stamp files: the demo needs only the runtime dependencies, and developers get the rest on top.
 
 VENV ?= .venv
@@ -60,6 +60,13 @@ SIM_GIVEN = $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) $(if $(
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .SUFFIXES:
+
+##@ Installation
+
+# This does not use $(VENV), in which `sudo make install` would leave files that belong to root.
+.PHONY: install
+install: ## install the current commit in /opt/cmkms or, without root, in ~/.local/cmkms (INSTALL_ARGS go to install.sh)
+	@PYTHON="$(PYTHON)" release/install_checkout.sh $(INSTALL_ARGS)
 
 ##@ Demos
 

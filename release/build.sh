@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Build the release artifacts for the current commit into the directory OUT. The build is reproducible.
 # usage: release/build.sh PYTHON OUT, where PYTHON is the absolute path of a Python with requirements/dev.txt installed
+#        release/build.sh PYTHON OUT --unpacked, to build only the archive's contents, which takes requirements/build.txt
 set -Eeuo pipefail
 trap 'echo "release/build.sh: line $LINENO failed (exit code $?) and nothing was built; run the same command again" >&2' ERR
 umask 022
 cd "$(dirname "$0")/.."
 
-python=$1 out=$2
+python=$1 out=$2 form=${3:-}
 python_version=3.15
 # Narrowing this gives a smaller archive that builds faster, for hosts whose architecture is known.
 processors=${PROCESSORS:-x86_64 aarch64}
@@ -69,13 +70,17 @@ pip wheel --no-cache-dir --no-deps --require-hashes --no-binary pysyncobj --no-b
 sed -nE 's/^([^ ]+)==[^ ]+ (; platform_machine != [^ ]+).*/\1 \2/p' "$work/fetched.txt" | while read -r name marker; do
     sed -i -E "s/^${name//-/_}==[^ ]+/& $marker/" "$archive/requirements.txt"
 done
+cp -r "$work/source"/{release/install.sh,configs,docs,README.md,LICENSE} "$archive"
+if [ "$form" = --unpacked ]; then
+    mv -T "$archive" "$out"
+    exit
+fi
+
 for processor in $processors; do
     "$python" -m uv pip install --quiet --dry-run --no-config --no-index --find-links "$archive/wheels" \
         --require-hashes --target "$work/target" --python-version $python_version \
         --python-platform "$processor-manylinux_2_28" -r "$archive/requirements.txt"
 done
-
-cp -r "$work/source"/{release/install.sh,configs,docs,README.md,LICENSE} "$archive"
 
 # The Debian package has the same contents as the archive in a different layout, and also runs install.sh.
 package=$work/package

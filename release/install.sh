@@ -3,8 +3,13 @@
 #
 #   install.sh            As root: install /opt/cmkms, the cmkms command and the cmkms service. If /var/lib/cmkms holds a
 #                         home that has never run, start its replica. If it is empty, copy a home there and run this again.
-#   install.sh --upgrade  Also restart this host's replica or key server, provided that all the others are healthy, and
-#                         wait until the cluster is healthy again.
+#   install.sh --join INVITATION OPTIONS...
+#                         Also create that home with `cmkms init --join INVITATION OPTIONS...`, and start its replica.
+#   install.sh --service HOME
+#                         As root: install the cmkms service for an existing home such as ~/.cmkms, to run as its owner.
+#                         Start the replica, unless it has been activated.
+#   install.sh --upgrade  As root: install, and restart this host's replica or key server, provided that all the others
+#                         are healthy. Then wait until the cluster is healthy again.
 #   install.sh --relay USER OPTIONS...
 #                         As root, on the host of a node that runs as USER: install the cmkms-relay service with the given
 #                         `cmkms relay` options (docs/INSTALL.md). Without USER, upgrade and restart the existing relay.
@@ -12,14 +17,17 @@
 #                         As root: install the kms-server service, a key server for application secrets (docs/secrets),
 #                         print its entry for the shared configuration file, and create its recovery key if it has none.
 #   install.sh DIR        As any user: install only the program, as DIR/bin/cmkms.
+#
+# Every installation has a copy of this script, such as /opt/cmkms/install.sh, which works without the archive.
 set -eu
 umask 022
 
-here=$(cd "$(dirname "$0")" && pwd)
+here=$(dirname "$(realpath "$0")")
 version=$(basename "$here"/wheels/cmkms-*.whl -py3-none-any.whl)
 version=${version#cmkms-}
 program=/opt/cmkms
 home=/var/lib/cmkms
+owner=cmkms
 relay=/var/lib/cmkms-relay
 secrets=/var/lib/kms-server
 recovery=/var/lib/kms-server-recovery
@@ -28,6 +36,12 @@ settings=/etc/kms-server
 command=/usr/bin/cmkms
 # The Go CometKMS uses the same unit name.
 unit=/etc/systemd/system/cmkms.service
+# `install.sh --service` writes this, and the other forms then follow it to the replica.
+drop_in=$unit.d/home.conf
+if [ -r "$drop_in" ]; then
+    home=$(sed -n 's/^ExecStart=.* --home //p' "$drop_in")
+    owner=$(sed -n 's/^User=//p' "$drop_in")
+fi
 
 fail() {
     printf 'install.sh: %s\n' "$1" >&2
@@ -42,25 +56,41 @@ find_python() {
     fail "needs Python 3.15 with its venv module, so nothing was changed. To install it, see $here/docs/INSTALL.md#python"
 }
 
+# Print the hash of our own wheel. The other entries depend on the architectures that a release was built for.
+build_of() { sed -n '/^cmkms==/{n;p;}' "$1/requirements.txt"; }
+
+# Keep what this script needs, so that the installation can add a service or repair itself without the archive.
+keep_release() {
+    kept=$1/release
+    [ "$(realpath -m "$kept")" != "$here" ] || return 0
+    rm -rf "$kept"
+    mkdir -p "$kept/configs"
+    cp -R "$here/install.sh" "$here/requirements.txt" "$here/wheels" "$here/docs" "$kept"
+    find "$here/configs" -maxdepth 1 -name '*.service' -exec cp -t "$kept/configs" {} +
+    chmod -R a+rX "$kept"
+    ln -sfn release/install.sh "$1/install.sh"
+}
+
 # requirements.txt is copied last, so its presence marks a complete installation, unless the system's Python has changed.
 # A replica may be running from this directory.
 install_program() {
     if [ -e "$1/requirements.txt" ] && "$1/bin/cmkms" version >/dev/null 2>&1; then
-        cmp -s "$here/requirements.txt" "$1/requirements.txt" ||
+        [ "$(build_of "$here")" = "$(build_of "$1")" ] ||
             fail "$1 contains a different build of $version; remove it first, provided that no replica is running from it"
         return
     fi
-    [ "$(realpath -m "$1")" != "$(realpath "$here")" ] ||
+    [ "$(realpath -m "$1")" != "$here" ] ||
         fail "the program would be installed in $1, where the archive is unpacked; move that directory and try again"
     find_python
-    # Keep the directory after a Python upgrade, because a running replica still loads modules from it.
-    [ ! -e "$1/lib/python3.15" ] || rm -rf "$1"
+    # Keep the modules of an earlier Python, because a running replica may still load them.
+    rm -rf "$1/requirements.txt" "$1/lib/python3.15"
     # venv would keep the links to a Python that has been removed.
     rm -f "$1"/bin/python*
     "$python" -I -m venv "$1"
     "$1/bin/python" -I -m pip --isolated --disable-pip-version-check install --quiet --no-index --only-binary :all: \
         --require-hashes --find-links "$here/wheels" -r "$here/requirements.txt"
     "$1/bin/cmkms" version
+    keep_release "$1"
     cp "$here/requirements.txt" "$1"
 }
 
@@ -83,9 +113,34 @@ turn_link() {
     mv -T "$2.new" "$2"
 }
 
+# Make this release the current one in /opt. If it came from an installation without root, point that installation's link
+# at /opt as well, so that its owner's command follows every upgrade. A replica that runs from there keeps its files.
+select_release() {
+    turn_link "$program-$version" "$program"
+    origin=${here%-"$version"/release}
+    if [ -L "$origin" ] && [ "$(realpath "$origin")" != "$(realpath "$program")" ]; then
+        turn_link "$program" "$origin"
+    fi
+}
+
+link_command() {
+    # On some systems /usr is read-only, except for /usr/local.
+    ln -s "$program/bin/cmkms" "$command" 2>/dev/null || [ -e "$command" ] ||
+        ln -s "$program/bin/cmkms" /usr/local/bin/cmkms 2>/dev/null || true
+    for found in "$command" /usr/local/bin/cmkms; do
+        [ ! -e "$found" ] || [ "$(readlink "$found")" = "$program/bin/cmkms" ] ||
+            echo "$found is a different program and was left in place; cmkms is at $program/bin/cmkms"
+    done
+}
+
+as_replica() { runuser -u "$owner" -- "$program/bin/cmkms" "$@"; }
+
+# Once a replica has been activated, the operator may have stopped it because the key now signs elsewhere.
+is_member() { [ -n "$(ls -A "$home/priv/born" 2>/dev/null)" ]; }
+
 # A new replica is inactive, so it must not compete with another signer for the node. Port 9440 belongs to the relay.
 displacement_warning() {
-    nodes=$(runuser -u cmkms -- "$program/bin/cmkms" config show --home "$home" 2>/dev/null | grep -E '(^| )validator_addr ' |
+    nodes=$(as_replica config show --home "$home" 2>/dev/null | grep -E '(^| )validator_addr ' |
         grep -oE '(tcp|noise|unix)://[^", ]+' | grep -v ':9440$' | paste -sd ' ' -)
     [ -z "$nodes" ] || printf '%s\n' "Warning: do not run this replica while another signer serves the node at $nodes." \
         "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss blocks." \
@@ -95,7 +150,7 @@ displacement_warning() {
 
 # This uses the installed release, which is the one that the replica runs, both before the upgrade and after it.
 all_well() {
-    runuser -u cmkms -- "$program/bin/cmkms" cluster wait --home "$home" --all --skip-inactive --timeout "$1"
+    as_replica cluster wait --home "$home" --all --skip-inactive --timeout "$1"
 }
 
 # Run a `kms-server` command of the new release, with the service's settings.
@@ -110,24 +165,77 @@ key_server() (
 install_unit() {
     if [ -e "$here/configs/$1.service" ]; then
         install -D -m 0644 "$here/configs/$1.service" "/usr/local/lib/systemd/system/$1.service"
-        # On some systems /usr is read-only, except for /usr/local.
-        ln -s "$program/bin/cmkms" "$command" 2>/dev/null || [ -e "$command" ] ||
-            ln -s "$program/bin/cmkms" /usr/local/bin/cmkms 2>/dev/null || true
-        for found in "$command" /usr/local/bin/cmkms; do
-            [ ! -e "$found" ] || [ "$(readlink "$found")" = "$program/bin/cmkms" ] ||
-                echo "$found is a different program and was left in place; cmkms is at $program/bin/cmkms"
-        done
+        link_command
     fi
     if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 }
 
-make_service() {
+make_account() {
     getent passwd cmkms >/dev/null ||
         useradd --system --user-group --home-dir "$home" --no-create-home --shell /usr/sbin/nologin cmkms
     install -d -o cmkms -g cmkms -m 0700 "$home"
     # If root copied the home here, hand it over to the service user.
     if [ "$(stat -c %u "$home/config.toml" 2>/dev/null)" = 0 ]; then chown -R cmkms:cmkms "$home"; fi
+}
+
+make_service() {
+    [ -e "$drop_in" ] || make_account
     install_unit cmkms
+}
+
+# Set `home` and `owner` for `install.sh --service`, unless the service could not or must not run that home.
+choose_home() {
+    [ -e "$1/config.toml" ] || fail "--service $1: there is no config.toml; specify the home that \`cmkms init\` created"
+    chosen=$(realpath "$1")
+    case $chosen in
+    *[!A-Za-z0-9/._+@-]*) fail "--service $1: a unit cannot name this path; use only letters, digits and /._+@-" ;;
+    /tmp/* | /var/tmp/*) fail "--service $1: the service cannot see temporary directories; move the home" ;;
+    esac
+    [ "$chosen" = "$home" ] || [ ! -e "$home/config.toml" ] ||
+        fail "the cmkms service belongs to the replica in $home, so nothing was changed"
+    home=$chosen
+    owner=$(stat -c %U "$home")
+}
+
+# The bundled unit hides all home directories. This replica can read its user's files, but write only to its own home.
+# The "-" lets cmkms report a home that has been deleted, where systemd would retry forever.
+write_drop_in() {
+    mkdir -p "$unit.d"
+    cat >"$drop_in.new" <<END
+# Written by install.sh --service. Use \`systemctl edit cmkms\` for local changes.
+[Service]
+User=$owner
+Group=
+ExecStart=
+ExecStart=$program/bin/cmkms start --home $home
+StateDirectory=
+ProtectHome=read-only
+ReadWritePaths=-$home
+END
+    mv "$drop_in.new" "$drop_in"
+}
+
+start_replica() {
+    if [ -d /run/systemd/system ]; then
+        systemctl enable --now --quiet cmkms
+        echo "The replica is running. To check it: sudo -u $owner cmkms status --home $home"
+    else
+        echo "systemd is not running. Start the replica as the $owner user: cmkms start --home $home"
+    fi
+}
+
+# The output of `cmkms init` has the operator's next step, so nothing is printed after it.
+join_cluster() {
+    starts=
+    if is_member; then
+        echo "The replica in $home is already a member, so it is not started or restarted."
+    elif [ -d /run/systemd/system ]; then
+        starts=yes
+    else
+        start_replica
+    fi
+    as_replica init --home "$home" --join "$@"
+    [ -z "$starts" ] || start_replica >/dev/null
 }
 
 # The relay runs as the node's user, which has access to the node's socket.
@@ -184,7 +292,7 @@ make_key_server() {
 }
 
 usage() {
-    fail "usage: install.sh [--upgrade | --relay USER OPTIONS... | --kms-server NUMBER URL | DIR]"
+    fail "usage: install.sh [--join INVITATION OPTIONS... | --service HOME | --upgrade | --relay USER OPTIONS... | --kms-server NUMBER URL | DIR]"
 }
 
 install_to_directory() {
@@ -194,12 +302,15 @@ install_to_directory() {
     install_program "$program-$version"
     [ "$program" != /opt/cmkms ] || protect_key_server
     turn_link "$program-$version" "$program"
+    [ "$program" != /opt/cmkms ] || link_command
 }
 
 # Check the arguments, and handle the forms that do not need root.
 case ${1:-} in
 "") [ $# = 0 ] || usage ;;
 --upgrade) [ $# = 1 ] || usage ;;
+--join) [ $# -ge 2 ] || usage ;;
+--service) [ $# = 2 ] || usage ;;
 --relay) ;;
 --kms-server) [ $# = 3 ] || usage ;;
 -h | --help)
@@ -221,7 +332,7 @@ if [ "${1:-}" = --relay ]; then
     [ $# != 0 ] || [ -e "$relay/config.toml" ] || fail "--relay USER OPTIONS...: pass the options that \`cmkms cluster init\` printed"
     install_program "$program-$version"
     protect_key_server
-    turn_link "$program-$version" "$program"
+    select_release
     if [ $# != 0 ]; then make_relay "$@"; fi
     install_unit cmkms-relay
     if [ -d /run/systemd/system ]; then
@@ -234,13 +345,17 @@ fi
 if [ "${1:-}" = --kms-server ]; then
     install_program "$program-$version"
     require_key_server_support
-    turn_link "$program-$version" "$program"
+    select_release
     make_key_server "$2" "$3"
     exit
 fi
 if [ -e "$unit" ] && ! grep -qF "$program/bin/cmkms" "$unit"; then
     fail "$unit starts a different program; rename that service first, or install only the program: install.sh DIR"
 fi
+if [ "${1:-}" = --join ] && [ -e "$drop_in" ]; then
+    fail "the cmkms service belongs to the replica in $home. If that replica is gone for good, remove $drop_in and try again"
+fi
+if [ "${1:-}" = --service ]; then choose_home "$2"; fi
 install_program "$program-$version"
 protect_key_server
 
@@ -259,7 +374,7 @@ if [ "${1:-}" = --upgrade ]; then
         before=$program-before
         mv -T "$program" "$before"
     }
-    turn_link "$program-$version" "$program"
+    select_release
     if [ -n "$has_replica" ]; then
         # A release needs its own unit. For example, the watchdog would keep killing one that does not ping it.
         own_unit=/usr/local/lib/systemd/system/cmkms.service
@@ -280,18 +395,26 @@ if [ "${1:-}" = --upgrade ]; then
 fi
 
 [ -L "$program" ] || [ ! -e "$program" ] || fail "$program was installed manually; run install.sh --upgrade to take it over"
-turn_link "$program-$version" "$program"
+select_release
+if [ "${1:-}" = --service ]; then write_drop_in; fi
 make_service
-if [ ! -e "$home/config.toml" ]; then
-    echo "Now copy this replica's home to $home, and run $here/install.sh again to start the replica."
+if [ "${1:-}" = --join ]; then
+    shift
+    join_cluster "$@"
+elif [ "${1:-}" = --service ]; then
+    if is_member; then
+        echo "The replica in $home has been activated, so it was not started or restarted."
+        echo "To run it as the service, stop any \`cmkms start\` of your own, and run: sudo systemctl enable --now cmkms"
+    else
+        start_replica
+    fi
+elif [ ! -e "$home/config.toml" ]; then
+    echo "To add this host to a cluster, run: sudo $program/install.sh --join INVITATION"
+    echo "Or copy this replica's home to $home, and run the installer again to start the replica."
 elif [ -e "$home/data/@lock" ]; then
     # The operator may have stopped it because the key now signs elsewhere.
     echo "The replica in $home has run before, so it was not started or restarted."
-elif [ -d /run/systemd/system ]; then
-    displacement_warning >&2
-    systemctl enable --now cmkms
-    echo "The replica is running. To check it: sudo -u cmkms cmkms status --home $home"
 else
     displacement_warning >&2
-    echo "systemd is not running. Start the replica as the cmkms user: cmkms start --home $home"
+    start_replica
 fi

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.free_ports import first_free, free_http_addr
 from cmkms.cli.home_setup import make_home
+from cmkms.cli.installer import find_installer
 from cmkms.cli.migration.blocks import require_current_state
 from cmkms.cli.migration.dialing import stop_dialing
 from cmkms.cli.migration.local_node import LocalNode
@@ -198,9 +199,16 @@ def _print_result(home: Home, flags: Flags, signer: OldSigner, key: WholeKey, st
     )
     for label, text in facts.items():
         typer.echo(printable(f"  {label:12} {text}"))
-    print_steps(
-        [
-            f"Start the replica, which leaves {signer.name} alone for now:\ncmkms start{CommandPrefix.after}",
-            f"In another terminal, cut over:\ncmkms cluster activate{CommandPrefix.after}",
-        ]
+    print_steps([_start_step(home, signer), f"Cut over:\ncmkms cluster activate{CommandPrefix.after}"])
+
+
+def _start_step(home: Home, signer: OldSigner) -> str:
+    start = f"cmkms start{CommandPrefix.after}"
+    installer = find_installer()
+    if installer is None:
+        return f"In another terminal, start the replica, which leaves {signer.name} alone for now:\n{start}"
+    service = shlex.join(["sudo", str(installer), "--service", str(home.path)])
+    return (
+        f"Start the replica as a service, which leaves {signer.name} alone for now:\n{service}\n"
+        f"For a trial, run this in another terminal instead:\n{start}"
     )

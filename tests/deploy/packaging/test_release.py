@@ -208,7 +208,7 @@ def test_installer_prints_help():
 def test_mistyped_upgrade_flag_is_not_treated_as_install_directory(tmp_path, word):
     refused = run(REPOSITORY / "release" / "install.sh", word, cwd=tmp_path)
     assert refused.returncode == 1
-    assert "usage: install.sh [--upgrade | --relay USER OPTIONS... | --kms-server NUMBER URL | DIR]" in refused.stderr
+    assert "usage: install.sh [" in refused.stderr
     assert list(tmp_path.iterdir()) == []
 
 
@@ -250,6 +250,79 @@ def test_installer_leaves_another_cmkms_binary_in_place(script, tmp_path):
         assert host.run("cat", "/usr/local/bin/cmkms") == "another"
         host.write("/etc/systemd/system/cmkms.service", "ExecStart=/usr/local/bin/cmkms start\n")
         assert "starts a different program" in host.run(script, check=False)
+
+
+JOINING_COMMAND = """#!/bin/sh
+[ "$1" != version ] || exit 0
+[ "$1" != start ] || exec sleep 300
+[ "$5" != invalid ] || { echo "not an invitation" >&2 && exit 2; }
+touch "$3/config.toml"
+echo "$(id -un) ran: $*"
+"""
+JOINED = "cmkms ran: init --home /var/lib/cmkms --join invitation --id kms-1\n"
+
+
+@pytest.fixture
+def joiner(tmp_path):
+    """A host whose installed program only reports how it was called."""
+    with machine(tmp_path) as host:
+        host.run("mkdir", "-p", "/opt/cmkms-1/bin")
+        host.write("/opt/cmkms-1/bin/cmkms", JOINING_COMMAND)
+        host.run("chmod", "+x", "/opt/cmkms-1/bin/cmkms")
+        host.run("touch", "/opt/cmkms-1/requirements.txt")
+        yield host
+
+
+def is_started(host):
+    return "cmkms.pid" in host.run("ls", "/run")
+
+
+@on_a_machine
+class TestJoining:
+    def test_replica_starts_once_and_init_has_the_last_word(self, script, joiner):
+        assert joiner.run(script, "--join", "invitation", "--id", "kms-1") == JOINED
+        pid = joiner.run("cat", "/run/cmkms.pid")
+        joiner.run("install", "-D", "/dev/null", "/var/lib/cmkms/data/@lock")
+        assert joiner.run(script, "--join", "invitation", "--id", "kms-1") == JOINED
+        assert joiner.run("cat", "/run/cmkms.pid") == pid
+        joiner.run("systemctl", "stop", "cmkms")
+        joiner.run(script, "--join", "invitation")
+        assert is_started(joiner)
+
+    def test_rejected_invitation_starts_nothing(self, script, joiner):
+        assert joiner.run("sh", "-c", '! "$0" --join invalid', script) == "not an invitation\n"
+        assert not is_started(joiner)
+
+    def test_member_is_not_started(self, script, joiner):
+        joiner.run("install", "-D", "/dev/null", "/var/lib/cmkms/priv/born/test-1")
+        said = joiner.run(script, "--join", "invitation", "--id", "kms-1")
+        assert ("not started" in said, said.endswith(JOINED), is_started(joiner)) == (True, True, False)
+
+    def test_plain_installation_suggests_joining(self, script, joiner):
+        assert "sudo /opt/cmkms/install.sh --join INVITATION" in joiner.run(script)
+
+
+@on_a_machine
+class TestServiceForExistingHome:
+    @pytest.fixture(autouse=True)
+    def _home(self, joiner):
+        joiner.run("install", "-D", "/dev/null", "/srv/first/config.toml")
+
+    def test_activated_replica_is_not_started(self, script, joiner):
+        joiner.run("install", "-D", "/dev/null", "/srv/first/priv/born/test-1")
+        assert "was not started" in joiner.run(script, "--service", "/srv/first")
+        assert not is_started(joiner)
+
+    @pytest.mark.parametrize("arguments", [("--service", "/srv/second"), ("--join", "invitation")])
+    def test_service_is_not_taken_from_its_replica(self, script, joiner, arguments):
+        joiner.run(script, "--service", "/srv/first")
+        joiner.run("install", "-D", "/dev/null", "/srv/second/config.toml")
+        assert "belongs to the replica in /srv/first" in joiner.run("sh", "-c", '! "$@"', "-", script, *arguments)
+
+    @pytest.mark.parametrize(("home", "reason"), [("/srv", "no config.toml"), ("/srv/a b", "cannot name this path")])
+    def test_unusable_home_is_refused(self, script, joiner, home, reason):
+        joiner.run("install", "-D", "/dev/null", "/srv/a b/config.toml")
+        assert reason in joiner.run("sh", "-c", '! "$@"', "-", script, "--service", home)
 
 
 def run_in_a_terminal(host, *command):
@@ -372,7 +445,7 @@ class TestInstallation:
 
     def test_offline_install_yields_a_replica_that_can_sign(self, archive, tmp_path):
         with machine(tmp_path) as host:
-            assert "Now copy this replica's home to /var/lib/cmkms" in host.run(archive / "install.sh")
+            assert "copy this replica's home to /var/lib/cmkms" in host.run(archive / "install.sh")
             lay_home(host)
             host.run(archive / "install.sh")
             begin(host)

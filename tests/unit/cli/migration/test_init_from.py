@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from cmkms import __version__
 from cmkms.config.cutover_record import pending_record
 from cmkms.config.home import Home
 from cmkms.keys.file import write_key_file
@@ -92,6 +93,15 @@ def test_old_signers_files_are_unchanged(operator, signer):
     before = signer.files()
     created(operator, signer)
     assert signer.files() == before
+
+
+def test_service_is_offered_by_the_installations_link(operator, signer, tmp_path, monkeypatch):
+    prefix = tmp_path / f"cmkms-{__version__}"
+    prefix.mkdir()
+    (prefix / "install.sh").touch()
+    (tmp_path / "cmkms").symlink_to(prefix)
+    monkeypatch.setattr("sys.prefix", str(prefix))
+    assert f"sudo {tmp_path}/cmkms/install.sh --service {operator.home}\n" in init(operator, signer).out
 
 
 def test_output_names_the_validator_and_the_next_commands_but_not_the_key(operator, signer):
