@@ -115,8 +115,8 @@ def test_validator_votes_after_a_cutover_a_compromise_and_a_fork(site, chain, ar
 def install_relay(site, name, archive, page):
     """Install a relay on a new host with the options that a replica prints, and return the address to dial."""
     printed = re.search(r"--pub-key .*", site.follow("kms-0", page[f"{CMKMS} identity show"]))[0]
-    install = re.sub(r"--pub-key .*", printed, page["sudo cmkms-0.1.0/install.sh"])
-    install = install.replace("cmkms-0.1.0/install.sh", site.unpack(name, archive))
+    install = re.sub(r"--pub-key .*", printed, page["sudo cmkms-*/install.sh"])
+    install = install.replace("cmkms-*/install.sh", site.unpack(name, archive))
     return re.search(r"tcp://\w+@[\d.:]+", site.follow(name, install))[0]
 
 

@@ -30,8 +30,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200), pytest.mark.skipif(bo
 class Guide:
     """A page's code blocks. `unused` has the console blocks that have not been asked for yet."""
 
-    def __init__(self, name, archive):
-        text = (GUIDES / name).read_text().replace("cmkms-0.1.0", archive.name.removesuffix(".tar.gz"))
+    def __init__(self, name):
+        text = (GUIDES / name).read_text()
         self._blocks = [textwrap.dedent(block) for block in re.findall(r"(?s)```\w+\n(.*?) *```", text)]
         self.unused = {block for block in self._blocks if block.startswith("$ ")}
 
@@ -144,8 +144,8 @@ def recover(accounts, guide, config):
 
 
 def test_both_guides_work_as_written(accounts, archive):
-    operators = Guide("README.md", archive)
-    developers = Guide("DEVELOPERS.md", archive)
+    operators = Guide("README.md")
+    developers = Guide("DEVELOPERS.md")
     me = accounts[0]
     develop_locally(me, developers)
     me.run("rm .env")
