@@ -97,6 +97,8 @@ class Home(Struct, frozen=True):
     """The invitation of a host that is waiting for its settings (see `invitation.py`)."""
     finished_join_file = _HomePath("priv/joined.json")
     """The name that `pending_join_file` gets once the settings have arrived."""
+    relay_list_file = _HomePath("replicas.json")
+    """In a relay's home, the list of replicas as it has followed the membership."""
     cutover_dir = _HomePath("priv/cutover")
     """What the home remembers about the signers that it has taken over from (see `cutover_record.py`)."""
 

@@ -42,6 +42,8 @@ from cmkms.signing.answers import RejectedBecause
 
 REACHED_SECONDS: Final = 5
 """A node that holds a connection open this long without sending a request already has another signer."""
+_FAREWELL_SECONDS: Final = 2.0
+"""How long a removed replica stays with a relay, which may need its report for a majority. Hanging up could lose it."""
 
 
 class NodeServices(Struct, frozen=True):
@@ -110,6 +112,7 @@ class ChainNodes:
         self._noise_identity: Identity | None = None
         self._noise_problem: Problem | None = None
         self._was_left_out = False
+        self._farewell_until = 0.0
         self._defers_to_old_signer = False
         self._requeued_for = NodeReplacement()
         """The last replacement for which we hung up on the old nodes. That is done only once for each."""
@@ -176,8 +179,13 @@ class ChainNodes:
         while True:
             self.changed.clear()
             self._update_links()
+            for link in self.links:
+                if isinstance(link.connection, SignerEndpoint):
+                    link.connection.report_members()
+            is_leaving_relays = self._was_left_out and bool(self.links)
+            recheck_seconds = RECHECK_SECONDS if self._defers_to_old_signer or is_leaving_relays else None
             with suppress(TimeoutError):
-                await asyncio.wait_for(self.changed.wait(), RECHECK_SECONDS if self._defers_to_old_signer else None)
+                await asyncio.wait_for(self.changed.wait(), recheck_seconds)
 
     def _update_links(self) -> None:
         """Open and close links so that they match the configured nodes. A link that is still needed stays open."""
@@ -185,6 +193,7 @@ class ChainNodes:
         is_left_out = self._is_left_out
         if is_left_out and not self._was_left_out:
             self._services.log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
+            self._farewell_until = time.monotonic() + _FAREWELL_SECONDS if oldest_key.is_active else 0.0
         self._was_left_out = is_left_out
 
         # Choose the nodes to dial: the configured ones, and any that they replace but that are still being served. Dial
@@ -193,6 +202,8 @@ class ChainNodes:
         is_unconfirmed = self._chain_id in self._rotation.unconfirmed_chains
         may_dial = not (is_left_out or is_unconfirmed or self._defers_to_old_signer)
         addresses = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
+        if is_left_out and time.monotonic() < self._farewell_until:
+            addresses = tuple(link.address for link in self.links if link.connection and link.connection.relay_list)
         noise = noise_identity(
             replace(oldest_key.config, validator_addrs=addresses), oldest_key.files.home, oldest_key.consensus_key
         )

@@ -163,10 +163,13 @@ class NodeConnection(asyncio.Protocol):
         self.remote_id = ""
         self.requests = 0
         """The number of requests received so far, including pings."""
-        self._last_chain_state = b""
+        self.chain_state = b""
+        """The latest chain state that a relay has sent, still encoded."""
         self.relay = ""
         """The replica that the relay tries first, or empty if there is no relay."""
         self.relay_quorum = 0
+        self.relay_list = b""
+        """The digest of the relay's list, or empty unless there is a relay that follows the membership."""
         self.complaint = ""
         """The reason this node cannot be served (it is asking for another chain), or empty if it can."""
 
@@ -302,10 +305,10 @@ class NodeConnection(asyncio.Protocol):
             case NotListedByRelay():
                 rejection = RelayRejects(self._caller.relay_entry)
                 self._end(ConnectionProblem.of(ConnectionProblemKind.NOT_LISTED, rejection))
-            case PingRequest(chain_state=state) if state and state != self._last_chain_state:
+            case PingRequest(chain_state=state) if state and state != self.chain_state:
                 # A relay's ping carries a new chain state. Use it at once, because the pending vote may be waiting for
                 # it. Then handle the event again: its state is no longer new, so it counts as an ordinary ping.
-                self._last_chain_state = state
+                self.chain_state = state
                 self._handle_chain_state(state)
                 self._handle_event(event)
             case _ if self._pending is None:
@@ -332,6 +335,7 @@ class NodeConnection(asyncio.Protocol):
         if isinstance(request, PingRequest):
             self.relay = request.relay
             self.relay_quorum = request.quorum
+            self.relay_list = request.list_digest
         if self.state != "connected":
             self._set_connected()
         match request:

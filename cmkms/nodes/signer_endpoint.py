@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from cmkms.common.reports import SignEvent
 from cmkms.config.model import Scheme, ValidatorAddress
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.core.guard.observation import ChainObservation
-from cmkms.core.guard.roster import Roster
+from cmkms.core.guard.roster import MAX_ROSTER_MEMBERS, Roster
 from cmkms.core.key import Unsignable
 from cmkms.core.votes.names import ChainId
 from cmkms.keys.consensus import ConsensusKey
@@ -29,6 +29,7 @@ from cmkms.nodes.response_limit import response_limit
 from cmkms.nodes.rpc_observer import unpack
 from cmkms.nodes.validator_sets import KeyQuery, ValidatorSets
 from cmkms.privval.errors import RequestKind
+from cmkms.privval.member_report import MemberReport, NamedIdentity, encode_member_report
 from cmkms.privval.memberships import KeyMembership
 from cmkms.privval.messages import (
     COMMON_RESPONSE_BYTES,
@@ -49,6 +50,9 @@ from cmkms.signing.answers import UNSIGNABLE, Answer, RejectedBecause
 from cmkms.signing.pending_votes import PendingRequest
 from cmkms.signing.raw_bytes import RawBytes, RawBytesRefusedError
 from cmkms.signing.signer import Signer
+
+_REPEAT_REPORT_SECONDS: Final = 0.9
+"""How soon to repeat an unchanged report of the members, which a relay forgets when its list changes."""
 
 
 class RequestObserver(Protocol):
@@ -107,6 +111,16 @@ class ChainKeys:
             if (roster := signing.roster()) is not None
             for chain_id in sorted(signing.signer.chain_ids)
         ]
+
+    @property
+    def current_rosters(self) -> list[Roster]:
+        """The rosters of the active keys, oldest key first. A key that is on its way out may have missed a change."""
+        rosters = []
+        for signing in self.all:
+            standing = signing.standing()
+            if (roster := signing.roster()) is not None and not (standing.is_replaced or standing.is_foreign):
+                rosters.append(roster)
+        return rosters
 
     def outdated_by(self, newer: Sequence[KeyMembership]) -> OldMembership | None:
         """Return the problem if one of these keys has yet to reach a membership that a relay requires."""
@@ -171,9 +185,30 @@ class SignerEndpoint(NodeConnection):
         """How long the latest request has waited for the validator set."""
         self.newer_memberships: tuple[KeyMembership, ...] = ()
         """The memberships that this replica must reach to be used, according to the relay's latest ping."""
+        self._last_report: MemberReport | None = None
+        self._reported_at = 0.0
 
     def is_waiting_for(self, signer: Signer) -> bool:
         return isinstance(self._pending, PendingRequest) and self._current_key.signer is signer
+
+    def report_members(self) -> None:
+        """Tell a relay that follows the membership who the members are, unless it has just been told the same."""
+        if not self.relay_list:
+            return
+        served = [keys for _, keys in sorted(self._context.served.items())]
+        # While a replica is being replaced, two keys can have different identities under its name. The first one wins.
+        identities: dict[str, bytes] = {}
+        for member in (*roster.members for keys in served for roster in keys.current_rosters):
+            if member.identity not in identities.values():
+                identities.setdefault(member.id, member.identity)
+        members = frozenset(NamedIdentity(name, identity) for name, identity in identities.items())
+        report = MemberReport(members, tuple(*keys.memberships for keys in served))
+        now = self._loop.time()
+        is_due = report != self._last_report or now >= self._reported_at + _REPEAT_REPORT_SECONDS
+        if 0 < len(members) <= MAX_ROSTER_MEMBERS and is_due:
+            self._last_report = report
+            self._reported_at = now
+            self._write(self._session.reply(encode_member_report(report)))
 
     def _check_remote_id(self, remote_id: str) -> None:
         super()._check_remote_id(remote_id)
@@ -293,6 +328,7 @@ class SignerEndpoint(NodeConnection):
         """Report our memberships to a relay, and note whether it is turning us away. A node gets an empty response."""
         if not ping.relay:
             return encode_ping_response()
+        self.report_members()
         served = self._context.served
         if ping.newer != self.newer_memberships:
             self.newer_memberships = ping.newer

@@ -43,6 +43,7 @@ from cmkms.core.votes.wire import (
     varint_field,
 )
 from cmkms.privval.errors import RequestKind, UndecodableRequestError
+from cmkms.privval.member_report import DIGEST_BYTES, REPLICA_ID
 from cmkms.privval.memberships import KeyMembership, decode_memberships, encode_memberships
 from cmkms.privval.message_reader import delimit
 from cmkms.privval.pb import privval_pb2, types_pb2
@@ -95,13 +96,14 @@ NOT_LISTED_MESSAGE = chunk_field(1006, b"not listed")
 Its field number is even, unlike a request's. A signer that does not know it therefore closes the connection, whereas it
 would take any request, even an unknown one, as evidence that it is serving the node.
 """
+_LIST_DIGEST = 1007
+"""The ping field that carries `PingRequest.list_digest`."""
 _HELD = 1008
 """The field of a response's `Message` that tells a relay for how many milliseconds the request was held on purpose."""
 _HELD_BYTES = 4
 _MAX_HELD_MILLISECONDS = 256**_HELD_BYTES - 1
 MAX_CHAIN_STATE_BYTES = 1024
 """Upper bound on the encoded chain state, which is a few numbers and a chain ID."""
-_REPLICA_ID = re.compile(rb"[A-Za-z0-9._-]{1,32}")
 
 _NODE_INFO_ID = 2
 """The field of a `DefaultNodeInfo` that holds the node ID."""
@@ -183,6 +185,8 @@ class PingRequest(Struct, frozen=True):
     """How many replicas must report a new key before the relay gives it to the node."""
     newer: tuple[KeyMembership, ...] = ()
     """The memberships that this replica must reach before the relay asks it to sign with their keys."""
+    list_digest: bytes = b""
+    """Identifies the replicas that the relay lists. It is empty unless the relay follows the membership."""
 
 
 Request = PubKeyRequest | SignVoteRequest | SignProposalRequest | SignRawBytesRequest | PingRequest
@@ -252,10 +256,11 @@ def _ping_request(ping: bytes) -> PingRequest:
         return PingRequest()
     replica_id = fields.get(_RELAY, b"")
     chain_state = fields.get(_CHAIN_STATE, b"")
-    relay = replica_id.decode() if _REPLICA_ID.fullmatch(replica_id) else ""
+    relay = replica_id.decode() if REPLICA_ID.fullmatch(replica_id) else ""
     quorum = int.from_bytes(fields.get(_RELAY_QUORUM, b"")[:2])
     newer = decode_memberships(fields.get(_MEMBERSHIPS, b""))
-    return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], quorum, newer)
+    list_digest = fields.get(_LIST_DIGEST, b"")[:DIGEST_BYTES]
+    return PingRequest(relay, chain_state[:MAX_CHAIN_STATE_BYTES], quorum, newer, list_digest)
 
 
 def _find_request(message: bytes) -> tuple[RequestKind, bytes]:
@@ -412,10 +417,11 @@ def encode_request(request: Request) -> bytes:
             return message_field(RequestKind.PUB_KEY, fields)
         case SignRawBytesRequest():
             return message_field(RequestKind.SIGN_RAW_BYTES, _wire_raw_bytes(request).SerializeToString())
-        case PingRequest(relay=relay, chain_state=chain_state, quorum=quorum, newer=newer):
+        case PingRequest(relay=relay, chain_state=chain_state, quorum=quorum, newer=newer, list_digest=list_digest):
             relay_fields = chunk_field(_RELAY, relay.encode()) + chunk_field(_CHAIN_STATE, chain_state)
             relay_fields += chunk_field(_RELAY_QUORUM, quorum.to_bytes(2) if quorum else b"")
             relay_fields += chunk_field(_MEMBERSHIPS, encode_memberships(newer))
+            relay_fields += chunk_field(_LIST_DIGEST, list_digest)
             return message_field(RequestKind.PING, relay_fields)
 
 

@@ -98,7 +98,7 @@ class ReplicaConnection(Protocol):
 
     @property
     def identity(self) -> bytes:
-        """The replica's public identity key."""
+        """The replica's identity, as a roster has it."""
 
     def send(self, message: bytes, /) -> None:
         """Send a request. The response is delivered later to `Dispatcher.handle_answer`."""
@@ -194,6 +194,8 @@ class Dispatcher:
         self._chain_state = b""
         self.response_limit = COMMON_RESPONSE_BYTES
         """The largest response that the node is known to read."""
+        self.list_digest = b""
+        """What each ping says about the relay's list."""
         self._refresh_chain_state = refresh_chain_state
         """Called when a guard may be looking for a new block: a replica connects, or a request is slow or refused."""
 
@@ -574,7 +576,7 @@ class Dispatcher:
             self._connections[connection].append(_PendingAnswer(call=None, since=self._clock()))
             preferred_replica = self.order[0]
             newer = self._memberships.notice_for(connection.identity)
-            ping = PingRequest(preferred_replica, self._chain_state, self._node_key.majority, newer)
+            ping = PingRequest(preferred_replica, self._chain_state, self._node_key.majority, newer, self.list_digest)
             connection.send(encode_request(ping))
 
     def _is_stuck(self, connection: ReplicaConnection) -> bool:

@@ -22,6 +22,7 @@ from msgspec import Struct, msgpack
 from cmkms.core.errors import BrokenInvariantError
 from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.dispatcher import NodeState
+from cmkms.nodes.relay.replica_list import ListState
 from cmkms.privval.session import SessionState
 
 ACCEPT_SECONDS: Final = 2.0
@@ -41,6 +42,8 @@ class ConnectionState(Struct, frozen=True):
     session: SessionState
     owed: int = 0
     node: NodeState = NodeState()
+    replica_list: ListState | None = None
+    """The relay's list, which accompanies the node's connection. An older release does not send it."""
 
 
 class OpenConnection(NamedTuple):

@@ -8,6 +8,7 @@ it is silent. A caller is untrusted until it has authenticated.
 import asyncio
 import socket
 import struct
+import time
 from collections.abc import Callable, Mapping
 from typing import Final, cast
 
@@ -16,7 +17,9 @@ from cmkms.monitoring.unhandled import run_callback
 from cmkms.nodes.connection import HANDSHAKE_SECONDS, set_options
 from cmkms.nodes.relay.dispatcher import Dispatcher
 from cmkms.nodes.relay.handover import ConnectionState, OpenConnection, export
+from cmkms.nodes.relay.list_keeper import ListKeeper
 from cmkms.nodes.relay.monitor import RelayMonitor
+from cmkms.privval.member_report import MEMBER_REPORT_TAG, decode_member_report, identity_of
 from cmkms.privval.message_reader import MAX_REQUEST_BYTES, MessageReader, delimit
 from cmkms.privval.messages import NOT_LISTED_MESSAGE
 from cmkms.privval.secret_connection import SecretConnection
@@ -31,6 +34,10 @@ A real replica authenticates in about a millisecond and reconnects within half a
 """
 UNREAD_BYTES: Final = 4 * MAX_REQUEST_BYTES
 """The amount of unread data at which a replica is disconnected. A single vote extension may be 1 MiB."""
+UNLISTED_SECONDS: Final = 0.5
+"""How long an unlisted caller waits to be rejected. A new member dials just as the others report that it has joined."""
+MAX_REPORTS_A_SECOND: Final = 50
+"""Upper bound on a replica's reports of the members. It sends one a second, and one for each key that changes."""
 _NO_LINGER: Final = struct.pack("ii", 0, 0)
 """The default for `SO_LINGER`, with which a socket sends its remaining data and closes with a FIN."""
 
@@ -41,21 +48,22 @@ class ReplicaListener:
     def __init__(
         self,
         identity_seed: bytes,
-        replicas: Mapping[bytes, str],
+        replica_list: ListKeeper,
         dispatcher: Dispatcher,
         monitor: RelayMonitor,
         fatal: Callable[[BaseException], None],
     ) -> None:
-        """Create the listener. `replicas` maps each public identity key to a replica name."""
         self.identity_seed: Final = identity_seed
-        self.replicas = replicas
+        self.replica_list: Final = replica_list
+        self.replicas: Mapping[bytes, str] = replica_list.names
+        """The names of the listed replicas, by identity."""
         self.dispatcher: Final = dispatcher
         self.monitor: Final = monitor
         self.fatal: Final = fatal
         self.is_serving = False
         self._server: asyncio.Server | None = None
         self._unauthenticated: dict[ListenerConnection, None] = {}
-        """The connections that are still in or before their handshake, oldest first."""
+        """The connections that are not past their handshake or not listed, oldest first."""
         self.by_name: Final[dict[str, ListenerConnection]] = {}
         """Each replica's latest connection, which may have closed."""
 
@@ -99,8 +107,14 @@ class ReplicaListener:
                 connection.name = replicas[key]
                 self.by_name[connection.name] = connection
             else:
-                connection.hang_up("it was removed from the relay's `replica` setting")
+                connection.hang_up("it was removed from the relay's list")
                 self.dispatcher.disconnected(connection)
+
+    def accept_newly_listed(self) -> None:
+        """Accept the callers that were about to be rejected, and that the list now includes."""
+        for connection in tuple(self._unauthenticated):
+            if connection.identity in self.replicas:
+                connection.accept_if_listed()
 
     def accepted(self, connection: ListenerConnection) -> None:
         """Register a new caller, evicting the oldest unauthenticated one if there are too many."""
@@ -129,13 +143,17 @@ class ListenerConnection(asyncio.Protocol):
         self.name = ""
         """The replica's name, or empty until it has authenticated."""
         self.identity = b""
+        """The caller's identity as a roster would have it, or empty until its handshake is complete."""
         self._inherited = inherited
         self._listener = listener
         self._secret_connection = SecretConnection(listener.identity_seed)
         self._reader = MessageReader(MAX_ANSWER_BYTES)
         self._transport: asyncio.Transport | None = None
         self._handshake_timer: asyncio.TimerHandle | None = None
-        """The handshake timeout, set when the handshake starts."""
+        """The handshake timeout, set when the handshake starts. For an unlisted caller, it becomes the rejection."""
+        self._report_second = 0
+        self._report_count = 0
+        """How many reports of the members have arrived during `_report_second`."""
 
     # ----------------------------------------------------------------------------------------------- called by the loop
 
@@ -179,6 +197,13 @@ class ListenerConnection(asyncio.Protocol):
 
     # ---------------------------------------------------------------------------------------------- called by the relay
 
+    def accept_if_listed(self, inherited_pending: int = 0) -> None:
+        if self._transport is None or self._transport.is_closing() or self.identity not in self._listener.replicas:
+            return
+        self._cancel_handshake_timer()
+        self.name = self._listener.replicas[self.identity]
+        self._listener.authenticated(self, inherited_pending)
+
     def export(self, pending_responses: int) -> OpenConnection | None:
         """Describe this connection for a successor, or return None unless it is between two messages."""
         keys = self._secret_connection.export()
@@ -203,7 +228,7 @@ class ListenerConnection(asyncio.Protocol):
             self._listener.accepted(self)
         elif self._listener.is_serving:
             self._secret_connection.resume(keys)
-            self._accept_if_listed(keys.remote_public_key, self._inherited.owed)
+            self._identify(keys.remote_public_key, self._inherited.owed)
         else:
             self.hang_up("the node has disconnected")
 
@@ -213,13 +238,29 @@ class ListenerConnection(asyncio.Protocol):
             plaintext = self._secret_connection.receive(data)
             self._flush_handshake()
             remote_key = self._secret_connection.remote_public_key
-            if not self.name and remote_key is not None:  # The handshake has just completed.
-                self._accept_if_listed(remote_key)
+            if not self.identity and remote_key is not None:  # The handshake has just completed.
+                self._identify(remote_key)
+            if not self.name:
+                if plaintext:
+                    self.hang_up("it is not listed, and sent an unsolicited message")
+                return
             self._reader.feed(plaintext)
-            while self.name and (message := self._reader.next_message()) is not None:
-                self._listener.dispatcher.handle_answer(self, message)
+            while (message := self._reader.next_message()) is not None:
+                if message[:2] == MEMBER_REPORT_TAG:
+                    self._handle_report(message)
+                else:
+                    self._listener.dispatcher.handle_answer(self, message)
         except PeerError as error:
             self.hang_up(str(error))
+
+    def _handle_report(self, message: bytes) -> None:
+        """Pass on a report of the members. No request limits their number, so a flood raises `PeerError`."""
+        second = int(time.monotonic())
+        self._report_count = self._report_count + 1 if second == self._report_second else 1
+        self._report_second = second
+        if self._report_count > MAX_REPORTS_A_SECOND:
+            raise PeerError("it sent too many reports of the members")
+        self._listener.replica_list.record(self.identity, decode_member_report(message))
 
     def _flush_handshake(self) -> None:
         """Send any handshake bytes that are due, but none before `start_handshake`."""
@@ -228,14 +269,13 @@ class ListenerConnection(asyncio.Protocol):
         if outgoing := self._secret_connection.take_outgoing():
             self._transport.write(outgoing)
 
-    def _accept_if_listed(self, public_key: bytes, inherited_pending: int = 0) -> None:
-        self._cancel_handshake_timer()
-        self.name = self._listener.replicas.get(public_key, "")
-        if self.name:
-            self.identity = public_key
-            self._listener.authenticated(self, inherited_pending)
-        else:
-            self._reject(public_key)
+    def _identify(self, public_key: bytes, inherited_pending: int = 0) -> None:
+        """Accept the caller that has proven to have this key, or reject it unless it is listed soon."""
+        self.identity = identity_of(public_key)
+        self.accept_if_listed(inherited_pending)
+        if not self.name:
+            self._cancel_handshake_timer()
+            self._handshake_timer = asyncio.get_running_loop().call_later(UNLISTED_SECONDS, self._reject, public_key)
 
     def _reject(self, public_key: bytes) -> None:
         """Tell an unlisted caller why it is being disconnected."""
@@ -246,7 +286,7 @@ class ListenerConnection(asyncio.Protocol):
         self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
         self.send(NOT_LISTED_MESSAGE)
         self._transport.close()
-        reason = f"its fingerprint is not in the relay's `replica` setting: {public_key.hex()}"
+        reason = f"its fingerprint is not in the relay's list: {public_key.hex()}"
         self._listener.monitor.hung_up(_host_of(self._transport), reason)
 
     def _cancel_handshake_timer(self) -> None:

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from cmkms.nodes.relay.membership_rule import is_unchecked, newer_number
+from cmkms.privval.member_report import identity_of
 from cmkms.privval.memberships import KeyMembership
 
 GATHER_SECONDS: Final = 1.5
@@ -21,14 +22,14 @@ class Outdated(NamedTuple):
 
 
 class SavedReports(Struct, frozen=True):
-    """What a relay passes to its successor."""
+    """What a relay passes to its successor. An older release identifies the replicas by their public keys."""
 
     reports: dict[bytes, tuple[KeyMembership, ...]] = {}
     is_complete: bool = False
 
 
 class MembershipReports:
-    """The memberships of the listed replicas, each of which is identified by its public identity key.
+    """The memberships of the listed replicas, by identity.
 
     Attributes:
         barred: The replica, chain ID and key address for which no signature may be requested or used.
@@ -93,7 +94,8 @@ class MembershipReports:
 
     def resume(self, saved: SavedReports) -> None:
         """Continue with the previous relay's reports, although its list may have been different."""
-        self._reports = saved.reports
+        by_public_key = {identity_of(replica): report for replica, report in saved.reports.items()}
+        self._reports = saved.reports | by_public_key  # Only the listed identities are kept.
         if saved.is_complete:
             self._awaited.clear()
         self.use_replicas(self._listed)

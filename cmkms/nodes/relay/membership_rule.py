@@ -21,7 +21,7 @@ from cmkms.core.guard.roster_id import majority
 from cmkms.privval.memberships import KeyMembership
 
 Reports = Mapping[bytes, tuple[KeyMembership, ...]]
-"""The latest report of each listed replica that has sent one, by its public identity key."""
+"""The latest report of each listed replica that has sent one, by its identity."""
 
 
 def newer_number(own: KeyMembership, reports: Reports, listed: int) -> int | None:

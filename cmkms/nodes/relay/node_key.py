@@ -1,7 +1,7 @@
 """Establish which of the validator's keys the relay's node is using, without trusting any single replica.
 
-The relay saves no state, so unless it inherits the node's connection, it knows only the configured key, which may have
-been rotated long ago. A key becomes the node's key in one of these ways:
+The relay does not store the key, so unless it inherits the node's connection, it knows only the configured key,
+which may have been rotated long ago. A key becomes the node's key in one of these ways:
 
 - The node names it in a vote. An address is the hash of the key, so any replica may supply the key itself.
 - A majority of the replicas report it.

@@ -3,10 +3,12 @@
 import asyncio
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
+
+from msgspec.structs import replace
 
 from cmkms.common.tcp import given_to_loop, listen, loopback_problem
 from cmkms.config.model import ValidatorAddress
@@ -22,6 +24,7 @@ from cmkms.nodes.relay.answers import ValidatorKey
 from cmkms.nodes.relay.config import RelayConfig
 from cmkms.nodes.relay.dispatcher import MAX_RESPONSE_SECONDS, Dispatcher
 from cmkms.nodes.relay.handover import ConnectionState, Handover, OpenConnection, export
+from cmkms.nodes.relay.list_keeper import ListKeeper
 from cmkms.nodes.relay.listener import ListenerConnection, ReplicaListener
 from cmkms.nodes.relay.monitor import RelayMonitor
 from cmkms.nodes.response_limit import response_limit
@@ -60,17 +63,19 @@ class Relay:
         self._node_state_changed = asyncio.Event()
         """Set whenever the node connection changes state."""
         self._chain_state_wanted = asyncio.Event()
-        self.monitor: Final = RelayMonitor(log, str(config.node), config.replicas, lambda: self._dispatcher.order)
+        self.replica_list: Final = ListKeeper(config, log, self._use_list)
+        replicas = self.replica_list.names
+        self.monitor: Final = RelayMonitor(log, str(config.node), replicas, lambda: self._dispatcher.order)
         self._dispatcher = Dispatcher(
             ValidatorKey.of(config.pub_key),
-            config.replicas,
+            replicas,
             time.monotonic,
             loop.call_later,
             self.monitor,
             self._chain_state_wanted.set,
         )
         self._dispatcher.response_limit = response_limit(config.node.scheme, versions=())
-        self._listener = ReplicaListener(identity.seed, config.replicas, self._dispatcher, self.monitor, fatal)
+        self._listener = ReplicaListener(identity.seed, self.replica_list, self._dispatcher, self.monitor, fatal)
         self._node_rpc = NodeRpc(config.node_rpc, patience=0) if config.node_rpc else None
         # The chain ID only labels events, and a relay does not know it.
         self._connector = RelayCaller(ChainId(""), self, identity.seed, identity, fatal, self._dispatcher)
@@ -84,16 +89,20 @@ class Relay:
             async with asyncio.TaskGroup() as tasks:
                 for job in (self._link.run, self._keep_listening, self._keep_pinging, self._keep_observing_chain):
                     tasks.create_task(job())
+                tasks.create_task(self.replica_list.keep_storing())
         finally:
             self._listener.disconnect_all("the relay is shutting down")
             self._listener.close()
             self._handover.close()
 
-    def use_replicas(self, replicas: Mapping[bytes, str]) -> None:
-        """Accept exactly these replicas from now on. `replicas` maps each public identity key to a name."""
+    def _use_list(self) -> None:
+        """Accept exactly the listed replicas from now on."""
+        replicas = self.replica_list.names
+        self._dispatcher.list_digest = self.replica_list.durable_digest
         self.monitor.use_replicas(replicas)
         self._listener.use_replicas(replicas)
         self._dispatcher.use_replicas(replicas)
+        self._listener.accept_newly_listed()
 
     async def _take_over(self) -> None:
         """Wait for any running relay to stop, and resume the connections that it hands over."""
@@ -101,8 +110,10 @@ class Relay:
             self._log.info("waiting to take over from the relay that is running")
         inherited = await self._handover.inherit()
         if not inherited:
+            self.replica_list.resume(None)
             return
         node, *replicas = inherited
+        self.replica_list.resume(node.state.replica_list)
         self._link.connection = await _adopt(node, partial(RelayedConnection, self._link.address, self._connector))
         for replica in replicas:
             await _adopt(replica, partial(ListenerConnection, self._listener))
@@ -134,6 +145,7 @@ class Relay:
         exported_node = node.export() if isinstance(node, RelayedConnection) else None
         if exported_node is None:
             return []
+        exported_node = exported_node._replace(state=replace(exported_node.state, replica_list=self.replica_list.state))
         pending_responses = self._dispatcher.pending_responses
         replicas = [self._listener.by_name[name].export(count) for name, count in pending_responses.items()]
         return [exported_node, *filter(None, replicas)]  # A replica that is partway through a message is left out.

@@ -1,4 +1,4 @@
-"""Watch the relay's `config.toml`, so that a membership change needs no restart.
+"""Watch the relay's `config.toml`, so that an edit of its list needs no restart.
 
 Only `replica` is reloaded. An invalid file leaves the previous list in effect.
 """
@@ -40,8 +40,7 @@ async def keep_reloading(relay: Relay, initial: RelayConfig, read: Callable[[], 
         relay.monitor.config_error = None
         if config.replicas != applied_replicas:
             applied_replicas = config.replicas
-            relay.use_replicas(applied_replicas)
-            log.info("reloaded the list of replicas", replicas=", ".join(sorted(applied_replicas.values())))
+            relay.replica_list.edit(applied_replicas)
         # Only the list of replicas can be reloaded, so check whether anything else differs from the initial settings.
         with_initial_replicas = replace(config, replicas=initial.replicas, values=initial.values)
         if with_initial_replicas != initial:

@@ -248,7 +248,7 @@ async def test_reports_are_forgotten_with_their_replicas_but_survive_a_change_of
     stale = world.replicas[0]
     for replica in world.replicas[1:]:
         replica.kill()
-    world.relay.use_replicas({replica.identity.public_key: f"new-{replica.name}" for replica in world.replicas})
+    world.relay.replica_list.edit({replica.identity.public_key: f"new-{replica.name}" for replica in world.replicas})
     assert not await is_signed(world, 2)
-    world.relay.use_replicas({stale.identity.public_key: "node-0", b"1" * 32: "node-1", b"2" * 32: "node-2"})
+    world.relay.replica_list.edit({stale.identity.public_key: "node-0", b"1" * 32: "node-1", b"2" * 32: "node-2"})
     await asyncio.wait_for(world.vote, SIGNED)

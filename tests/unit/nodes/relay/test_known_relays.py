@@ -20,7 +20,7 @@ ADDRESS = parse_validator_addr("tcp://relay:9440")
 async def address(tmp_path):
     """The address, without an ID, of a running relay that lists `seat`."""
     async with Relays(tmp_path) as relays:
-        relays.first.use_replicas({Identity.from_seed(IDENTITY_SEED).public_key: "kms-0"})
+        relays.first.replica_list.edit({Identity.from_seed(IDENTITY_SEED).public_key: "kms-0"})
         yield parse_validator_addr(f"tcp://{relays.config.listen}")
 
 
