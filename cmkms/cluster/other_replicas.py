@@ -6,6 +6,7 @@ clock is passed in.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
+from math import inf
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from cmkms.cluster.leadership import Leadership
 from cmkms.cluster.peers.messages import Hello, KeyTable, NodeInfo, ProofReport, RelayedStatus, SigningTime, Status
+from cmkms.common.access import ChainAccess
 from cmkms.common.binary import quoted
 from cmkms.common.reports import NodeSeen
 from cmkms.core.guard.status import GuardPhase, GuardStatus, ObservedGuard
@@ -63,6 +65,9 @@ class OtherReplica(Struct):
     proven_heights: dict[KeyId, int] = field(default_factory=dict)
     """The heights in its latest `ProvenGuards`."""
     signing_time: SigningTime | None = None
+    first_access_query_at: float = inf
+    access: dict[ChainId, tuple[float, ChainAccess]] = field(default_factory=dict)
+    """Its latest `AccessReport` for each chain, with the time at which that arrived."""
 
     @property
     def has_reported(self) -> bool:

@@ -401,7 +401,7 @@ PUB_KEY: Final = Setting(
 REPLICA: Final = Setting(
     "replica",
     "Each replica's fingerprint (the part after the `#` in `cmkms identity show`), optionally as "
-    "`ID#FINGERPRINT`. The relay rejects all other signers.",
+    "`ID#FINGERPRINT`. The relay rejects all other signers, and follows the membership from there.",
     "ID#FINGERPRINT",
     kind=Kind.LIST,
     metavar="ID#FINGERPRINT",

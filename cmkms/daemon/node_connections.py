@@ -4,9 +4,11 @@ from collections.abc import Iterable
 from typing import Final
 
 from cmkms.cluster.peers.messages import MAX_NODES, NodeInfo
+from cmkms.common.access import ChainAccess
 from cmkms.common.reports import NodeSeen
 from cmkms.config.model import HostPort, NodeConfig
 from cmkms.core.votes.names import ChainId
+from cmkms.daemon.access_checks import AccessChecks
 from cmkms.daemon.chain_nodes import ChainNodes
 from cmkms.monitoring.history import History
 from cmkms.nodes.connection import NodeConnection
@@ -15,9 +17,10 @@ from cmkms.nodes.connection import NodeConnection
 class NodeConnections:
     """The daemon's `NodeView` implementation."""
 
-    def __init__(self, config: NodeConfig, history: History) -> None:
+    def __init__(self, config: NodeConfig, history: History, checks: AccessChecks) -> None:
         self.by_chain: Final[dict[ChainId, ChainNodes]] = {}
         self._history = history
+        self._checks = checks
         address = config.http_addr
         if address.is_every_interface:
             address = HostPort(config.own_peer.addr.host, address.port)
@@ -37,6 +40,9 @@ class NodeConnections:
     def seen(self, chain_id: ChainId) -> tuple[NodeSeen, ...]:
         nodes = self.by_chain.get(chain_id)
         return () if nodes is None else tuple(link.seen(chain_id) for link in nodes.links)
+
+    def access(self, chain_id: ChainId, voted_height: int, *, may_probe: bool) -> ChainAccess:
+        return self._checks.access(chain_id, voted_height, may_probe=may_probe)
 
     def node_info(self) -> NodeInfo:
         nodes = tuple(node for chain_id in self.by_chain for node in self.seen(chain_id))

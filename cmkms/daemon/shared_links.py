@@ -65,7 +65,7 @@ class SharedLinks:
         self._identity = identity
         self._faults = faults
         self._chains_at = chains_at
-        self._known_relays = known_relays
+        self.known_relays: Final = known_relays
         self._links: dict[NodeLink, _SharedLink] = {}
         self._down_addresses: set[str] = set()
 
@@ -114,5 +114,5 @@ class SharedLinks:
             users.keys,
             listed,
             self._replica_id,
-            self._known_relays,
+            self.known_relays,
         )

@@ -22,7 +22,7 @@ from cmkms.keys.identity import Identity
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.link_watch import Pulse
 from cmkms.monitoring.unhandled import run_callback
-from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_lost_connection
+from cmkms.nodes.connection_errors import HUNG_UP, ConnectionProblem, ConnectionProblemKind, from_lost_connection
 from cmkms.nodes.reply import ERROR_CODE
 from cmkms.nodes.request_timing import RequestTiming
 from cmkms.privval.errors import HandshakeError, RequestKind, WrongNodeError
@@ -261,7 +261,7 @@ class NodeConnection(asyncio.Protocol):
 
     def hang_up(self) -> None:
         """Reset the connection. The node then tries its next signer after 0.1 s, compared with 0.2 s after a FIN."""
-        self._end(ConnectionProblem(ConnectionProblemKind.CLOSED, "closed by cmkms"))
+        self._end(HUNG_UP)
 
     # --------------------------------------------------------------------------------------------------- for subclasses
 

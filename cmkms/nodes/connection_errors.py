@@ -47,6 +47,7 @@ class ConnectionProblem(Struct, frozen=True):
         return self.diagnosis + self.hint
 
 
+HUNG_UP: Final = ConnectionProblem(ConnectionProblemKind.CLOSED, "closed by cmkms")
 _CHECK_NODE: Final = ". Check that the node is running with priv_validator_laddr set, and its relay if it has one"
 
 

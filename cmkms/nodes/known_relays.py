@@ -7,6 +7,7 @@ replaces the stored one. A node without a relay is never stored, because CometBF
 The file is read at every handshake, so that `cmkms identity forget` needs no restart.
 """
 
+import re
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,7 @@ from cmkms.problems.network import RelayChanged
 
 _MAX_FILE_BYTES: Final = 4096
 _UNREADABLE: Final = "unreadable"
+_RELAY_ID: Final = re.compile(r"[0-9a-f]{40}")
 
 
 def known_relay_file(home: Home, address: ValidatorAddress) -> Path:
@@ -42,6 +44,11 @@ class KnownRelays:
         if self._known_id(path) in {None, remote_id}:
             return None
         return RelayChanged(str(address), remote_id, str(path))
+
+    def id_at(self, address: ValidatorAddress) -> str:
+        """Return the ID of the relay that was last served at an address, or empty if there was none."""
+        known_id = self._known_id(known_relay_file(self._home, address)) or ""
+        return known_id if _RELAY_ID.fullmatch(known_id) else ""
 
     def remember(self, address: ValidatorAddress, relay_id: str) -> None:
         """Store the ID of a relay to which there was no objection."""

@@ -22,7 +22,7 @@ from cmkms.monitoring.chain_status import ConnectionStatus
 from cmkms.monitoring.events import ConnectionEvent
 from cmkms.monitoring.times import rfc3339
 from cmkms.nodes.connection import Connector, Moment, NodeConnection
-from cmkms.nodes.connection_errors import ConnectionProblem, ConnectionProblemKind, from_os_error
+from cmkms.nodes.connection_errors import HUNG_UP, ConnectionProblem, ConnectionProblemKind, from_os_error
 from cmkms.nodes.stale_socket import remove_if_stale, watch_for_exit
 from cmkms.problems.network import RelayChanged, RelayRejects
 
@@ -134,6 +134,18 @@ class NodeLink:
         if self.connection and self.connection.remote_id:
             return self.connection.remote_id
         return self._last_remote_id
+
+    @property
+    def just_left(self) -> NodeConnection | None:
+        """The last connection that carried requests, if cmkms hung up and no attempt has failed since."""
+        return self._previous_connection if self._problem is HUNG_UP else None
+
+    @property
+    def failure(self) -> str:
+        """Why the open connection cannot be served, or else why the last attempt ended. Empty if neither applies."""
+        if self.connection and self.connection.complaint:
+            return self.connection.complaint
+        return self._problem.diagnosis if self._problem else ""
 
     @property
     def rejection(self) -> RelayRejects | None:

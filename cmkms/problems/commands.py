@@ -52,6 +52,56 @@ class ChangeNeedsSentry(Problem, frozen=True):
     chain: str
 
 
+class ChangeLacksQuorum(Problem, frozen=True):
+    code = "change-stops-signing"
+    message = (
+        "the new membership could not sign for {chain}: it needs {quorum} replicas, and has too few without {offline}"
+    )
+    advice = "Start or repair those replicas, or remove them first"
+
+    chain: str
+    quorum: int
+    offline: tuple[str, ...]
+
+
+class ChangeLacksAnswer(Problem, frozen=True):
+    code = ChangeLacksQuorum.code
+    message = "waiting for {replicas} to check the nodes"
+
+    replicas: tuple[str, ...]
+
+
+class JoinerCannotReachNode(Problem, frozen=True):
+    code = ChangeLacksQuorum.code
+    message = "{replica} cannot reach a node of {chain}: {reasons}"
+    advice = "Check `validator_addr` on {replica}, and the firewall of the node's host"
+
+    replica: str
+    chain: str
+    reasons: str
+
+
+class ChangeLosesNode(Problem, frozen=True):
+    code = ChangeLacksQuorum.code
+    message = "the new membership could not sign for {chain}, because none of its replicas reaches a node: {reasons}"
+    advice = "Check their `validator_addr`, the firewall of the node's host, and the relay's list"
+
+    chain: str
+    reasons: str
+
+
+class ChangeLacksBlocks(Problem, frozen=True):
+    code = ChangeLacksQuorum.code
+    message = (
+        "the new membership could not sign for {chain}, because its guards would wait for a block that they cannot "
+        "see: {reasons}"
+    )
+    advice = "Add a sentry to `rpc` on those replicas, or set the relay's `node_rpc` to its node's RPC address"
+
+    chain: str
+    reasons: str
+
+
 class NothingToConfirm(Problem, frozen=True):
     code = "cannot-confirm"
     message = "cannot confirm height {height}: the guards need no proof, and are skipping no height"

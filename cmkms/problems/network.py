@@ -118,8 +118,8 @@ class ReplicasTooFar(Problem, frozen=True):
 
 class RelayRejects(Problem, frozen=True):
     code = "relay-unknown-replica"
-    message = 'the relay rejects this replica, because its `replica` setting does not list "{entry}"'
-    advice = "If this replica should be signing, add that entry there, in place of any other with the same ID"
+    message = 'the relay rejects this replica, because it does not list "{entry}"'
+    advice = "If this replica is a member, set the relay's `replica` setting to the entries of all members"
 
     entry: str
 

@@ -12,6 +12,8 @@ from msgspec.structs import replace
 from cmkms.cluster.other_replicas import OtherReplica
 from cmkms.cluster.peers.messages import (
     PROTOCOL_VERSIONS,
+    AccessQuery,
+    AccessReport,
     ActivationProgress,
     DelayReport,
     DisableGuard,
@@ -235,6 +237,8 @@ class PeerDispatcher:
                 self._dispatch_to_key(other, message)
             case SigningTime():
                 replica.meter.received(other, message)
+            case AccessQuery() | AccessReport():
+                replica.access_survey.received(other, message)
             case Goodbye():
                 replica.voters.stopping.add(member)
             case _:

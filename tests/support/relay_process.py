@@ -94,15 +94,15 @@ class Relay:
 
     def first(self):
         """Return the ID of the replica that is serving the node, if any."""
-        return next((replica["id"] for replica in self._replicas() if replica["answers"]), None)
+        return next((replica["id"] for replica in self.replicas() if replica["answers"]), None)
 
     def connected(self):
-        return [replica["id"] for replica in self._replicas() if replica["connected"]]
+        return [replica["id"] for replica in self.replicas() if replica["connected"]]
 
     def _process(self, log):
         return Child([*self.program, *self._arguments], log, environment())
 
-    def _replicas(self):
+    def replicas(self):
         return httpx.get(f"http://{self._http}/status").json()["replicas"]
 
     def wait_ready(self, seconds):

@@ -15,6 +15,7 @@ from typing import Annotated, Final, get_args
 
 from msgspec import Struct
 
+from cmkms.common.access import ChainAccess, NodeAccess, Reception
 from cmkms.common.binary import (
     FLAG,
     U8,
@@ -175,6 +176,19 @@ NODE: Final = Record(
 )
 NODE_ID: Final = plain(MAX_NODE_ID_BYTES)
 LISTED_NODE: Final = Record(ListedNode, chain_id=CHAIN_ID, address=TEXT, node_id=NODE_ID, previous_id=NODE_ID)
+NODE_ACCESS: Final = Record(
+    NodeAccess,
+    address=TEXT,
+    reception=enumeration(dict(enumerate(Reception))),
+    detail=TEXT,
+    relay_id=NODE_ID,
+    relay_list=Sized[bytes]("B", DIGEST_BYTES),
+    relay_quorum=U32,
+    shows_blocks=FLAG,
+)
+CHAIN_ACCESS: Final = Record(
+    ChainAccess, chain_id=CHAIN_ID, nodes=Many("H", MAX_NODES, NODE_ACCESS), has_own_proof=FLAG, rpc_problem=TEXT
+)
 
 STAGE: Final = enumeration(
     {
@@ -508,6 +522,19 @@ class NodeList(OwnMessage, frozen=True):
     """
 
     nodes: Annotated[tuple[ListedNode, ...], Many("H", MAX_NODES, LISTED_NODE)] = ()
+
+
+class AccessQuery(OwnMessage, frozen=True):
+    """Asks for an `AccessReport` (`replica/peers/access_survey.py`). Optional."""
+
+    chain_id: ChainName
+    voted_height: Number
+
+
+class AccessReport(OwnMessage, frozen=True):
+    """The sender's access to a chain's nodes and blocks. Optional, and for the commands that change the membership."""
+
+    access: Annotated[ChainAccess, CHAIN_ACCESS]
 
 
 class RelayedStatus(OwnMessage, frozen=True):
@@ -877,6 +904,8 @@ MESSAGES: Final = OneOf[Message](
         ),
         172: Record(StartingGuards),
         174: Record(ProvenGuards),
+        180: Record(AccessQuery),
+        181: Record(AccessReport),
     },
     optional_from=FIRST_OPTIONAL,
 )

@@ -45,6 +45,7 @@ ROUTES: Final = (
     _route(requests.OpenHeight, confirmation.confirm_height),
     _route(requests.GetMachines, membership.get_machines),
     _route(requests.GetProgress, membership.get_progress),
+    _route(requests.GetAccess, membership.get_access),
     _route(requests.RenewGuard, membership.renew_guard),
     _route(requests.CheckApprovals, membership.check_approvals),
     _route(requests.PlanChange, membership.plan),

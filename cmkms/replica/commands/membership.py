@@ -3,11 +3,13 @@
 from cmkms.config.ids import key_named
 from cmkms.core.errors import OperatorError
 from cmkms.core.guard.status import GuardPhase, GuardStatus
+from cmkms.privval.member_report import identity_of
 from cmkms.problems import text_of
 from cmkms.replica.commands.approved_lists import explain_differences, list_differences
 from cmkms.replica.commands.context import Context
 from cmkms.replica.commands.planning import plan_change
 from cmkms.replica.control.replies import (
+    AccessReply,
     Done,
     MachinesReply,
     PlanReply,
@@ -17,6 +19,7 @@ from cmkms.replica.control.replies import (
 from cmkms.replica.control.requests import (
     ApproveChange,
     CheckApprovals,
+    GetAccess,
     GetMachines,
     GetProgress,
     PlanChange,
@@ -24,6 +27,7 @@ from cmkms.replica.control.requests import (
 )
 from cmkms.replica.home.guard_status import guard_state_name
 from cmkms.replica.key.open_key import OpenKey
+from cmkms.replica.key.proof_forecast import Prospect
 from cmkms.replica.replica import Replica
 
 
@@ -62,6 +66,39 @@ def guard_problems(replica: Replica, key: OpenKey) -> dict[str, str]:
 
 def get_progress(context: Context, request: GetProgress) -> Progress:
     return _progress(context.key(request))
+
+
+def get_access(context: Context, request: GetAccess) -> AccessReply:
+    key = context.key(request)
+    survey = context.replica.access_survey
+    members = () if key.roster is None else key.roster.members
+    pins = [peer.pin for peer in context.process.config.peers if peer.pin]
+    pins += [contact.key.hex() for contact in context.process.network.contacts]
+    pin_of = {identity_of(bytes.fromhex(pin)): pin for pin in pins}
+    awaits_proof = any(guard.needs_proof_at for guard in key.proof_forecast.unverified.values())
+    return AccessReply(
+        me=context.replica.others.me,
+        members={member.id: member.identity.hex() for member in members},
+        fingerprints={member.id: pin_of[member.identity] for member in members if member.identity in pin_of},
+        is_served=key.nodes.is_served,
+        access=survey.poll(key.chain_id, key.guards.highest_vote.height),
+        older_peers=survey.older_peers,
+        obstacles=_signing_obstacles(key),
+        needs_confirmation=awaits_proof and key.proof_forecast.prospect is Prospect.CONFIRMATION,
+    )
+
+
+def _signing_obstacles(key: OpenKey) -> dict[str, str]:
+    """Return why each member that cannot take part in the next signature cannot."""
+    unverified = key.proof_forecast.unverified
+    obstacles = {}
+    for member in key.availability.self_reported:
+        guard = unverified.get(member.replica)
+        if problem := member.guard or member.key:
+            obstacles[member.replica] = str(problem)
+        elif guard is not None and guard.needs_proof_at:
+            obstacles[member.replica] = "its guard is waiting for a new block"
+    return obstacles
 
 
 def renew_guard(context: Context, request: RenewGuard) -> RenewGuardReply:

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from cmkms.common.access import ChainAccess
 from cmkms.common.reports import UNUSED_STATE, KeyState
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, NEVER
@@ -283,6 +284,30 @@ class MachinesReply(Struct, frozen=True, kw_only=True):
     others_sign: bool
     unreachable: dict[str, str] = field(name="unreached")
     load_errors: dict[KeyId, str]
+
+
+class AccessReply(Struct, frozen=True, kw_only=True):
+    """The replicas' access to a chain's nodes and blocks, and whether the members can sign with its key in use.
+
+    Attributes:
+        me: The ID of the responding replica.
+        members: The hex-encoded identity of each member.
+        fingerprints: The fingerprint of each member for which it is known.
+        is_served: Whether a member is serving one of the chain's nodes.
+        access: The answer of each replica that has sent one, whether or not it is a member.
+        older_peers: The connected replicas that do not answer, because they run an older release.
+        obstacles: Why a member cannot take part in the next signature, for each one that cannot.
+        needs_confirmation: Whether a guard needs proof, and only an operator can supply it.
+    """
+
+    me: str
+    members: dict[str, str]
+    fingerprints: dict[str, str]
+    is_served: bool
+    access: dict[str, ChainAccess]
+    older_peers: list[str]
+    obstacles: dict[str, str]
+    needs_confirmation: bool
 
 
 class RenewGuardReply(Struct, frozen=True):

@@ -12,6 +12,7 @@ from cmkms.core.guard.initial_watermark import InitialWatermark
 from cmkms.core.votes.names import KeyId
 from cmkms.replica.control.replies import (
     AbortRotationReply,
+    AccessReply,
     ConfirmationReply,
     Done,
     ExportStatus,
@@ -158,6 +159,10 @@ class GetMachines(Request[MachinesReply], tag="machines", frozen=True, kw_only=T
 
 class GetProgress(Request[Progress], tag="progress", frozen=True, kw_only=True):
     """Fetch a key's membership and the progress of any change to it."""
+
+
+class GetAccess(Request[AccessReply], tag="access", frozen=True, kw_only=True):
+    """Ask every replica about its access to a chain. The answers take a moment, so repeat this until they suffice."""
 
 
 class RenewGuard(Request[RenewGuardReply], tag="renew guard", frozen=True, kw_only=True):

@@ -160,8 +160,6 @@ async def prepare_joining(site, new, sponsor):
     await together(machine.start() for machine in new)
     if layout.threshold and len(site.machines) + len(new) == layout.replicas:
         await site.terminal.run_on(new, "shares", "threshold", layout.threshold, *site.chain_argument)
-    if layout.relay:
-        await site.restart_relay([*site.machines, *new])
 
 
 async def add_chain_to(site, machines, network):

@@ -73,7 +73,7 @@ TABLE = {
     **dict.fromkeys(("DisableGuard", "Contacts", "Report", "DelayReport"), NOTHING),
     **dict.fromkeys(("TimingReport", "Echo", "IncludedPrecommit", "PeerList", "SigningTime", "ProofReport"), NOTHING),
     **dict.fromkeys(("VitalsReport", "NodeList", "StartingGuards", "ProvenGuards"), NOTHING),
-    **dict.fromkeys(("NodeInfo", "RelayedStatus", "WatermarkUpdate"), NOTHING),
+    **dict.fromkeys(("NodeInfo", "RelayedStatus", "WatermarkUpdate", "AccessQuery", "AccessReport"), NOTHING),
     "NewKey": NOTHING,  # stored as a separate key, with its own guards
     "NoiseKey": NOTHING,  # stored only if this replica asked for it, because it has a noise:// node and no identity
     **dict.fromkeys(("KeyTable", "KeyRequest"), NOTHING),

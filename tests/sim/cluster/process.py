@@ -15,6 +15,7 @@ from msgspec.structs import asdict
 from cmkms.cluster.peers.messages import Goodbye, NodeInfo
 from cmkms.cluster.peers.network import PeerNetwork
 from cmkms.cluster.peers.session import Session
+from cmkms.common.access import ChainAccess, NodeAccess, Reception
 from cmkms.common.reports import NodeSeen
 from cmkms.config.key_reference import FILE, KeyReference
 from cmkms.config.model import ChainConfig, HostPort, OnOutage, Peer
@@ -168,6 +169,10 @@ class _Nodes:
 
     def seen(self, chain_id):
         return (NodeSeen(chain_id, "sentry", "served", 0),) * self.process.nodes
+
+    def access(self, chain_id, _voted_height, *, may_probe):
+        node = NodeAccess("sentry", Reception.WAITING if may_probe else Reception.SERVED)
+        return ChainAccess(chain_id, (node,) * self.process.nodes)
 
     def node_info(self):
         return NodeInfo(nodes=self.seen(CHAIN))

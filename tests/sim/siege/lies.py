@@ -4,6 +4,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cmkms.cluster.peers.messages import (
+    AccessQuery,
+    AccessReport,
     ActivationProgress,
     Contact,
     Contacts,
@@ -26,6 +28,7 @@ from cmkms.cluster.peers.messages import (
     WatermarkUpdate,
     encode,
 )
+from cmkms.common.access import ChainAccess, NodeAccess, Reception
 from cmkms.common.reports import (
     Delays,
     LinkReport,
@@ -112,6 +115,8 @@ def samples(liar, others):
         IncludedPrecommit(CHAIN, height, b"vote"),
         PeerList((HelloMember("node-9", "ab" * 32),)),
         StartingGuards((CHAIN,)),
+        AccessQuery(CHAIN, height),
+        AccessReport(ChainAccess(CHAIN, (NodeAccess("n:26659", Reception.SERVED, relay_id="ab" * 20),))),
         ProvenGuards((ProvenGuard(CHAIN, height + 1),)),
         ProofReport(1, (UnverifiedGuard(CHAIN, ProofReason.NO_MARKER, 1, height + 1, is_confirmed=False),)),
         NodeInfo(nodes=(seen,), page="n:80"),

@@ -79,7 +79,7 @@ class IsolatedReplica:
             keys=SimpleNamespace(stored={}),
             network=self._network,
             rpc=lambda key: PolledNodes(key, (), lambda: clock.now),
-            nodes=NodeConnections(config, History(config.home.history_file)),
+            nodes=NodeConnections(config, History(config.home.history_file), checks=None),
             supervisor=SimpleNamespace(save_peers=None, note=None),
             metrics=FakeMetrics(),
             recent=RecentActivity(config.id, config.chain_ids, lambda _request: None),

@@ -7,26 +7,27 @@ addresses, and the guards then agree on the new roster.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from shlex import quote
 from typing import Annotated, Final
 
 import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve, require_signing_to_resume
-from cmkms.cli.commands.cluster.key_copies import KeyCopies
-from cmkms.cli.commands.cluster.relay_step import print_relay_step
+from cmkms.cli.commands.cluster.relay_step import wait_for_relays
+from cmkms.cli.commands.cluster.signing_check import SigningCheck
 from cmkms.cli.deadline import Deadline, NotYetError, settled
-from cmkms.cli.joining.sender import deliver
-from cmkms.cli.key_backup import BackedUp
+from cmkms.cli.home_setup import command_for_home
 from cmkms.cli.open_chains import require_active, require_open, saved_config
 from cmkms.cli.options import HomeDir, Timeout, Yes, argument, parse_given
 from cmkms.cli.replica_client import ReplicaClient
 from cmkms.cli.terminal import confirm, printable
-from cmkms.config.load import peer_list_errors
 from cmkms.config.model import Peer
 from cmkms.config.syntax import parse_peer, parse_replica_id
+from cmkms.config.value_sources import SERVICE_HOME
 from cmkms.core.errors import OperatorError, TryAgainError, UnavailableError
 from cmkms.core.votes.names import KeyId, chain_of
+from cmkms.problems.actions import current_platform
 from cmkms.problems.guards import ReclaimExportedKey, ReclaimTakenKey
 from cmkms.replica.control.replies import (
     MachinesReply,
@@ -34,39 +35,34 @@ from cmkms.replica.control.replies import (
 )
 from cmkms.replica.control.requests import (
     GetMachines,
+    GetShares,
     PlanChange,
     RenewGuard,
     SetPeers,
 )
-from cmkms.replica.home.stored_members import has_been_removed
 
 _SETTLE_SECONDS: Final = 5.0
 """Time allowed for a newly started replica to connect, learn its peers' versions and fetch missing keys."""
+_RESTORE_SECONDS: Final = 15.0
+"""Time allowed for putting the peer list back after a refusal, by which time the command's own timeout has passed."""
 
 
 def add(
-    line: Annotated[
-        list[str], argument("LINE...", "The line that the new host printed, which `cmkms identity show` prints again.")
-    ],
+    line: Annotated[list[str], argument("LINE...", "Output of `cmkms identity show` on the new host.")],
     home: HomeDir = None,
     yes: Yes = False,
     seconds: Timeout = 60,
 ) -> None:
     """Add replicas to a running cluster, or replace existing ones.
 
-    Start the new replicas first, then run this on an existing member. A replica that was set up with an invitation gets
-    this one's settings and, if it is in a file, the key, so check each fingerprint. A new replica that reuses an existing
-    ID replaces that member. No restart is needed. If the command is interrupted, run it again to resume.
+    Start the new replicas first, then run this on an existing member. A new replica that reuses an existing ID replaces
+    that member. No restart is needed. The command changes nothing unless the new membership can sign, and returns when
+    the new replicas can. If it is interrupted, run it again to resume.
 
     With key shares, you can also pass the entries of current members to approve them as share holders on this host.
     """
     deadline = Deadline(seconds)
-    given = {*map(_parse_line, line)}
-    if faults := peer_list_errors(tuple(given), None):
-        raise OperatorError(
-            f"the command {faults[0]}. A new replica's ID defaults to its host name, and --id sets another"
-        )
-    new = {peer.id: peer for peer in sorted(given, key=str)}
+    new = {peer.id: peer for peer in map(_parse_line, line)}
     replica = ReplicaClient(home)
     cluster, chain_clients = _find_members(home, changing=new)
     if cluster.me in new:
@@ -83,16 +79,27 @@ def add(
     own_entry = _entry_for_first_peers(home, cluster, new.values())
     confirm("Continue?", yes=yes)
 
-    if joining and not _was_removed(cluster):
-        deliver(home, [new[name] for name in joining], deadline)
+    check = SigningCheck(chain_clients)
     _save_peers(replica, cluster, new=new | own_entry, removed=(), deadline=deadline)
     if _was_removed(cluster):
         raise OperatorError(f"{cluster.me} is now connected to {', '.join(new)}, but {_describe_removed(cluster)}")
     identities = {name: peer.identity.hex() for name, peer in new.items()}
     request = PlanChange(members=[f"+{name}" for name in new], identities=identities)  # "+ID" adds a member.
+    if joining:
+        for client in chain_clients:
+            _show_share_command(client, joining, deadline)
+        try:
+            check.require_viable(request, deadline)
+        except UnavailableError:
+            # A standalone replica keeps its real address, because a saved list overrides the one in config.toml.
+            former_peers = [str(peer) for peer in own_entry.values()] or cluster.peers
+            _set_peers(replica, former_peers, Deadline(_RESTORE_SECONDS))
+            raise
     approve(chain_clients, lambda _: request, deadline)
-    # If all were already members, an earlier run may have been interrupted before this step, so list them all.
-    print_relay_step({name: new[name].pin for name in joining or new})
+    # Even if all were already members, an earlier run may have been interrupted before these steps.
+    have_relays_followed = wait_for_relays(chain_clients)
+    # A replica may be waiting for the edit that has just been printed, so in that case look only once.
+    check.wait_until_signing(joining or new, deadline if have_relays_followed else Deadline(0))
 
 
 def _entry_for_first_peers(home: str | None, cluster: MachinesReply, new: Iterable[Peer]) -> dict[str, Peer]:
@@ -106,10 +113,27 @@ def _entry_for_first_peers(home: str | None, cluster: MachinesReply, new: Iterab
     own = replace(parse_peer(cluster.lines[cluster.me]), addr=config.own_peer.addr)
     if own.addr.is_loopback and not all(peer.addr.is_loopback for peer in new):
         raise OperatorError(
-            f"the new replicas cannot reach {own.id} at {own.addr}. Nothing was changed. Give it this host's network "
-            "address with `cmkms cluster invite --address HOST`, and run this command again"
+            f"the new replicas cannot reach {own.id} at {own.addr}. Nothing was changed. Put this host's network "
+            f"address in `peer` in {config.home.config_file}, and run this command again without a restart"
         )
     return {own.id: own}
+
+
+def _show_share_command(replica: ReplicaClient, new_replicas: Collection[str], deadline: Deadline) -> None:
+    """Print the command that authorizes a new replica to accept a share.
+
+    A replica accepts a share only of the public key that its own operator entered.
+    """
+    first_key = deadline.wait_for(replica.served_keys)[0]
+    if first_key.in_shares:
+        chain = replica.chain or first_key.chain_id
+        key = replica.call(GetShares()).pub_key
+        typer.echo(
+            f"{', '.join(new_replicas)} will accept a share only if the public key was entered on that host. If it was "
+            "not, run this there:"
+        )
+        command = f"init --shares --chain-id {quote(chain)} --public-key {key}"
+        typer.echo(f"  {command_for_home(SERVICE_HOME, command, current_platform())}")
 
 
 def renew_guard(
@@ -157,7 +181,7 @@ def renew_guard(
     with suppress(UnavailableError):  # The renewal has succeeded, and the status reports a rejection too.
         renewed = key_clients[0].call(GetMachines())
         if _identities_of(name, renewed) - _identities_of(name, cluster):
-            print_relay_step({name: None})
+            wait_for_relays(affected)
 
 
 def _report_nothing_to_renew(name: str, cluster: MachinesReply) -> None:
@@ -204,28 +228,19 @@ def remove(
     member: Annotated[list[str], argument("ID...", "IDs of the replicas to remove.")],
     home: HomeDir = None,
     yes: Yes = False,
-    backed_up: BackedUp = False,
     seconds: Timeout = 60,
 ) -> None:
     """Remove replicas from a running cluster.
 
-    Run this on any member. On a replica that it removes, or that has already been removed, the command also erases that
-    host's copies of the key.
+    Run this on a replica that will remain, and stop the removed replicas once it has finished. The command changes
+    nothing unless the remaining replicas can sign.
     """
     deadline = Deadline(seconds)
     removed = {parse_given("ID", name, parse_replica_id) for name in member}
-    config = saved_config(home)
-    own_copies = KeyCopies(config) if config is not None and config.id in removed else None
-    if config is not None and own_copies is not None and has_been_removed(config):
-        typer.echo(f"{config.id} has already been removed.")
-        own_copies.require_backup(backed_up=backed_up, yes=yes)
-        own_copies.erase_all()
-        return
-
     replica = ReplicaClient(home)
     cluster, chain_clients = _find_members(home, changing=removed)
-    if any(members.keys() <= removed for members in cluster.members.values()):
-        raise OperatorError("no member would remain; to leave cmkms for another signer, run `cmkms state export`")
+    if cluster.me in removed:
+        raise OperatorError(f"{cluster.me} is the local replica; run this command on a replica that will remain")
     if _was_removed(cluster):
         raise OperatorError(_describe_removed(cluster))
     if unknown := removed - cluster.lines.keys():
@@ -238,22 +253,15 @@ def remove(
     members_by_chain = {chain_of(key): members for key, members in reversed(cluster.members.items())}
     for chain, members in members_by_chain.items():
         typer.echo(f"{chain:<12} remaining members: {', '.join(name for name in members if name not in removed)}")
-    if own_copies is not None:
-        own_copies.require_backup(backed_up=backed_up, yes=yes)
     confirm("Continue?", yes=yes)
 
     request = PlanChange(members=[f"!{name}" for name in removed])  # "!ID" removes a member.
+    SigningCheck(chain_clients).require_viable(request, deadline)
     approve(chain_clients, lambda _: request, deadline)
-    if cluster.me not in removed:
-        cluster = _with_current_keys(replica.call(GetMachines()), _current_keys(chain_clients))
-        _save_peers(replica, cluster, new={}, removed=removed, deadline=deadline)
-    for name in sorted(removed - {cluster.me}):
-        typer.echo(
-            f"To erase the key from {name}, run `cmkms cluster remove {name}` there, and then stop that replica."
-        )
-    print_relay_step({}, removed)
-    if own_copies is not None:
-        own_copies.erase_all()
+    cluster = _with_current_keys(replica.call(GetMachines()), _current_keys(chain_clients))
+    _save_peers(replica, cluster, new={}, removed=removed, deadline=deadline)
+    wait_for_relays(chain_clients)
+    typer.echo(f"Now stop {', '.join(sorted(removed))} and delete the key from each removed host.")
 
 
 def _parse_line(text: str) -> Peer:
@@ -358,14 +366,15 @@ def _save_peers(
     removed: Collection[str],
     deadline: Deadline,
 ) -> None:
-    """Set the replica's peer list to the current members plus `new` and minus `removed`.
-
-    This waits until the replica has loaded the list and shown it to its peers.
-    """
+    """Set the replica's peer list to the current members plus `new` and minus `removed`."""
     members_of_any_key = {cluster.me}.union(*cluster.members.values())
     members = members_of_any_key - set(removed)
     lines = {name: cluster.lines[name] for name in members} | {name: str(peer) for name, peer in new.items()}
-    peer_list = [lines[name] for name in sorted(lines)]
+    _set_peers(replica, [lines[name] for name in sorted(lines)], deadline)
+
+
+def _set_peers(replica: ReplicaClient, peer_list: list[str], deadline: Deadline) -> None:
+    """Replace the replica's peer list, and wait until it has loaded the list and shown it to its peers."""
     replica.call(SetPeers(lines=peer_list))
 
     def require_loaded() -> None:

@@ -9,7 +9,7 @@ import typer
 from msgspec.structs import replace
 
 from cmkms.cli.commands.cluster.approval import approve, require_signing_to_resume
-from cmkms.cli.commands.cluster.relay_step import print_relay_step
+from cmkms.cli.commands.cluster.relay_step import wait_for_relays
 from cmkms.cli.commands.cluster.split_key import split_keys
 from cmkms.cli.deadline import Deadline
 from cmkms.cli.discarded_watermarks import Discard, Discarded, require_named
@@ -82,7 +82,8 @@ def change(
         return
     confirm("Continue?", yes=yes)
     approve([ReplicaClient(home, in_use.id)], request, deadline, confirmed=plan)
-    print_relay_step(dict.fromkeys(plan.new), plan.dropped)
+    if plan.new or plan.dropped:
+        wait_for_relays([replica])
 
 
 def reset_watermark(

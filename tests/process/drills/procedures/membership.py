@@ -88,8 +88,6 @@ async def shrink(site):
         commands.append(run(leaving[0], "cluster", "change", *site.chain_argument, *members, "--yes"))
     await together(commands)
     await together(machine.power_off() for machine in leaving)
-    if site.layout.relay:
-        await site.restart_relay(site.machines)
 
 
 @step("cluster renew-guard", needs=(SPARE,), may_discard=True)
@@ -127,8 +125,6 @@ async def edit_peers(site):
     site.machines = site.machines[: _smaller(len(site.machines))]
     for machine in site.machines:
         machine.set_peers([member.line for member in site.machines])
-    if site.layout.relay:
-        await site.restart_relay(site.machines)
     await site.start_all()
     machine = site.any_machine()
     await site.terminal.run(machine, "cluster", "wait")

@@ -86,17 +86,15 @@ async def replace_leader(operator, relay):
     """Kill the leader, and replace its host."""
     machines = operator.machines
     leader = (await asyncio.to_thread(machines["node-0"].status)).leader
-    hosts = {name: machines[name] for name in FOUNDERS}
     survivor = next(name for name in FOUNDERS if name != leader)
     machines[leader].kill()
     await operator.the_chain_goes_on()
 
     await asyncio.to_thread(machines.make, "new", replica_id=leader)
-    hosts[leader] = new = machines["new"]
+    new = machines["new"]
     new.write_peer([new.line, machines[survivor].line.partition("#")[0]])
     machines.start("new")
     await operator.run(survivor, "add", new.line)
-    await asyncio.to_thread(relay.admit, {name: host.home for name, host in hosts.items()})
     await eventually(lambda: relay.connected() == [*FOUNDERS], relay.logs, READY)
 
 

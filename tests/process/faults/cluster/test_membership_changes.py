@@ -107,7 +107,7 @@ async def test_mistyped_fingerprint_can_be_corrected_on_any_replica(operator):
     machines["node-3"].write_peer([line, machines["node-0"].line.partition("#")[0]])
     machines.start("node-3")
     slip = line[:-1] + ("0" if line[-1] != "0" else "1")
-    with pytest.raises(SignerProcessError, match="`peer unreachable`"):
+    with pytest.raises(SignerProcessError, match="does not match the fingerprint.*The membership was not changed"):
         await operator.run("node-0", "add", "--timeout", "3", slip)
     assert "the members for chain testnet-1 are node-0, node-1, node-2, node-3" in await operator.run(
         "node-1", "add", line
@@ -161,7 +161,8 @@ async def test_only_validator_shrinks_its_cluster_while_its_node_is_idle(tmp_pat
         await operator.found(*(f"node-{number}" for number in range(5)))
         await operator.stop()
         run = machines["node-0"].run
-        await asyncio.to_thread(run, "cluster", "remove", "node-3", "node-4", "--yes")
+        # `cluster remove` would refuse, because the guards could see no block.
+        await asyncio.to_thread(run, "cluster", "change", "--yes", *(f"--member=node-{number}" for number in range(3)))
         await asyncio.to_thread(run, "chain", "allow-height", CHAIN, str(operator.height + 1), "--confirm", CHAIN)
         operator.resume()
         await operator.the_chain_goes_on()

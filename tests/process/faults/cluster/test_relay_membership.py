@@ -1,11 +1,9 @@
-"""Change the membership behind a real relay by following what the commands print, without restarting the relay."""
+"""A real relay follows the membership by itself. For one that cannot, the commands print the edit."""
 
 import asyncio
-import json
 import re
 import shutil
 import subprocess
-import tomllib
 
 import httpx
 import pytest
@@ -14,6 +12,7 @@ from judge.signer_process import CMKMS, environment
 from tests.process.faults.cluster.machines import Machines
 from tests.process.faults.cluster.operator import Operator
 from tests.support.relay_process import accepted_by
+from tests.support.releases import PREVIOUS, command_of
 from tests.support.replica_processes import CHAIN, READY, eventually
 from tests.support.screens import unwrapped
 
@@ -24,7 +23,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture
-async def operator(tmp_path, node, oracle, relay):
+def is_relay_old():
+    return False
+
+
+@pytest.fixture
+async def operator(tmp_path, node, oracle, relay, is_relay_old):
+    if is_relay_old:
+        relay.program = await asyncio.to_thread(command_of, PREVIOUS, tmp_path)
     with Machines(tmp_path, CHAIN, relay.address) as machines:
         await asyncio.to_thread(machines.make, *FOUNDERS[:1])
         await asyncio.to_thread(machines.make, *FOUNDERS[1:])
@@ -63,15 +69,28 @@ async def replace_host(operator, replica_id):
 
 def edit_as_told(output, relay):
     config = relay.home / "config.toml"
-    outdated = re.findall(r"entry for (\S+)\.", output)
-    kept = [entry for entry in tomllib.loads(config.read_text())["replica"] if entry.split("#")[0] not in outdated]
-    entries = json.dumps(kept + re.findall(r'Add "(.+)"', output))
-    config.write_text(re.sub(r"(?m)^replica = .*", f"replica = {entries}", config.read_text()))
+    (setting,) = re.findall(r"replica = .*", output)
+    config.write_text(re.sub(r"(?m)^replica = .*", setting, config.read_text()))
 
 
-async def test_replacements_name_their_entries_and_block_restarts_until_the_relay_lists_them(operator, relay):
+async def test_relay_follows_two_replacements_and_keeps_them_across_a_restart(operator, relay):
+    for replica_id in FOUNDERS[1:]:
+        _, output = await replace_host(operator, replica_id)
+        assert output.splitlines()[-1] == f"{replica_id} can sign."
+        assert "replica = " not in output
+        assert relay.connected() == [*FOUNDERS]
+
+    await operator.stop()
+    await asyncio.to_thread(relay.stop)
+    relay.start()
+    await eventually(lambda: relay.ready() and relay.connected() == [*FOUNDERS], relay.logs, READY)
+
+
+@pytest.mark.parametrize("is_relay_old", [True])
+async def test_older_relay_needs_the_printed_edit_and_blocks_restarts_until_then(operator, relay):
     machines = operator.machines
     first, first_output = await replace_host(operator, "node-1")
+    assert "node-1 is not connected to a node yet" in first_output
     await eventually(lambda: WARNING in get(first, "/metrics").text, machines.logs, READY)
     for command in ("status", "doctor"):
         shown = unwrapped((await run(first, command)).stdout)
@@ -88,7 +107,7 @@ async def test_replacements_name_their_entries_and_block_restarts_until_the_rela
     )
     assert (await run(first, "cluster", "wait", "--all", "--timeout", "2")).returncode == 1
 
-    edit_as_told(first_output + second_output, relay)
+    edit_as_told(second_output, relay)
     await eventually(lambda: relay.connected() == [*FOUNDERS], relay.logs)
     for member in members:
         assert (await run(member, "cluster", "wait", "--all")).returncode == 0
@@ -97,22 +116,37 @@ async def test_replacements_name_their_entries_and_block_restarts_until_the_rela
     await operator.the_chain_goes_on()
 
 
-@pytest.mark.parametrize("words", [("remove", "node-2"), ("change", "--member=node-0", "--member=node-1")])
-async def test_removal_names_the_entry_to_delete(operator, relay, words):
-    edit_as_told(await operator.run("node-0", *words), relay)
-    await eventually(lambda: "reloaded the list of replicas" in relay.logs(), relay.logs)
-    assert "node-2" not in (relay.home / "config.toml").read_text()
-    await eventually(lambda: relay.connected() == ["node-0", "node-1"], relay.logs)
-    await operator.the_chain_goes_on()
+@pytest.mark.parametrize(
+    ("words", "remaining"),
+    [
+        (("remove", "node-2"), ["node-0", "node-1"]),
+        (("change", "--member=node-0", "--member=node-1"), ["node-0", "node-1"]),
+        (("remove", "node-1", "node-2"), ["node-0"]),  # The majority needs the word of a replica that is removed.
+    ],
+)
+async def test_removed_replicas_are_shut_out(operator, relay, words, remaining):
+    operator.expect_smaller_majority()
+    assert "replica = " not in await operator.run("node-0", *words)
+    assert [replica["id"] for replica in relay.replicas()] == remaining
 
 
-async def test_guard_renewal_mentions_the_relay_only_if_the_identity_is_new(operator):
+async def test_removal_prints_the_edit_for_a_relay_that_is_offline(operator, relay):
+    await operator.stop()
+    await asyncio.to_thread(relay.stop)
+    output = await asyncio.to_thread(operator.machines["node-0"].run, "cluster", "remove", "--yes", "node-2")
+    edit_as_told(output, relay)
+    relay.start()
+    await eventually(lambda: relay.ready() and relay.connected() == ["node-0", "node-1"], relay.logs, READY)
+    assert len(relay.replicas()) == 2
+
+
+async def test_relay_follows_a_guard_renewal_that_brings_a_new_identity(operator, relay):
     machines = operator.machines
     await asyncio.to_thread(machines.stop, "node-2")
     shutil.rmtree(machines["node-2"].home / "data")
     machines.start("node-2")
     await eventually(lambda: machines["node-2"].sees_all, machines.logs, READY)
-    assert "`replica` setting" not in await operator.run("node-2", "renew-guard", "node-2")
+    assert "replica = " not in await operator.run("node-2", "renew-guard", "node-2")
 
     machines["node-2"].kill()
     members = ("node-0", "node-1", "new-node-2")
@@ -121,5 +155,5 @@ async def test_guard_renewal_mentions_the_relay_only_if_the_identity_is_new(oper
     await asyncio.to_thread(machines.restart, "node-0", "node-1")
     machines.start("new-node-2")
     await eventually(lambda: all(machines[name].sees_all for name in members), machines.logs, READY)
-    output = await operator.run("node-0", "renew-guard", "node-2")
-    assert "Add the line that `cmkms identity show` prints on node-2" in output
+    assert "replica = " not in await operator.run("node-0", "renew-guard", "node-2")
+    await eventually(lambda: relay.connected() == [*FOUNDERS], relay.logs, READY)

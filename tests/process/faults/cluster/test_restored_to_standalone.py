@@ -43,7 +43,6 @@ async def operator(tmp_path, node, oracle, relay):
         restored.move()  # The members will not find it at the address in the snapshot, so it cannot catch up.
         machines.start("node-0")
         await operator.add("node-0", *CURRENT)
-        await asyncio.to_thread(relay.admit, {name: machines[name].home for name in MEMBERS})
         await eventually(lambda: relay.connected() == [*MEMBERS], relay.logs, READY)
 
         await asyncio.to_thread(machines.stop, "node-0")

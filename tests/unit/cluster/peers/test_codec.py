@@ -11,6 +11,8 @@ from cmkms.cluster.peers.messages import (
     MAX_FRAME_BYTES,
     MAX_GUARDS,
     MAX_HELLO_BYTES,
+    AccessQuery,
+    AccessReport,
     ActivationProgress,
     Contact,
     Contacts,
@@ -50,6 +52,7 @@ from cmkms.cluster.peers.messages import (
     encode,
 )
 from cmkms.cluster.replicated_state import LeaseTaken, View
+from cmkms.common.access import ChainAccess, NodeAccess, Reception
 from cmkms.common.reports import (
     Delays,
     KeyState,
@@ -187,6 +190,14 @@ MESSAGES = (
     Forwarded(7, CHAIN, Rejected(RejectedBecause.OTHER_NODE, "why")),
     StartingGuards((CHAIN,)),
     ProvenGuards((ProvenGuard(CHAIN, 10),)),
+    AccessQuery(CHAIN, 10),
+    AccessReport(
+        ChainAccess(
+            CHAIN,
+            (NodeAccess("tcp://n:9440", Reception.SERVED, "why", "ab" * 20, b"d" * 32, 2, shows_blocks=True),),
+            rpc_problem="refused",
+        )
+    ),
 )
 
 

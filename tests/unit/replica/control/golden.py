@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+from cmkms.common.access import ChainAccess, NodeAccess, Reception
 from cmkms.common.reports import KeyState
 from cmkms.core.guard.initial_watermark import InitialWatermark, WatermarkKind
 from cmkms.core.votes.hrs import HRS, Step
@@ -10,6 +11,7 @@ from cmkms.keys.state_file import SignState
 from cmkms.replica.control.codec import encode_line
 from cmkms.replica.control.replies import (
     AbortRotationReply,
+    AccessReply,
     ConfirmationReply,
     Done,
     ExportDoubt,
@@ -41,6 +43,7 @@ from cmkms.replica.control.requests import (
     DeleteOldShares,
     ExportKey,
     FindPrecommit,
+    GetAccess,
     GetConfirmation,
     GetExportStatus,
     GetKeyHistory,
@@ -167,6 +170,19 @@ EXCHANGES = (
         ),
     ),
     (GetProgress(), _PROGRESS),
+    (
+        GetAccess(),
+        AccessReply(
+            me="a",
+            members={"a": "0a"},
+            fingerprints={"a": "1a"},
+            is_served=True,
+            access={"a": ChainAccess("net", (NodeAccess("n:1", Reception.SERVED, relay_id="2a", relay_list=b"d"),))},
+            older_peers=["b"],
+            obstacles={"c": "offline"},
+            needs_confirmation=False,
+        ),
+    ),
     (RenewGuard(chain="net", member="a"), RenewGuardReply(is_renewing=True)),
     (CheckApprovals(changing=[]), Done()),
     (
