@@ -24,10 +24,9 @@ def test_edited_own_address_takes_effect_without_a_restart(tmp_path):
     with moving_validator(tmp_path, with_tmkms=False) as validator, ExitStack() as running:
         validator.cut_over()
         address = f"127.0.0.1:{free_port()}"
-        node_address = str(validator.operator.config().chains[0].validator_addrs[0])
         entries = []
         for name in ("kms-1", "kms-2"):
-            new = CmkmsProcess(tmp_path / name, CHAIN, [node_address], replica_id=name)
+            new = CmkmsProcess(tmp_path / name, CHAIN, [validator.node.address], replica_id=name)
             new.peers = (f"{name}={new.raft_addr}", f"validator={address}")
             new.initialize(validator.operator.key_file)
             Operator(new.home).prepend(f'rpc = ["{validator.rpc}"]')

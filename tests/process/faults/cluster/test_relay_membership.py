@@ -11,7 +11,7 @@ import pytest
 from judge.signer_process import CMKMS, environment
 from tests.process.faults.cluster.machines import Machines
 from tests.process.faults.cluster.operator import Operator
-from tests.support.relay_process import accepted_by
+from tests.support.relay_process import Relay, accepted_by
 from tests.support.releases import PREVIOUS, command_of
 from tests.support.replica_processes import CHAIN, READY, eventually
 from tests.support.screens import unwrapped
@@ -28,9 +28,14 @@ def is_relay_old():
 
 
 @pytest.fixture
-async def operator(tmp_path, node, oracle, relay, is_relay_old):
-    if is_relay_old:
-        relay.program = await asyncio.to_thread(command_of, PREVIOUS, tmp_path)
+def relay(tmp_path, node, is_relay_old):
+    relay = Relay(tmp_path / "relay", node.address, program=command_of(PREVIOUS, tmp_path) if is_relay_old else CMKMS)
+    yield relay
+    relay.kill_9()
+
+
+@pytest.fixture
+async def operator(tmp_path, node, oracle, relay):
     with Machines(tmp_path, CHAIN, relay.address) as machines:
         await asyncio.to_thread(machines.make, *FOUNDERS[:1])
         await asyncio.to_thread(machines.make, *FOUNDERS[1:])
