@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cmkms.common.access import ChainAccess, NodeAccess
 from cmkms.config.model import Scheme, ValidatorAddress
+from cmkms.core.errors import UnavailableError
 from cmkms.core.votes.names import ChainId, KeyId, signs_for
 from cmkms.daemon.chain_nodes import NodeServices
 from cmkms.daemon.live_config import LiveConfig
@@ -59,12 +60,17 @@ class AccessChecks:
             if link is None and may_probe:
                 link = self._probe(chain_id, address)
             if link is not None:
-                known_relay = self._services.links.known_relays.id_at(address)
+                known_relay = self._services.links.known_relays.id_at(address) or ""
                 nodes.append(replace(access_over(link, chain_ids, voted_height, known_relay), address=str(address)))
-        rpc_problems = [self._rpc_problem(url, chain_ids) for url in chain.rpc]
-        if chain.sign_without_proof or None in rpc_problems:
+        rpc_problems = []
+        for url in chain.rpc:
+            try:
+                self._require_blocks(url, chain_ids)
+            except UnavailableError as error:
+                rpc_problems.append(str(error))
+        if chain.sign_without_proof or len(rpc_problems) < len(chain.rpc):
             return ChainAccess(chain_id, tuple(nodes), has_own_proof=True)
-        return ChainAccess(chain_id, tuple(nodes), rpc_problem="; ".join(filter(None, rpc_problems)))
+        return ChainAccess(chain_id, tuple(nodes), rpc_problem="; ".join(rpc_problems))
 
     async def stop(self) -> None:
         await end_jobs([*self._jobs.values()])
@@ -102,19 +108,18 @@ class AccessChecks:
 
     # -------------------------------------------------------------------------------------------------------- endpoints
 
-    def _rpc_problem(self, url: str, chain_ids: Collection[ChainId]) -> str | None:
-        """Return why an endpoint shows no blocks of these chains, or None if it does."""
+    def _require_blocks(self, url: str, chain_ids: Collection[ChainId]) -> None:
+        """Raise UnavailableError unless an endpoint is known to follow one of these chains."""
         if self._must_start(url):
             self._networks.pop(url, None)
             self._jobs[url] = self._services.faults.start(_SUBJECT, partial(self._keep_querying, url))
-        match self._networks.get(url):
-            case None:
-                return "an endpoint has not responded yet"
-            case RpcError() as error:
-                return str(error)
-            case network:
-                is_ours = any(signs_for(KeyId(chain_id), network) for chain_id in chain_ids)
-                return None if is_ours else "an endpoint follows another chain"
+        network = self._networks.get(url)
+        if network is None:
+            raise UnavailableError("an endpoint has not responded yet")
+        if isinstance(network, RpcError):
+            raise UnavailableError(network)
+        if not any(signs_for(KeyId(chain_id), network) for chain_id in chain_ids):
+            raise UnavailableError("an endpoint follows another chain")
 
     async def _keep_querying(self, url: str) -> None:
         rpc = NodeRpc(url)

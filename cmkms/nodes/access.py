@@ -68,8 +68,11 @@ def access_over(link: NodeLink, chain_ids: Collection[ChainId], voted_height: in
     seen = link.seen(link.caller.chain_id)
     if seen.state == "waits" and seen.seconds >= _WAITING_SECONDS:
         return NodeAccess(address, Reception.WAITING, relay_id=known_relay)
-    reception = Reception.UNREACHABLE if link.failure else Reception.CONNECTING
-    return NodeAccess(address, reception, link.failure, relay_id=known_relay)
+    if link.connection is not None and link.connection.complaint:
+        return NodeAccess(address, Reception.UNREACHABLE, link.connection.complaint, relay_id=known_relay)
+    if link.last_problem is not None:
+        return NodeAccess(address, Reception.UNREACHABLE, link.last_problem.diagnosis, relay_id=known_relay)
+    return NodeAccess(address, Reception.CONNECTING, relay_id=known_relay)
 
 
 def _shows_blocks(chain_state: bytes, chain_ids: Collection[ChainId], voted_height: int) -> bool:

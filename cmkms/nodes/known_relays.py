@@ -45,10 +45,10 @@ class KnownRelays:
             return None
         return RelayChanged(str(address), remote_id, str(path))
 
-    def id_at(self, address: ValidatorAddress) -> str:
-        """Return the ID of the relay that was last served at an address, or empty if there was none."""
-        known_id = self._known_id(known_relay_file(self._home, address)) or ""
-        return known_id if _RELAY_ID.fullmatch(known_id) else ""
+    def id_at(self, address: ValidatorAddress) -> str | None:
+        """Return the ID of the relay that was last served at an address, or None if there was none."""
+        known_id = self._known_id(known_relay_file(self._home, address))
+        return known_id if known_id is not None and _RELAY_ID.fullmatch(known_id) else None
 
     def remember(self, address: ValidatorAddress, relay_id: str) -> None:
         """Store the ID of a relay to which there was no objection."""

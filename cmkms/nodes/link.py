@@ -137,15 +137,13 @@ class NodeLink:
 
     @property
     def just_left(self) -> NodeConnection | None:
-        """The last connection that carried requests, if cmkms hung up and no attempt has failed since."""
+        """The last connection that carried requests, if cmkms hung up and no attempt has ended since."""
         return self._previous_connection if self._problem is HUNG_UP else None
 
     @property
-    def failure(self) -> str:
-        """Why the open connection cannot be served, or else why the last attempt ended. Empty if neither applies."""
-        if self.connection and self.connection.complaint:
-            return self.connection.complaint
-        return self._problem.diagnosis if self._problem else ""
+    def last_problem(self) -> ConnectionProblem | None:
+        """Why the last dial or connection ended, or None during the first one."""
+        return self._problem
 
     @property
     def rejection(self) -> RelayRejects | None:

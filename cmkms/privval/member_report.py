@@ -72,7 +72,8 @@ def _decode_members(encoded: bytes) -> frozenset[NamedIdentity]:
         if len(names) == MAX_ROSTER_MEMBERS:
             raise WireFormatError(f"a report has more than {MAX_ROSTER_MEMBERS} members")
         entry, offset = read_chunk(encoded, offset)
-        identity, name = entry[:DIGEST_BYTES], entry[DIGEST_BYTES:]
+        identity = entry[:DIGEST_BYTES]
+        name = entry[DIGEST_BYTES:]
         if not REPLICA_ID.fullmatch(name):
             raise WireFormatError("a report has a member with an invalid name")
         if identity in names or name.decode() in names.values():

@@ -54,20 +54,20 @@ class ListKeeper:
         if saved := inherited or self._stored:
             self._list.resume(saved)
         if self.state.listed != self.state.setting:
-            self._log_list("the list of replicas follows the membership instead of the setting")
+            self._log.info("resumed the list of replicas, which differs from the setting", replicas=self._shown_names)
         self._apply()
 
     def edit(self, replicas: Mapping[bytes, str]) -> None:
         """Apply the `replica` setting, which maps each public identity key to a name."""
         self._list.edit(from_setting(replicas))
-        self._log_list("reloaded the list of replicas")
+        self._log.info("reloaded the list of replicas", replicas=self._shown_names)
         self._apply()
 
     def record(self, replica: bytes, report: MemberReport) -> None:
         before = self.state
         self._list.record(replica, report)
         if self.state.listed != before.listed:
-            self._log_list("followed a change of the membership")
+            self._log.info("followed a change of the membership", replicas=self._shown_names)
         if self.state != before:
             self._apply()
 
@@ -90,8 +90,9 @@ class ListKeeper:
         self._has_changed.set()
         self._on_change()
 
-    def _log_list(self, event: str) -> None:
-        self._log.info(event, replicas=", ".join(sorted(self.names.values())))
+    @property
+    def _shown_names(self) -> str:
+        return ", ".join(sorted(self.names.values()))
 
     def _read(self) -> ListState | None:
         try:

@@ -32,7 +32,8 @@ async def test_refused_joiner_leaves_a_standalone_replica_signing_and_joins_once
     machines = operator.machines
     await operator.found("node-0")
     await asyncio.to_thread(machines.make, "node-1")
-    member, joiner = machines["node-0"], machines["node-1"]
+    member = machines["node-0"]
+    joiner = machines["node-1"]
     joiner.write_peer([joiner.line, member.line.partition("#")[0]])
     right, wrong, expected = {
         "no node": (node.address, f"tcp://127.0.0.1:{free_port()}", "node-1 cannot reach a node"),

@@ -4,10 +4,11 @@ import asyncio
 import base64
 import os
 import socket
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, asynccontextmanager, closing
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from cmkms.config.syntax import parse_validator_addr
 from cmkms.config.value_sources import RelayFlags
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.unhandled import begin_job, end_jobs
@@ -19,6 +20,7 @@ from tests.support.node_peers import Listener, Peer
 from tests.support.ports import free_port
 from tests.support.timeouts import eventually, within
 from tests.support.votes import KEY
+from tests.unit.nodes.link_harness import LinkHarness
 from tests.unit.replica.isolated_replica import Log
 
 IDENTITY = Identity.from_seed(b"r" * 32)
@@ -100,6 +102,14 @@ class Relays:
         await replica.handshake()
         await eventually(lambda: f"kms-{number}" in self.first._dispatcher.order, within(1))
         return replica
+
+
+@asynccontextmanager
+async def new_replica(relays, relay_id=""):
+    harness = LinkHarness()
+    async with harness.dialling(parse_validator_addr(f"tcp://{relay_id}{relays.config.listen}")) as link:
+        yield harness, link
+    harness.close()
 
 
 async def expect_closed(*peers):

@@ -22,8 +22,7 @@ from cmkms.privval.memberships import KeyMembership
 from cmkms.privval.message_reader import delimit
 from tests.support.timeouts import eventually
 from tests.unit.nodes.link_harness import IDENTITY_SEED
-from tests.unit.nodes.relay.running_relays import REPLICA_KEYS, Relays, expect_closed
-from tests.unit.nodes.relay.test_replica_list import new_replica
+from tests.unit.nodes.relay.running_relays import REPLICA_KEYS, Relays, expect_closed, new_replica
 
 A, B, C = (
     NamedIdentity(f"kms-{number}", identity_of(key.public_key().public_bytes_raw()))

@@ -1,11 +1,9 @@
 """The relay follows its `replica` setting without a restart, and tells an unlisted replica why it is rejected."""
 
 import json
-from contextlib import asynccontextmanager
 
 import pytest
 
-from cmkms.config.syntax import parse_validator_addr
 from cmkms.config.value_sources import RelayFlags
 from cmkms.keys.identity import Identity
 from cmkms.monitoring.unhandled import begin_job, end_jobs
@@ -15,8 +13,8 @@ from cmkms.nodes.relay.config import load_relay_config
 from cmkms.privval.errors import UndecodableRequestError
 from cmkms.privval.messages import NOT_LISTED_MESSAGE, decode_request
 from tests.support.timeouts import eventually
-from tests.unit.nodes.link_harness import IDENTITY_SEED, LinkHarness
-from tests.unit.nodes.relay.running_relays import REPLICA_KEYS, Relays, expect_closed
+from tests.unit.nodes.link_harness import IDENTITY_SEED
+from tests.unit.nodes.relay.running_relays import REPLICA_KEYS, Relays, expect_closed, new_replica
 
 PINS = [key.public_key().public_bytes_raw().hex() for key in REPLICA_KEYS]
 ENTRIES = [f"kms-{number}#{pin}" for number, pin in enumerate(PINS)]
@@ -53,14 +51,6 @@ async def relays(tmp_path, monkeypatch):
         yield relays
         await end_jobs([job])
     assert not bugs
-
-
-@asynccontextmanager
-async def new_replica(relays, relay_id=""):
-    harness = LinkHarness()
-    async with harness.dialling(parse_validator_addr(f"tcp://{relay_id}{relays.config.listen}")) as link:
-        yield harness, link
-    harness.close()
 
 
 async def test_replacement_learns_its_entry_and_takes_the_place_of_the_old_replica(relays):
