@@ -175,6 +175,10 @@ class ChainNodes:
         """Whether the cluster signs without this replica, which may soon lose its peers and stall the nodes."""
         return self._chain_id in self._rotation.ineligible_chains or all(is_left_out(key) for key in self.served)
 
+    @property
+    def _was_removed(self) -> bool:
+        return all(key.is_active and is_left_out(key) for key in self.served)
+
     async def _maintain_links(self) -> None:
         while True:
             self.changed.clear()
@@ -193,7 +197,7 @@ class ChainNodes:
         is_left_out = self._is_left_out
         if is_left_out and not self._was_left_out:
             self._services.log.warning("this replica is not a member, so it serves no node", chain=self._chain_id)
-            self._farewell_until = time.monotonic() + _FAREWELL_SECONDS if oldest_key.is_active else 0.0
+            self._farewell_until = time.monotonic() + _FAREWELL_SECONDS if self._was_removed else 0.0
         self._was_left_out = is_left_out
 
         # Choose the nodes to dial: the configured ones, and any that they replace but that are still being served. Dial
@@ -202,7 +206,7 @@ class ChainNodes:
         is_unconfirmed = self._chain_id in self._rotation.unconfirmed_chains
         may_dial = not (is_left_out or is_unconfirmed or self._defers_to_old_signer)
         addresses = (*oldest_key.config.validator_addrs, *oldest_key.loaded.replacement.old) if may_dial else ()
-        if is_left_out and time.monotonic() < self._farewell_until:
+        if not may_dial and time.monotonic() < self._farewell_until:
             addresses = tuple(link.address for link in self.links if link.connection and link.connection.relay_list)
         noise = noise_identity(
             replace(oldest_key.config, validator_addrs=addresses), oldest_key.files.home, oldest_key.consensus_key
