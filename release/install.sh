@@ -145,7 +145,7 @@ displacement_warning() {
     [ -z "$nodes" ] || printf '%s\n' "Warning: do not run this replica while another signer serves the node at $nodes." \
         "A node takes the first signer that connects, so after a restart it could get an inactive replica and miss blocks." \
         "Stop the other signer first, or point validator_addr at a relay on port 9440" \
-        "(see docs/INSTALL.md#running-beside-the-old-signer)."
+        "(see docs/MIGRATING.md#running-beside-the-old-signer)."
 }
 
 # This uses the installed release, which is the one that the replica runs, both before the upgrade and after it.

@@ -19,6 +19,7 @@ from cmkms.problems.guards import KeyTaken, SentriesSilent
 from cmkms.problems.host import DiskSlow, NoiseIdentityMissing, ReplicaPaused, TurnedAway, Unreachable
 from cmkms.problems.inclusion import ChainUnseen, NodeQuiet, VotesStopped
 from cmkms.problems.manual import remedy_for
+from cmkms.problems.membership import AwaitsAdmission
 from cmkms.problems.network import OldMembership, RelayChanged, RelayRejects, ReplicasTooFar
 from cmkms.problems.signing import (
     CutOff,
@@ -89,6 +90,8 @@ def _fault_of_this_replica(case: Case) -> Concern | None:
     here = case.replica.id
     if _is_removed(case):
         return Concern.of(Removed(here, case.chain.chain_id))
+    if isinstance(case.obstacle, AwaitsAdmission):
+        return Concern.of(case.obstacle)
     if _is_rejected_by_peers(case):
         peers = tuple(peer.id for peer in case.replica.peers)
         return Concern.of(NotListed(peers) if case.chain.is_inactive else TurnedAway(peers))

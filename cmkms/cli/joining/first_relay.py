@@ -8,7 +8,6 @@ import asyncio
 import base64
 import os
 import shlex
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -20,6 +19,7 @@ import typer
 
 from cmkms.cli.deadline import Deadline, NotYetError
 from cmkms.cli.free_ports import first_free
+from cmkms.cli.installer import find_installer
 from cmkms.cli.joining.offer import chain_name, is_local_url, keys_in_use
 from cmkms.cli.migration.sources import read_config
 from cmkms.cli.replica_client import ReplicaClient, ask_status
@@ -91,9 +91,9 @@ def _relay_command(
         "--pub-key": base64.b64encode(bytes.fromhex(key.key.pub_key)).decode(),
         "--replica": f"{own.id}#{own.pin}",
     }
-    installer = Path(sys.prefix, "install.sh")
+    installer = find_installer()
     is_first = relay.port == RELAY_PORT
-    if is_first and installer.exists():
+    if is_first and installer is not None:
         # Only the node's user may connect to its Unix socket.
         user = Path(node.path).stat().st_uid if node.scheme is Scheme.UNIX else config.home.path.stat().st_uid
         program = ["sudo", str(installer), "--relay", user_name(user)]

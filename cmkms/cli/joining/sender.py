@@ -91,8 +91,8 @@ class _Delivery:
         except (OSError, PeerError) as error:
             # TLS 1.3 does not tell a client reliably that its certificate was the reason.
             raise NotYetError(
-                f"{joiner.id} broke off the delivery ({str(error) or 'no response'}). It accepts only the members that its "
-                "invitation names, so it may need a new one from `cmkms cluster invite`"
+                f"{joiner.id} broke off the delivery ({str(error) or 'no response'}). It accepts only the members "
+                "that its invitation names, so it may need a new one from `cmkms cluster invite`"
             ) from None
         if answer.awaits_other_member:
             raise NotYetError(f"{joiner.id}: {answer.refusal}")

@@ -2,6 +2,7 @@
 
 import os
 import platform
+import re
 import shutil
 import sys
 import tarfile
@@ -9,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.ansible.chain import Chain
+from tests.deploy.ansible.chain import HOME, Chain
 from tests.deploy.ansible.sdk_chain import SdkChain
 from tests.deploy.ansible.servers import why_unavailable
 from tests.deploy.ansible.site import Site
+from tests.deploy.ansible.terminal import Terminal
 from tests.support.binaries import COMETBFT_0_38, Unavailable, binary
 from tests.support.guard_records import SIGNERS
 from tests.support.packaging.installation import REPOSITORY, run
@@ -88,6 +90,35 @@ def sdk_chain(request, site, tmp_path):
         pytest.skip(str(reason))
     (site.controller / site.variables["cmkms_key_file"]).write_text(chain.key)
     return chain
+
+
+@pytest.fixture(scope="session")
+def build_tools(tmp_path_factory):
+    """The packages that `make install` would download, other than the cached wheels. The servers are offline."""
+    directory = tmp_path_factory.mktemp("downloads") / "packages"
+    download = (sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", directory)
+    [pysyncobj] = re.findall(r"(?m)^pysyncobj==\S+", (REPOSITORY / "requirements/runtime.txt").read_text())
+    run(*download, "--requirement", REPOSITORY / "requirements/build.txt")
+    run(*download, "--no-binary", "pysyncobj", "--no-build-isolation", pysyncobj)
+    return directory
+
+
+@pytest.fixture
+def operator(site, chain, build_tools, tmp_path):
+    """The terminal of the node's user, who has a checkout in ~/cmkms."""
+    terminal = Terminal(site["validator"], "cometbft")
+    checkout = tmp_path / "checkout"
+    run("git", "clone", "--quiet", REPOSITORY, checkout)
+    for wheels in Path(os.environ.get("CMKMS_TEST_CACHE", REPOSITORY / ".cache")).glob("wheels-*"):
+        shutil.copytree(wheels, checkout / ".cache" / wheels.name)
+    shutil.copytree(checkout, terminal.path("cmkms"), symlinks=True)
+    shutil.copytree(build_tools, terminal.path("packages"))
+    terminal.path("/etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /home/cometbft/packages\n")
+    terminal.run(f"sudo chown -R cometbft: . && ln -s {HOME} .gaia")
+    terminal.profile = "PATH=~/.local/bin:$PATH"
+    chain.start()
+    chain.wait_for_vote()
+    return terminal
 
 
 @pytest.fixture

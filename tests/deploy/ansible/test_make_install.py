@@ -1,19 +1,14 @@
 """`make install` on a host with systemd, and the services that the installed copy's own installer adds."""
 
-import os
 import re
 import shutil
-import sys
 import time
-from pathlib import Path
 
 import pytest
 
 from tests.chain.manual import blocks, with_settings
 from tests.deploy.ansible.chain import HOME, SECONDS
-from tests.deploy.ansible.terminal import Terminal
 from tests.support.binaries import COMETBFT_0_38
-from tests.support.packaging.installation import REPOSITORY, run
 from tests.support.timeouts import wait_until
 
 pytestmark = [
@@ -36,35 +31,6 @@ ExecStart={USER_HOME}/checkout/bin/cmkms start
 WantedBy=multi-user.target
 """
 CLOCK_SYNCHRONIZES_LATER = "#!/bin/sh\n[ -e /run/synchronized ] || echo NTPSynchronized=no\n"
-
-
-@pytest.fixture(scope="module")
-def build_tools(tmp_path_factory):
-    """The packages that `make install` would download, other than the cached wheels. The servers are offline."""
-    directory = tmp_path_factory.mktemp("downloads") / "packages"
-    download = (sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", directory)
-    [pysyncobj] = re.findall(r"(?m)^pysyncobj==\S+", (REPOSITORY / "requirements/runtime.txt").read_text())
-    run(*download, "--requirement", REPOSITORY / "requirements/build.txt")
-    run(*download, "--no-binary", "pysyncobj", "--no-build-isolation", pysyncobj)
-    return directory
-
-
-@pytest.fixture
-def operator(site, chain, build_tools, tmp_path):
-    """The terminal of the node's user, who has a checkout in ~/cmkms."""
-    terminal = Terminal(site["validator"], "cometbft")
-    checkout = tmp_path / "checkout"
-    run("git", "clone", "--quiet", REPOSITORY, checkout)
-    for wheels in Path(os.environ.get("CMKMS_TEST_CACHE", REPOSITORY / ".cache")).glob("wheels-*"):
-        shutil.copytree(wheels, checkout / ".cache" / wheels.name)
-    shutil.copytree(checkout, terminal.path("cmkms"), symlinks=True)
-    shutil.copytree(build_tools, terminal.path("packages"))
-    terminal.path("/etc/pip.conf").write_text(f"[global]\nno-index = true\nfind-links = {USER_HOME}/packages\n")
-    terminal.run(f"sudo chown -R cometbft: . && ln -s {HOME} .gaia")
-    terminal.profile = "PATH=~/.local/bin:$PATH"
-    chain.start()
-    chain.wait_for_vote()
-    return terminal
 
 
 def cut_over(operator, chain):

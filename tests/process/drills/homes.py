@@ -142,7 +142,10 @@ async def invite(site, new, sponsor):
 
 
 async def prepare_joining(site, new, sponsor):
-    """Set up and start new hosts without an invitation, as scripts for the previous release do. With a key file, their only peer is `sponsor`."""
+    """Set up and start new hosts without an invitation, as scripts for the previous release do.
+
+    With a key file, their only peer is `sponsor`.
+    """
     key = site.main.key
     layout = site.layout
     await together(_initialise(site, machine, sponsor) for machine in new)

@@ -16,10 +16,12 @@ from nacl.public import PrivateKey
 
 from cmkms.cli.bare_keys import KeyTypeOption, key_type_named, read_key_file
 from cmkms.cli.commands.cluster.activate import activate
-from cmkms.cli.commands.cluster.add_replace_remove import add, remove, renew_guard
+from cmkms.cli.commands.cluster.add import add
 from cmkms.cli.commands.cluster.change_and_reset import change, reset_watermark
 from cmkms.cli.commands.cluster.history import history
 from cmkms.cli.commands.cluster.invite import invite
+from cmkms.cli.commands.cluster.remove import remove
+from cmkms.cli.commands.cluster.renew_guard import renew_guard
 from cmkms.cli.commands.guard import retry_activation
 from cmkms.cli.commands.status import can_sign_sentence, print_can_sign
 from cmkms.cli.deadline import Deadline, NotYetError
