@@ -27,6 +27,7 @@ from cmkms.problems.membership import (
     PredecessorInactive,
     Starting,
 )
+from cmkms.problems.problem import Several, all_of
 from cmkms.replica.membership.activation_rules import Activated, Announce, Arm, Bind, Blocked, NextStep, Wait, next_step
 from cmkms.replica.membership.guard_set import GuardSet
 
@@ -175,8 +176,7 @@ class Activation:
 
     def report_waiting(self, reason: Problem, *, is_routine: bool) -> None:
         """Log a new reason for waiting, at debug level if it will resolve without an operator."""
-        if isinstance(reason, NotActivated | ActivatedWithoutGuard):
-            reason = self._with_next_step(reason)
+        reason = self._with_next_step(reason)
         if reason != self.waiting_for:
             self.waiting_for = reason
             self._on_waiting(reason)
@@ -185,18 +185,23 @@ class Activation:
             log = self._log.debug if is_routine or self._is_rotated else self._log.warning
             log("waiting for activation", chain=self._guards.key_id, waiting_for=str(reason))
 
-    def _with_next_step(self, reason: NotActivated | ActivatedWithoutGuard) -> Problem:
-        """Replace the general advice with that for the way in which this home was set up."""
+    def _with_next_step(self, reason: Problem) -> Problem:
+        """Replace the general advice to activate or admit this replica with that for the way in which it was set up."""
+        parts = reason.problems if isinstance(reason, Several) else (reason,)
+        general = next((part for part in parts if isinstance(part, NotActivated | ActivatedWithoutGuard)), None)
+        if general is None:
+            return reason
         files = self._guards.files
         if admission := awaited_admission(files.home):
             return admission
-        if isinstance(reason, ActivatedWithoutGuard):
+        if not isinstance(general, NotActivated):
             return reason
         if files.home.old_signer_file(self._guards.key_id).exists():
-            return CutoverPending(reason.chain)
+            return CutoverPending(general.chain)
         # `cluster init` gives every home the others' fingerprints.
         was_set_up_by_hand = len(files.members) > 1 and not files.typed
-        return NotActivatedOrJoining(reason.chain) if was_set_up_by_hand else reason
+        specific = NotActivatedOrJoining(general.chain) if was_set_up_by_hand else general
+        return all_of(specific if part is general else part for part in parts) or reason
 
     def read_home(self, guard: Guard) -> bool:
         """Reread the previous signer's state file, and update what we announce. Return True if that has changed.

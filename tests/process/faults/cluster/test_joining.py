@@ -19,6 +19,8 @@ from cmkms.config.syntax import parse_peer
 from cmkms.core.errors import PeerError
 from cmkms.keys.file import encode_key, generate_key
 from cmkms.keys.identity import Identity, load_identity
+from judge import signer_process
+from tests.support import fork_server
 from tests.support.joining import Joiner, invitation_in
 from tests.support.machines import machines, on, why_none
 from tests.support.moving_validator import moving_validator
@@ -226,7 +228,8 @@ def test_host_whose_admission_was_interrupted_says_so_and_is_admitted_later(site
 
 
 @pytest.mark.skipif(bool(why_none()), reason=why_none())
-def test_standalone_replica_prints_its_relays_command_and_switches_over(tmp_path):
+def test_standalone_replica_prints_its_relays_command_and_switches_over(tmp_path, monkeypatch):
+    monkeypatch.setattr(signer_process, "launch", fork_server.launch_anew)  # That server is outside the namespace.
     with machines(["10.0.0.20"]) as (host,), on(host), ExitStack() as stack:
         site = Site(tmp_path, stack)
         invite = ("cluster", "invite", "--address", "10.0.0.20")
