@@ -72,8 +72,6 @@ class Validator:
             case 2:
                 run_cmkms("cluster", "remove", "node-3", "--yes", "--home", self._home(other))
                 self._discard("node-3")
-        for relay in self._relays:
-            relay.admit(self._homes)
         self._wait_for_all(other)
 
     def rolling_restart(self, _turn, *, reboots=False):
