@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cmkms.cli.free_ports import first_free, free_http_addr
 from cmkms.cli.home_setup import make_home
+from cmkms.cli.joining.summary import print_contents
 from cmkms.cli.options import parse_given
 from cmkms.cli.terminal import CommandPrefix, print_steps, printable
 from cmkms.config.files import is_missing
@@ -26,7 +27,6 @@ from cmkms.config.value_sources import SERVICE_HOME, Flags, read_config_text, sp
 from cmkms.config.writing import check_flags, render_sample, with_top_level_values, write_config
 from cmkms.core.errors import OperatorError
 from cmkms.keys.identity import load_identity
-from cmkms.keys.types import address_of
 
 
 def init_join(flags: Flags, home: Home, text: str, *, has_other_mode: bool) -> None:
@@ -110,12 +110,8 @@ def _report_existing_home(home: Home, invitation: Invitation) -> None:
 
 
 def _print_result(home: Home, invitation: Invitation, line: str) -> None:
-    typer.echo(
-        printable(f"Created {home.path} for a replica that joins {', '.join(m.id for m in invitation.members)}.")
-    )
-    for chain, key in invitation.keys.items():
-        what = "a share of the key" if key.in_shares else "the key"
-        typer.echo(printable(f"  For {chain}, it accepts only {what} of validator {address_of(key.pub_key)}."))
+    typer.echo(printable(f"Created {home.path} for a replica that joins this cluster:"))
+    print_contents(invitation)
     where = "every member that stays" if invitation.has_shares else invitation.inviter.id
     steps = [f"Run this on {where}:\ncmkms cluster add {line}"]
     if str(home.path) != SERVICE_HOME:  # The installer starts the service itself.

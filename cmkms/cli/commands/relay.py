@@ -44,6 +44,8 @@ def relay(
     if not save:
         raise typer.Exit(run_relay(config, lambda: load_relay_config(flags, os.environ)))
     identity = relay_identity(config.identity_file)
+    if len(config.replicas) == 1:
+        typer.echo("If `cmkms cluster invite` printed this command, return to it, and ignore the advice below.")
     if flags.node or flags.listen or is_missing(config.home.config_file):
         typer.echo(_DISPLACEMENT_WARNING, err=True)
     write_config(config.home.config_file, config.text)

@@ -7,7 +7,7 @@ import asyncio
 import os
 import ssl
 from collections.abc import Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import cached_property, partial
 from typing import Final
 
@@ -74,8 +74,10 @@ class _Delivery:
             raise NotYetError(f"{joiner.id}: {explain_dial_error(error, PeerLink(joiner, dials=True))}") from None
 
     def require_running(self, joiner: Peer) -> None:
-        if self.is_waiting(joiner):
-            raise NotYetError(f"{joiner.id} is still waiting for its settings")
+        with suppress(NotYetError):  # Its port is closed while it loads its keys.
+            if not self.is_waiting(joiner):
+                return
+        raise NotYetError(f"waiting for {joiner.id} to start with its new settings")
 
     def set_up(self, joiner: Peer) -> None:
         """Deliver the settings and the keys, unless the same command has just done so elsewhere."""

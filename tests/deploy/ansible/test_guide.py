@@ -152,7 +152,7 @@ class Journey:
         del self.members["validator"]
         missed += self.count_missed()
         self.check_status(f"(?s)^{TOLERATES_ONE}.*precommit\\n")
-        assert "validator" not in validator.run("cmkms status").partition("kms-")[2]
+        assert "replicas connected: 3 of 3" in validator.run("cmkms status")
         return missed
 
     def add_second_node(self):

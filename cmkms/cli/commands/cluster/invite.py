@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from cmkms.cli.deadline import Deadline
 from cmkms.cli.joining.first_relay import move_behind_relays
 from cmkms.cli.joining.offer import chain_name, keys_in_use, member_entries
+from cmkms.cli.joining.summary import print_contents
 from cmkms.cli.open_chains import require_open
 from cmkms.cli.options import HomeDir, Timeout, flag, parse_given
 from cmkms.cli.replica_client import ReplicaClient
@@ -62,9 +63,11 @@ def invite(
         for key in keys_in_use(config)
     }
     has_shares = any(_is_split(config, key) for key in config.chains)
-    invitation = format_invitation(Invitation(tuple(map(str, (own, *others))), keys, has_shares))
-    typer.echo("On each new host, unpack the release archive, and run this in its directory:\n")
-    typer.echo(f"    sudo ./install.sh --join {invitation}\n")
+    invitation = Invitation(tuple(map(str, (own, *others))), keys, has_shares)
+    typer.echo("The invitation is for this cluster:")
+    print_contents(invitation)
+    typer.echo("\nOn each new host, unpack the release archive, and run this in its directory:\n")
+    typer.echo(f"    sudo ./install.sh --join {format_invitation(invitation)}\n")
     typer.echo("Without the installer, pass the same word to `cmkms init --join`.")
 
 
