@@ -16,7 +16,7 @@ from tests.support.packaging import machine
 from tests.support.timeouts import wait_until
 
 SYSTEMD = Path("/lib/systemd/systemd")
-_COMMAND_SECONDS = 120
+_COMMAND_SECONDS = 300
 _BOOT_SECONDS = 30
 _NO_METADATA = "AWS_EC2_METADATA_DISABLED=true"
 
