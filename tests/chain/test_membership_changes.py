@@ -6,14 +6,13 @@ import shlex
 import shutil
 import subprocess
 import sys
-import textwrap
 import threading
 from pathlib import Path
 
 import pytest
 
 from tests.chain.chain import NO_ROUND_IS_LOST_BY_CHANCE
-from tests.chain.manual import with_one_node
+from tests.chain.manual import blocks, filled
 from tests.chain.networks import AT_THE_USUAL_PACE
 from tests.chain.node import Transport
 from tests.support.binaries import COMETBFT_0_38
@@ -24,34 +23,26 @@ from tests.support.timeouts import wait_until, within
 
 pytestmark = [pytest.mark.realnode, pytest.mark.skipif(bool(why_none()), reason=why_none()), pytest.mark.timeout(600)]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "OPERATING.md").read_text()
+INVITE, JOIN, _ADD = blocks("OPERATING.md", "Setting up a new host")
 NODE = "10.0.0.20"
 PORT = 9440
-"""The port that the manual's commands dial. They expect a relay there, but a node works too."""
+"""The relay's usual port. Here, the node itself listens on it."""
 SENTRIES = ("10.0.0.30", "10.0.0.31")
 CHAIN = "testnet-1"
 BLOCKS_SECONDS = within(60)
 
 
-def on_the_page(word):
-    """Return the manual's shell code block that contains `word`."""
-    return next(textwrap.dedent(block) for block in re.findall(r"(?s)```sh\n(.*?)```", PAGE) if word in block)
-
-
 class Hosts:
     """A set of hosts, each with a home directory and one replica."""
 
-    def __init__(self, folder, machines, key_file):
+    def __init__(self, folder, machines):
         self._folder = folder
         self._machines = machines
         self._running = {}
-        shutil.copy(key_file, folder / key_file.name)
 
     def type(self, name, commands):
         """Run shell commands from the manual against a host's home and return their output."""
-        replaced = {"/var/lib/cmkms": str(self.home(name)), "sudo systemctl enable --now cmkms": ":", "-o cmkms ": ""}
-        for word, here in (replaced | {"sudo -u cmkms ": "", "sudo ": ""}).items():
-            commands = commands.replace(word, here)
+        commands = commands.replace("/var/lib/cmkms", str(self.home(name))).replace("sudo -u cmkms ", "")
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         done = subprocess.run(
             ["sh", "-ec", commands], cwd=self._folder, env=os.environ | {"PATH": path},
@@ -79,16 +70,13 @@ class Hosts:
         for name in self._running.keys() & {*names}:
             self._running[name].kill_9()
 
-    @staticmethod
-    def init(name):
-        """Return the manual's commands for creating a home, adapted to this host's name and address."""
-        address = f"10.0.0.{10 + int(name.rpartition('-')[2])}"
-        commands = with_one_node(on_the_page("cmkms init"), f"tcp://{NODE}:{PORT}")
-        return commands.replace("kms-2", name).replace("10.0.0.12", address)
-
     def make(self, name):
-        """Set up and start a new host, and return the peer line that `init` prints for `cluster add`."""
-        said = self.type(name, self.init(name))
+        """Set up and start a new host with an invitation from kms-0, and return the line for `cluster add`."""
+        invitation = re.search(r"--join (cmkms\w+)", self.type("kms-0", f"{INVITE} --home /var/lib/cmkms"))[1]
+        # These hosts have no systemd, so run the command that the installer would.
+        join = filled(JOIN.partition("install.sh ")[2], {"INVITATION": invitation})
+        address = f"10.0.0.{10 + int(name.rpartition('-')[2])}:9430"
+        said = self.type(name, f"cmkms init {join} --id {name} --raft-addr {address} --home /var/lib/cmkms")
         self.start(name)
         return re.search(r"cmkms cluster add (\S+)", said)[1]
 
@@ -108,7 +96,7 @@ def hosts(tmp_path, make_node):
             COMETBFT_0_38, "chain", transport=Transport.TCP, chain_id=CHAIN, consensus=NO_ROUND_IS_LOST_BY_CHANCE
         )
         node._set("", "priv_validator_laddr", f"tcp://{NODE}:{PORT}")
-        there = Hosts(tmp_path, dict(zip(names, others, strict=True)), node.key_file)
+        there = Hosts(tmp_path, dict(zip(names, others, strict=True)))
         try:
             yield node, there
         finally:
@@ -118,7 +106,7 @@ def hosts(tmp_path, make_node):
 
 @pytest.fixture
 def sentry(hosts, make_node):
-    """One node at both of the manual's `rpc` addresses. New guards do not sign while it is down or behind."""
+    """One node at both `rpc` addresses. New guards do not sign while it is down or behind."""
     node, _ = hosts
     # At full speed, a chain's only validator outruns its sentry.
     node._set("consensus", "timeout_commit", "1s")
@@ -142,7 +130,12 @@ def sentry(hosts, make_node):
 
 def test_chain_advances_through_every_documented_membership_change(hosts, sentry, figure):
     node, there = hosts
-    there.type("kms-0", there.init("kms-0").replace("--peer kms-0=10.0.0.10:9430", "", 1))
+    rpc = " ".join(f"--rpc http://{address}:26657" for address in SENTRIES)
+    there.type(
+        "kms-0",
+        f"cmkms init --home /var/lib/cmkms --id kms-0 --peer kms-0=10.0.0.10:9430 --chain-id {CHAIN} "
+        f"--validator-addr tcp://{NODE}:{PORT} {rpc} && install -m 600 {node.key_file} /var/lib/cmkms/priv/",
+    )
     there.start("kms-0", "--never-signed", CHAIN)
     there.type("kms-0", "cmkms cluster wait --home /var/lib/cmkms")
     node.start()

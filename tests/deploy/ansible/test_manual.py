@@ -2,12 +2,13 @@
 
 import json
 import re
+import shutil
 
 import pytest
 
-from tests.chain.manual import Section, with_addresses, with_one_node
+from tests.chain.manual import Section, blocks, filled, with_addresses, with_one_node
 from tests.deploy.ansible.chain import deploy_and_sign
-from tests.deploy.ansible.site import REPLICAS, add_command
+from tests.deploy.ansible.site import REPLICAS
 from tests.support.binaries import COMETBFT_0_38, MINID
 from tests.support.timeouts import wait_until
 
@@ -16,6 +17,7 @@ PROGRAMS = (COMETBFT_0_38, MINID)
 
 CMKMS = "sudo -u cmkms cmkms"
 SURVIVORS = REPLICAS[:2]
+RELAY_PAGE = ("INSTALL.md", "Installing the relay")
 
 
 def identity(site, name):
@@ -30,9 +32,10 @@ def check_voting(site, chain):
 
 
 def cut_over(site, chain):
-    page = Section("INSTALL.md", "Cut over")
+    page = Section("MIGRATING.md", "Cut over")
     assert chain.address in site.follow("kms-0", page[f"{CMKMS} key show"])
-    chain.use_signer(page["priv_validator_laddr"], [page["RuntimeDirectory"], page["ExecStartPre"]])
+    _install, unit, laddr = blocks(*RELAY_PAGE)
+    chain.use_signer(laddr, unit.splitlines())
     site.follow("kms-0", page[f"{CMKMS} cluster activate"] + " --yes")
 
 
@@ -57,20 +60,11 @@ def replace_compromised_host(site, chain, archive, *, shares):
     chain.wait_for_vote()
 
     host = site.add("kms-2", "10.0.0.13")
-    host.run(site.unpack("kms-2", archive))
-    init = with_one_node(page[f"{CMKMS} init"], node_address(site))
-    init = re.sub(r"(\S+)=\S+#FINGERPRINT", lambda peer: identity(site, peer[1]), init)
-    if shares:
-        key = re.search(r"public_key\W+? (\S+)", site.cmkms("kms-0", "key", "show"))[1]
-        init += " " + page["--shares"].replace("KEY", key)
-    add = add_command(site.follow("kms-2", init))
-    if not shares:
-        host.path("/root/priv_validator_key.json").write_text(chain.key)
-        site.follow("kms-2", page["sudo install"])
-    site.follow("kms-2", page["sudo systemctl"])
-
-    site.approve(add, SURVIVORS, concurrently=shares)
-    list_in_relay(site, REPLICAS)
+    invite, join, add = blocks("OPERATING.md", "Setting up a new host")
+    invitation = re.search(r"--join (cmkms\w+)", site.follow("kms-0", invite))[1]
+    shutil.copy(archive, host.path("/root"))
+    line = re.search(r"cmkms cluster add (\S+)", site.follow("kms-2", filled(join, {"INVITATION": invitation})))[1]
+    site.approve(filled(add, {"LINE": line}).removeprefix("sudo -u cmkms "), SURVIVORS, concurrently=shares)
     site.host_variables("kms-2")["ansible_host"] = host.address
     site.follow("kms-0", f"sudo -u cmkms {page['cmkms cluster wait']}")
     if shares:
@@ -112,10 +106,12 @@ def test_validator_votes_after_a_cutover_a_compromise_and_a_fork(site, chain, ar
     chain.wait_for_vote()
 
 
-def install_relay(site, name, archive, page):
+def install_relay(site, name, archive):
     """Install a relay on a new host with the options that a replica prints, and return the address to dial."""
+    page = Section(*RELAY_PAGE)
     printed = re.search(r"--pub-key .*", site.follow("kms-0", page[f"{CMKMS} identity show"]))[0]
     install = re.sub(r"--pub-key .*", printed, page["sudo cmkms-*/install.sh"])
+    install = filled(install, {"10.0.0.20": site[name].address})
     install = install.replace("cmkms-*/install.sh", site.unpack(name, archive))
     return re.search(r"tcp://\w+@[\d.:]+", site.follow(name, install))[0]
 
@@ -126,9 +122,11 @@ def edit_replicas(site, line, **addresses):
 
 
 def point_at_relay(site, name, page):
-    site.set_laddr(name, page["priv_validator_laddr ="])
-    site.add_to_unit(name, page["RuntimeDirectory"], page["ExecStartPre"])
-    site.follow(name, f"{page['sudo systemctl daemon-reload']}; {page['sudo systemctl restart']}")
+    _install, unit, laddr = blocks(*RELAY_PAGE)
+    site.add_to_unit(name, unit)
+    site.follow(name, Section(*RELAY_PAGE)["sudo systemctl daemon-reload"])
+    site.set_laddr(name, laddr)
+    site.follow(name, page["sudo systemctl restart"])
 
 
 @pytest.mark.parametrize("shares", [False, True], ids=["whole key", "shares"])
@@ -140,7 +138,7 @@ def test_node_moves_without_missing_a_block_and_is_replaced_once_lost(site, sdk_
     sdk_chain.add_node(site.add("successor", "10.0.0.21"))
     first = sdk_chain.wait_for_vote()
 
-    new = install_relay(site, "successor", archive, page)
+    new = install_relay(site, "successor", archive)
     edit_replicas(site, both, OLD_ID=node_address(site), NEW_ID=new)
     point_at_relay(site, "successor", page)
     site.wait_for_status("kms-0", page["2 nodes are voting"])
@@ -152,7 +150,7 @@ def test_node_moves_without_missing_a_block_and_is_replaced_once_lost(site, sdk_
     figure(f"0 of {last - first + 1} blocks missed during the move")
 
     sdk_chain.add_node(site.add("successor", "10.0.0.21"))  # This destroys the host and reuses its address.
-    edit_replicas(site, only_new, NEW_ID=install_relay(site, "successor", archive, page))
+    edit_replicas(site, only_new, NEW_ID=install_relay(site, "successor", archive))
     point_at_relay(site, "successor", page)
     site.wait_for_status("kms-0", "^CAN SIGN")
     check_voting(site, sdk_chain)
