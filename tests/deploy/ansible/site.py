@@ -17,7 +17,7 @@ from pathlib import Path
 
 import yaml
 
-from tests.chain.manual import with_validator_addr
+from tests.chain.manual import filled, with_validator_addr
 from tests.deploy.ansible.chain import HOME, SECONDS, UNIT
 from tests.deploy.ansible.servers import Network
 from tests.support.timeouts import wait_until
@@ -26,6 +26,7 @@ ANSIBLE = Path(__file__).resolve().parents[3] / "configs" / "ansible"
 REPLICAS = ("kms-0", "kms-1", "kms-2")
 _NODE_USER = "cometbft"
 _PLAYBOOK_SECONDS = 400
+_JOINING_COMMANDS = ("sudo -u cmkms cmkms cluster invite", "sudo /usr/local/src/", "sudo -u cmkms cmkms cluster add")
 
 # Ansible passes the host and the command as the last two arguments.
 _SSH = """#!/bin/sh
@@ -62,11 +63,6 @@ class Run:
         """Return the printed commands that start with `prefix`."""
         lines = (json.loads(line) for line in re.findall(r'(?m)^ +("(?:[^"\\\n]|\\.)*"),?$', self.output))
         return [line.strip().removesuffix(" &&") for line in lines if line.strip().startswith(prefix)]
-
-
-def add_command(output):
-    """Return the `cmkms cluster add` command that `cmkms init` printed."""
-    return re.search(r"cmkms cluster add \S+", output)[0].strip("`.")
 
 
 class Site(Network):
@@ -188,10 +184,16 @@ class Site(Network):
         command = re.sub(r"sudo -u (\S+) ", r"runuser -u \1 -- ", command).replace("sudo ", "")
         return self[name].run("sh", "-ec", f"cd /root; {command}")
 
+    def invite(self, name, run, member):
+        """Follow the joining commands that `run` printed up to the admission, and return the command that remains."""
+        invite, join, add = run.commands(_JOINING_COMMANDS)
+        invitation = re.search(r"--join (cmkms\w+)", self.follow(member, invite))[1]
+        line = re.search(r"cmkms cluster add (\S+)", self.follow(name, filled(join, {"INVITATION": invitation})))[1]
+        return filled(add, {"LINE": line}).removeprefix("sudo -u cmkms ")
+
     def join(self, name, run, approvers):
         """Set up a new replica with the commands that `run` printed, and add it on each of the `approvers`."""
-        said = "".join(self.follow(name, command) for command in run.commands("sudo "))
-        self.approve(add_command(said), approvers)
+        self.approve(self.invite(name, run, approvers[0]), approvers)
 
     def approve(self, command, approvers, *, concurrently=True):
         """Run a command that changes the membership on each of the `approvers`."""

@@ -190,8 +190,7 @@ def test_new_node_does_not_wait_for_a_replica_that_was_lost_with_the_old_one(sit
     assert (stopped.code, stopped.changed) == (2, {*REPLICAS, "validator"})
     follow_steps(site, stopped)
     sdk_chain.wait_for_vote()
-    [init] = stopped.commands("sudo -u cmkms cmkms init")
-    site.follow("kms-2", init)
+    site.join("kms-2", stopped, approvers=REPLICAS[:1])
     assert site.config("kms-2")["validator_addr"] == site.config("kms-0")["validator_addr"]
 
 

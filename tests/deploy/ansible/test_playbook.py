@@ -7,14 +7,13 @@ import base64
 import json
 import re
 import time
-from unittest.mock import ANY
 
 import pytest
 from nacl.public import PrivateKey
 from nacl.signing import SigningKey
 
 from tests.deploy.ansible.chain import deploy_and_sign
-from tests.deploy.ansible.site import REPLICAS
+from tests.deploy.ansible.site import REPLICAS, Run
 from tests.support.binaries import TMKMS, binary_or_skip
 from tests.support.machines import on
 from tests.support.timeouts import wait_until
@@ -166,19 +165,26 @@ def test_generate_shares_and_replace_a_lost_host(site, chain):
     chain.wait_for_vote()
 
     for name in REPLICAS:
-        site[name].run("sed", "-i", '1i log_format = "plain"\\non_outage = "refuse"', f"{HOME}/config.toml")
+        site[name].run("sed", "-i", '1i on_outage = "refuse"', f"{HOME}/config.toml")
     lost = site.config("kms-2")
     site.add("kms-2", site["kms-2"].address)
+    site.host_variables("kms-2")["cmkms_init_options"] = ["--http-addr", ":8090", "--log-format", "plain"]
     assert "kms-2 has no home" in site.play("--check", check=False).output
     stopped = site.play(check=False)
     assert (stopped.code, stopped.changed) == (2, {"kms-2"})
     assert list(site["kms-2"].path(HOME).iterdir()) == []
 
-    site.join("kms-2", stopped, approvers=REPLICAS[:2])
-    assert site.config("kms-2") == lost | {"peer": ANY}
+    add = site.invite("kms-2", stopped, "kms-0")
+    waiting = site.refusal()
+    assert "kms-2 is waiting to join" in waiting
+    assert site.invite("kms-2", Run(2, waiting), "kms-0") == add
+    site.approve(add, REPLICAS[:2])
+    joined = site.config("kms-2")
+    assert (joined["http_addr"], joined["log_format"], joined["shares"]) == (":8090", "plain", lost["shares"])
+    assert all(joined[key] == lost[key] for key in ("rpc", "validator_addr", "on_outage"))
     assert site.play("--check").changed == {"validator"}
 
-    # An unreachable sentry fails the run, but not before the relay has been updated.
+    # An unreachable sentry fails the run, but not before the relay's setting has been updated.
     site["other-0"].drop_replies(26657, to=site["kms-0"])
     updated = site.play(check=False)
     assert (updated.code, updated.changed) == (2, {"validator"})
@@ -263,15 +269,6 @@ def test_rerun_after_other_procedures(site, chain, kms):
     signatures = kms.calls["Sign"]
     chain.wait_for_vote()
     assert kms.calls["Sign"] >= signatures + 3
-
-    site.add("kms-0", site["kms-0"].address)
-    stopped = site.play(check=False)
-    assert "as in config.toml on kms-1: [aws-kms], chain second-1, key." in stopped.output
-    site.follow("kms-0", *stopped.commands("sudo -u cmkms cmkms init"))
-    replaced = site.config("kms-0")
-    peer = site.config("kms-1")
-    assert replaced["http_addr"] == peer["http_addr"]
-    assert all(replaced[key] == peer["chain"][0][key] for key in ("rpc", "validator_addr"))
 
 
 @pytest.mark.proof

@@ -86,6 +86,15 @@ def test_upgrade_from_the_released_playbook_misses_no_block(site, chain, archive
     assert_no_block_missed(chain, first, figure)
 
 
+def test_lost_host_of_a_released_cluster_is_left_to_the_released_playbook(site, chain, released_archive):
+    deploy_by_hand(site, chain, unpack_everywhere(site, released_archive))
+    site.add("kms-2", site["kms-2"].address)
+    assert "while the members run an older release" in site.refusal()
+
+    site.use_playbook_of(released_archive)
+    assert "kms-2 has no home" in site.play("--check", check=False).output
+
+
 def test_playbook_upgrades_a_released_cluster_that_was_installed_by_hand(site, chain, archive, released_archive):
     deploy_by_hand(site, chain, unpack_everywhere(site, released_archive))
     homes = site.read_homes()

@@ -31,10 +31,12 @@ def old_node(address=OLD):
 class Cluster:
     """Replicas that dial some addresses and are connected to the `served` ones, and an inventory of `nodes`."""
 
-    def __init__(self, nodes, dialed, served=(), *, config="", variables=(), results=(), relay_id=""):
+    def __init__(self, nodes, dialed, served=(), *, override="", variables=(), results=(), relay_id=""):
         reports = [{"address": address, "served_by": ["kms1"], "id": relay_id} for address in served]
         reports += [{"address": address, "served_by": [], "id": ""} for address in dialed if address not in served]
-        homes = with_homes(hosts(variables)[:3], f"validator_addr = {json.dumps(dialed)}\n{config}")
+        homes = with_homes(hosts(variables)[:3], f"validator_addr = {json.dumps(dialed)}")
+        for home in homes:
+            home["saved"]["validator_addr_override"] = override
         self.changes = CHANGES["node_changes"](SETTINGS["with_settings"](homes), nodes, {"nodes": reports})
         self.warnings = self.changes["warnings"]
         self.steps = STEPS["node_steps"](self.changes, "testnet-1", "kms0", dict(results))
@@ -120,7 +122,7 @@ def test_edit_that_failed_is_the_first_step():
 
 
 def test_overridden_setting_is_left_to_the_operator():
-    cluster = Cluster([old_node(), new_node()], [OLD], config='validator_addr_override = "CMKMS_VALIDATOR_ADDR"')
+    cluster = Cluster([old_node(), new_node()], [OLD], override="CMKMS_VALIDATOR_ADDR")
     assert cluster.to_copy == [f"CMKMS_VALIDATOR_ADDR={OLD},{NEW}", *POINTING]
 
 

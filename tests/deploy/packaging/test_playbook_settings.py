@@ -120,38 +120,17 @@ def test_new_replica_gets_its_own_settings_verbatim():
     assert config.items() >= {"rpc": [url], "raft_addr": ":9431", "http_addr": ":9", "log_level": "debug"}.items()
 
 
-def replacement(config, *shared, **own):
-    inventory = hosts(*shared, **own)
-    return with_settings([*with_homes(inventory[:2], config), inventory[2]])[2]
-
-
-def test_replacement_takes_its_monitoring_address_only_from_the_inventory():
-    config = 'http_addr = "10.0.0.10:8080"'
-    assert replacement(config)["settings"] == {"http_addr": "127.0.0.1:8080"}
-    assert replacement(config, {"init_options": "--http-addr :9"})["settings"] == {"http_addr": ":9"}
-
-
-def test_replacement_follows_its_peers_unless_the_inventory_singles_it_out():
-    config = 'rpc = "http://current"'
-    stale = {"rpc": "http://former"}
-    assert replacement(config, stale)["settings"]["rpc"] == ["http://current"]
-    assert replacement(config, stale, kms2={"rpc": "http://own"})["settings"]["rpc"] == ["http://own"]
-
-
-def test_replacement_gets_its_chains_settings_but_no_credentials():
+def test_saved_settings_are_those_of_the_inventorys_chain_and_hold_no_credentials():
     config = """
         vault.token = "secret"
-        shares = {renew = "1h", sealed_by = "vault:secret"}
+        shares = {recovery = "abcd", sealed_by = "vault:secret"}
         chain_id = "other-1"
         rpc = "other"
-        chain = [{id = "testnet-1", on_outage = "refuse", raw_bytes = ["none"]}]
+        chain = [{id = "testnet-1", validator_addr = "tcp://node:9440", key = "vault:secret"}]
     """
-    new = replacement(config)
-    assert new["settings"] == {"http_addr": "127.0.0.1:8080"}
-    assert edited(new).items() >= {"on_outage": "refuse", "raw_bytes": ["none"], "shares": {"renew": "1h"}}.items()
-    [peer] = with_homes(hosts()[:1], config)
-    assert peer["saved"]["omitted"] == ["[vault]", "sealed_by", "chain other-1"]
-    assert "secret" not in str(peer)
+    [replica] = with_homes(hosts()[:1], config)
+    own = {"id": "kms0", "peer_address": "10.0.0.10:9430"}
+    assert replica["saved"] == own | {"validator_addr": ["tcp://node:9440"], "recovery": "abcd"}
 
 
 @pytest.mark.parametrize(

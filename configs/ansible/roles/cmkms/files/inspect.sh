@@ -37,11 +37,17 @@ running_version() {
     echo "${version:-0}"
 }
 
+# An invited host is waiting for its settings, or has them but has never been activated as a member.
+is_joining() {
+    [ -e "$home/priv/join.json" ] || { [ -e "$home/priv/joined.json" ] && ! ls "$home"/priv/born/*.json >/dev/null 2>&1; }
+}
+
 home_state() {
     files=$(find "$home" -mindepth 1 -maxdepth 1 ! -name lost+found 2>/dev/null)
     if [ -z "$files" ]; then echo empty
     elif [ "$files" = "$staged" ]; then echo staged
     elif [ -e "$staged" ]; then echo unpacking
+    elif is_joining; then echo joining
     elif [ -e "$home/config.toml" ]; then echo complete
     else echo incomplete
     fi

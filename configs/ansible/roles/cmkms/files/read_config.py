@@ -1,4 +1,4 @@
-"""Print a host's saved settings for one chain as JSON. Key store tables hold credentials, so only their names appear.
+"""Print a host's saved settings for one chain as JSON. Key stores are left out, because they hold credentials.
 
 usage: python read_config.py CHAIN_ID REPLICA_CONFIG RELAY_CONFIG /proc/REPLICA_PID
 
@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Any
 
 _LISTS = ("peer", "validator_addr", "rpc")
-_CHAIN_KEYS = ("validator_addr", "key", "on_outage", "raw_bytes", "sign_without_proof", "rpc")
+_REPLICA_KEYS = ("id", "peer", "raft_addr", "http_addr", "log_level", "log_format", "default_ttl", "allow_unsafe_disk")
+_CHAIN_KEYS = ("validator_addr", "sign_without_proof", "rpc")
 _OVERRIDES = {"--validator-addr": "cmdline", "CMKMS_VALIDATOR_ADDR": "environ", "COMETKMS_VALIDATOR_ADDR": "environ"}
 """What overrides `validator_addr`, in order of precedence, and the file in /proc/PID that shows it."""
 
@@ -31,25 +32,20 @@ def _items(value: str | list[str]) -> list[str]:
 
 
 def replica_settings(config: dict[str, Any], chain_id: str) -> dict[str, Any]:
-    """Return the top-level settings together with the chain's, and list what remains under `omitted`."""
-    settings = {key: value for key, value in config.items() if not isinstance(value, dict) and key != "chain"}
-    shares = config.get("shares", {})
-    omitted = [f"[{key}]" for key, value in config.items() if isinstance(value, dict) and key != "shares"]
-    omitted += ["sealed_by"] if "sealed_by" in shares else []
-    top_level = {key: settings.pop(key) for key in _CHAIN_KEYS if key in settings}
-    for table in ({"id": config.get("chain_id", chain_id), **top_level}, *config.get("chain", ())):
+    """Return the replica's and the chain's settings that an inventory can set."""
+    settings = {key: config[key] for key in _REPLICA_KEYS if key in config}
+    top_level_chain = config | {"id": config.get("chain_id", chain_id)}
+    for table in (top_level_chain, *config.get("chain", ())):
         if table.get("id") == chain_id:
-            settings |= {key: value for key, value in table.items() if key != "id"}
-        else:
-            omitted.append(f"chain {table.get('id')}")
-    omitted += ["key"] if ":" in settings.pop("key", "") else []
-    settings |= {key: shares[key] for key in ("renew", "recovery") if key in shares}
+            settings |= {key: table[key] for key in _CHAIN_KEYS if key in table}
+    # This is set even if it is None, because empty settings would mean that the host has no home.
+    settings["recovery"] = config.get("shares", {}).get("recovery")
     settings |= {key: _items(settings[key]) for key in _LISTS if key in settings}
     for line in settings.pop("peer", ()):
         name, _, address = line.partition("#")[0].partition("=")
         if name == settings.get("id"):
             settings["peer_address"] = address
-    return settings | {"omitted": omitted}
+    return settings
 
 
 def _override(process: Path) -> dict[str, Any]:

@@ -1,5 +1,7 @@
+# The playbook of the members' release would refuse a host that has a newer one.
 - name: Install cmkms
   ansible.builtin.import_tasks: install.yaml
+  when: not _cmkms_lacks_inviter
 
 - name: Stop if a replica has lost its home
   ansible.builtin.include_tasks: missing_home.yaml

@@ -34,11 +34,16 @@ _cmkms_homes_found: "{{ _cmkms_replicas | map('extract', hostvars, ['_cmkms_host
 _cmkms_relay_homes_found: "{{ _cmkms_nodes | map('extract', hostvars, ['_cmkms_host', 'relay_home']) | list }}"
 _cmkms_is_new_cluster: "{{ _cmkms_homes_found | difference(['empty', 'staged']) == [] }}"
 _cmkms_is_unfinished: "{{ _cmkms_is_new_cluster or _cmkms_homes_found | intersect(['staged', 'unpacking']) != [] }}"
+_cmkms_missing_states: [empty, incomplete, joining]
 _cmkms_is_home_missing: >-
   {{ 'complete' in _cmkms_relay_homes_found if _cmkms_is_new_cluster
-     else _cmkms_homes_found | intersect(['empty', 'incomplete']) != [] }}
+     else _cmkms_homes_found | intersect(_cmkms_missing_states) != [] }}
 _cmkms_broken: "{{ _cmkms_hosts | selectattr('has_home') | rejectattr('runs') | map(attribute='name') | list }}"
 _cmkms_outdated_replicas: "{{ _cmkms_replica_facts | rejectattr('replica', 'in', ['', _cmkms_version]) | map(attribute='name') | list }}"
+# A new host gets the archive's release, so it needs an invitation from a member that runs the same one.
+_cmkms_inviter: >-
+  {{ _cmkms_replica_facts | selectattr('saved') | selectattr('replica', 'eq', _cmkms_version) | map(attribute='name') | first | default('') }}
+_cmkms_lacks_inviter: "{{ _cmkms_is_home_missing and _cmkms_outdated_replicas != [] and _cmkms_inviter == '' }}"
 _cmkms_all_problems: >-
   {{ (_cmkms_listed_nodes | difference(ansible_play_hosts) | map('regex_replace', '^(.+)$', _cmkms_absence) | list
       + ansible_play_hosts | map('extract', hostvars, '_cmkms_obstacles') | flatten) | unique }}
