@@ -4,7 +4,7 @@ import os
 from typing import Final
 
 from cmkms.config.home import Home
-from cmkms.config.home_kind import HomeKind, home_kind
+from cmkms.config.home_kind import HomeKind, home_kind, refuse_nested_home
 from cmkms.config.settings import RELAY_HOME
 from cmkms.config.value_sources import Flags, RelayFlags, find_home
 
@@ -17,6 +17,7 @@ def find_relay_home(home: str | None, http_addr: str | None) -> Home | None:
         return None
     chosen, source = find_home(Flags(home=home), os.environ)
     if home_kind(chosen.path) is HomeKind.RELAY:
+        refuse_nested_home(chosen.path)  # A replica's priv/ looks like a relay's home.
         return chosen
     if source != "default" or "CMKMS_HTTP_ADDR" in os.environ or _may_have_replica(chosen):
         return None

@@ -23,6 +23,7 @@ from cmkms.cluster.peers.links import PeerLink
 from cmkms.cluster.peers.sockets import HANDSHAKE_SECONDS, dial
 from cmkms.cluster.peers.tls import TlsCredentials
 from cmkms.common.hardening import harden_process
+from cmkms.common.tcp import given_to_loop
 from cmkms.config.load import load_running_config
 from cmkms.config.model import ChainConfig, NodeConfig, Peer
 from cmkms.config.redaction import redact_url
@@ -164,13 +165,14 @@ async def _offers_protocol(joiner: Peer, context: ssl.SSLContext) -> bool:
 async def _converse(joiner: Peer, context: ssl.SSLContext, offer: Offer, keys: Keys) -> Answer:
     """Send the offer and, if the host accepts it, the keys. Return the host's last answer."""
     sock = await dial(joiner.addr)
-    reader, writer = await asyncio.open_connection(
-        sock=sock,
-        ssl=context,
-        server_hostname="",
-        ssl_handshake_timeout=HANDSHAKE_SECONDS,
-        ssl_shutdown_timeout=HANDSHAKE_SECONDS,
-    )
+    with given_to_loop(sock):
+        reader, writer = await asyncio.open_connection(
+            sock=sock,
+            ssl=context,
+            server_hostname="",
+            ssl_handshake_timeout=HANDSHAKE_SECONDS,
+            ssl_shutdown_timeout=HANDSHAKE_SECONDS,
+        )
     async with aclosing(Channel(reader, writer)) as channel:
         await channel.send(offer)
         answer = await channel.receive(Answer)

@@ -81,7 +81,7 @@ SHOWN = {
     ),
     "a removed replica": (
         judged(found(roster=replace(CHAIN.roster, members=("b", "c")))),
-        "- a was removed from testnet-1 and no longer signs for it\nWhat to do: Stop this replica",
+        "- a was removed from testnet-1 and no longer signs for it\nWhat to do: Erase its key with",
     ),
     "a node of another chain": (
         OTHER_CHAIN,
