@@ -1,6 +1,6 @@
 """The new host's side of joining: `cmkms start` waits here until a member has delivered the settings.
 
-The invitation and config.toml are read again for every caller, so an operator can correct them without a restart.
+The invitation and config.toml are reread, so an operator can correct them without a restart.
 """
 
 import asyncio
@@ -8,6 +8,7 @@ import os
 import signal
 import ssl
 from contextlib import closing, suppress
+from typing import Final
 
 from cmkms.cli.joining.acceptance import Acceptance
 from cmkms.cli.joining.protocol import PROTOCOL, Answer, Channel, Keys, Offer
@@ -25,6 +26,8 @@ from cmkms.core.errors import CmkmsError, PeerError
 from cmkms.keys.identity import load_identity
 from cmkms.monitoring.logs import ChainsLog, configure_logging
 
+_POLL_SECONDS: Final = 1.0
+
 
 def wait_for_settings(flags: Flags, record: JoinRecord) -> bool:
     """Return True once the home has its settings and keys, or False if a signal asks the process to stop."""
@@ -32,7 +35,7 @@ def wait_for_settings(flags: Flags, record: JoinRecord) -> bool:
     config = load_unfinished(flags, os.environ)
     configure_logging(config.log_level, config.log_format)
     with HomeLock(config.home, f"cmkms start --id {config.id}"):
-        has_settings = asyncio.run(_Receiver(flags, config).run(record))
+        has_settings = asyncio.run(_Receiver(flags, config, record).run())
     suspend_watchdog()  # The replica starts it again once it has loaded its keys.
     return has_settings
 
@@ -40,8 +43,9 @@ def wait_for_settings(flags: Flags, record: JoinRecord) -> bool:
 class _Receiver:
     """Listens on the peer port in place of the replica."""
 
-    def __init__(self, flags: Flags, config: NodeConfig) -> None:
+    def __init__(self, flags: Flags, config: NodeConfig, record: JoinRecord) -> None:
         self._flags = flags
+        self._record = record
         self._config = config
         self._credentials = TlsCredentials(load_identity(config.home.identity_file))
         self._log = ChainsLog()
@@ -49,17 +53,28 @@ class _Receiver:
         self._ended = asyncio.Event()
         self._is_stopping = False
 
-    async def run(self, record: JoinRecord) -> bool:
+    async def run(self) -> bool:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop)
-        server = await asyncio.start_server(self._serve, sock=await listen(self._config.raft_addr))
-        with closing(server):
-            self._log.warning("waiting to join", waiting_for=str(record.problem))
-            notify("READY=1")
-            start_watchdog(loop.call_later)
-            await self._ended.wait()
+        start_watchdog(loop.call_later)
+        while not self._ended.is_set():
+            address = self._config.raft_addr
+            server = await asyncio.start_server(self._serve, sock=await listen(address))
+            with closing(server):
+                self._log.warning("waiting to join", waiting_for=str(self._record.problem))
+                notify("READY=1")
+                while not self._ended.is_set() and self._config.raft_addr == address:
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(self._ended.wait(), _POLL_SECONDS)
+                    self._reload()
         return not self._is_stopping
+
+    def _reload(self) -> None:
+        """Follow a repeated `init --join`. A member's next attempt reports any error in the files."""
+        with suppress(CmkmsError):
+            self._record = pending_join(self._config.home) or self._record
+            self._config = load_unfinished(self._flags, os.environ)
 
     def _stop(self) -> None:
         self._is_stopping = True

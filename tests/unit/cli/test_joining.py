@@ -1,5 +1,6 @@
 """Invitations, `cmkms init --join`, and what a member offers a new host."""
 
+import re
 import textwrap
 
 import pytest
@@ -130,6 +131,16 @@ def test_every_chain_and_node_arrives_with_its_settings(member, tmp_path):
     for our_key, their_key in zip(ours.chains, theirs.chains, strict=True):
         assert replace(their_key, key=our_key.key, state_file=our_key.state_file) == our_key
     assert joiner.operator.at_home("key", "check").out.count(KEY.address) == 2
+
+
+def test_delivered_setting_is_where_an_operator_would_edit_it(member, tmp_path):
+    joiner = Joiner(tmp_path, "kms-3")
+    joiner.init(WORD)
+
+    accept(joiner, INVITATION, offer_from(member), {CHAIN: encode_key(KEY)})
+
+    first = re.search(r"(?m)^(# )?validator_addr = .*", joiner.operator.config_file.read_text())[0]
+    assert first == 'validator_addr = ["tcp://127.0.0.1:26659"]'
 
 
 def test_member_cannot_set_what_is_the_hosts_own(member, tmp_path):

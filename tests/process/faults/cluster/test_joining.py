@@ -25,6 +25,7 @@ from tests.support.joining import Joiner, invitation_in
 from tests.support.machines import machines, on, why_none
 from tests.support.moving_validator import moving_validator
 from tests.support.old_signers import CHAIN
+from tests.support.ports import free_port
 from tests.support.service import PATIENCE, Service
 from tests.support.timeouts import wait_until
 
@@ -113,6 +114,9 @@ def test_each_step_can_be_repeated_and_interrupted(site):
     joiner.init(site.invite())
     joiner.start()
     assert joiner.line == line
+    joiner.address = f"127.0.0.1:{free_port()}"  # The running process follows a corrected address.
+    joiner.init(site.invite())
+    line = joiner.line
     assert site.add(line).code == 0
 
     before = joiner.operator.config_file.read_bytes()
