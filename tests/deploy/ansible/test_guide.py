@@ -115,6 +115,7 @@ class Journey:
         return line
 
     def grow(self, *, with_sentries):
+        """Return the blocks that the switch to the relay has cost, and those that the admission has."""
         sentries, invite, join, admit = blocks("QUICKSTART.md", "Growing to three replicas")
         validator = self.validator
         if with_sentries:
@@ -122,13 +123,14 @@ class Journey:
         inviting = validator.start(invite)
         validator.run(inviting.expect(r"sudo \S+/install.sh --relay .*\n")[0])
         invited = inviting.finish()
+        switching = self.count_missed()
         lines = {f"LINE_{number}": self.join(f"kms-{number}", join, invited) for number in (1, 2)}
         assert "allow-height" not in validator.run(filled(admit, lines), answer="y\n")
         missed = self.count_missed()
         if not with_sentries:
             self.edit_replicas(sentries)
         self.check_status(f"(?s)^{TOLERATES_ONE}.*precommit\\n")
-        return missed
+        return switching, missed
 
     def edit_replicas(self, lines):
         for name, terminal in self.members.items():
@@ -266,7 +268,8 @@ def test_guide_takes_a_validator_to_other_hosts_and_back(
     journey, costs = taken_over(site, chain, archive, request.getfixturevalue("operator"), is_needed=is_needed)
     per_change = 0 if is_needed else 3
 
-    costs["growing"] = journey.grow(with_sentries=True)
+    costs["the relay"], costs["growing"] = journey.grow(with_sentries=True)
+    assert costs["the relay"] <= (0 if is_needed else 2)
     assert costs["growing"] <= per_change
     costs["taking the key off"] = journey.take_key_off()
     assert costs["taking the key off"] <= per_change
@@ -287,7 +290,8 @@ def test_guide_takes_a_validator_to_other_hosts_and_back(
 def test_cluster_grows_without_a_sentry_and_goes_back_beside_the_node(site, chain, archive, operator, figure):
     journey, costs = taken_over(site, chain, archive, operator, is_needed=False)
 
-    costs["growing"] = journey.grow(with_sentries=False)
+    costs["the relay"], costs["growing"] = journey.grow(with_sentries=False)
+    assert costs["the relay"] <= 2
     assert costs["growing"] <= 3
 
     costs["going back"] = journey.go_back()

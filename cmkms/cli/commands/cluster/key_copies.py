@@ -40,9 +40,8 @@ class KeyCopies:
         for path in self._erasable:
             typer.echo(printable(f"  {path}"))
         may_ask = not yes and sys.stdin.isatty()
-        if not backed_up and not (
-            may_ask and ask("Do you have an offline backup of every key in those files?", "--backed-up")
-        ):
+        question = "Do you have an offline backup of every key in those files?"
+        if not backed_up and not (may_ask and ask(question, "--backed-up")):
             raise OperatorError(
                 "the key needs a backup first. Keep a copy offline, and add --backed-up. Nothing was changed"
             )
