@@ -186,8 +186,8 @@ class Cluster:
     def hold(self, problem, guard=None):
         return self.view(precondition=problem, is_able=False).part(*self.names, guard=guard).stall()
 
-    def inactive(self):
-        self.hold(membership.NotActivated(CHAIN), membership.Inactive()).view(passed=NEVER)
+    def inactive(self, reason=None):
+        self.hold(reason or membership.NotActivated(CHAIN), membership.Inactive()).view(passed=NEVER)
         return self.node("away").chain(last_signed=None, signed_at="", roster=None, timeline={})
 
     def asked(self, height):
@@ -383,6 +383,7 @@ _LOST = guards.GuardLost(
 )
 _LOOPBACK = host.Unreachable("kms-0", network.ListensOnLoopback("kms-0:9430", "kms-0", 9430, "127.0.1.1"))
 _REJECTED = network.RelayRejects(f"kms-0#{'5e' * 32}")
+_AWAITS_ADMISSION = membership.AwaitsAdmission(f"kms-0=10.0.0.10:9430#{'5e' * 32}", "kms-1")
 _UNPROVEN = guards.GuardAwaitsProof(HEIGHT + 1)
 _COMPLAINT = f"the node is asking for chain 'provider', but its address is configured for {CHAIN!r}"
 _CONFLICT = "cmkms already signed a different block there"
@@ -494,6 +495,7 @@ STATES = {
         "This replica was paused": lambda c: _cut_off(c, 4).local(host.ReplicaPaused("kms-0", 4.0)),
         "This replica listens on loopback": lambda c: _cut_off(c).local(_LOOPBACK),
         "This replica is new": lambda c: _turned_away(c).inactive(),
+        "This replica was invited, and has its settings": lambda c: _turned_away(c).inactive(_AWAITS_ADMISSION),
         "This replica is new, and a peer is down": lambda c: c.inactive().stop("kms-2"),
         "This replica was replaced": _turned_away,
         "This replica was removed": lambda c: c.hold(guards.ReplicaRemoved(tuple(c.peers), CHAIN)).chain(

@@ -58,7 +58,7 @@ def test_text_from_the_command_line_is_shortened(words, text):
 @every_text
 def test_text_in_place_of_a_number_is_refused_briefly(text):
     printed = printed_by("status", f"--watch={text}")
-    assert ("valid number" in printed, "Traceback" in printed, len(printed) < 3000) == (True, False, True)
+    assert ("expected a number" in printed, "Traceback" in printed, len(printed) < 3000) == (True, False, True)
 
 
 @every_text

@@ -3,7 +3,7 @@
 import pytest
 
 from cmkms.core.guard.status import GuardPhase
-from cmkms.problems.membership import NotActivated
+from cmkms.problems.membership import NotActivatedOrJoining
 from cmkms.replica.key.queries import is_left_out, waiting_for
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.control import operate
@@ -34,7 +34,7 @@ def test_state_file_alone_does_not_activate_key(cluster):
     cluster.start()
     cluster.run(3)
     assert not any(process.open_key.is_active for process in cluster.running)
-    assert waiting_for(cluster.process("node-2").open_key) == NotActivated(CHAIN)
+    assert waiting_for(cluster.process("node-2").open_key) == NotActivatedOrJoining(CHAIN)
 
 
 def test_all_replicas_start_at_highest_known_height(cluster):

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import pytest
 import typer
 
+from cmkms.cli import free_ports
 from cmkms.cli.commands import init_from
 from cmkms.cli.migration import process
 from cmkms.common.reports import SignEvent
@@ -152,7 +153,8 @@ class Machine:
             patch.setattr(process, "PROC", self.proc.path)
             patch.setattr(typer, "confirm", self._answer)
             patch.setattr(init_from, "harden_process", lambda: None)
-            patch.setattr(init_from, "_first_free", lambda address: address)
+            for module in (init_from, free_ports):
+                patch.setattr(module, "first_free", lambda address: address)
             inner.setattr(Endpoint, "get", lambda _endpoint, target, *_, **__: self._get(target))
             self.proc.boot(self.wall() - _BOOT_SECONDS)
             self._every(_TICK_SECONDS, self._tick)
